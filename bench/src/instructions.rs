@@ -6,10 +6,12 @@
 //! difference does not contain the cost of the start.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::hint::black_box;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -25,10 +27,12 @@ use crate::peers::nebula::{Nebula, RenamedEchoerClient};
 use crate::views;
 
 /// The operations, and the number of repetitions of each.
-const OPERATIONS: [(&str, u32); 18] = [
+const OPERATIONS: [(&str, u32); 21] = [
     ("direct", 10_000),
     ("local", 10_000),
     ("served-here", 5_000),
+    ("local-waits", 5_000),
+    ("served-here-waits", 5_000),
     ("chain-none", 5_000),
     ("chain-before-1", 5_000),
     ("chain-before-7", 5_000),
@@ -41,6 +45,7 @@ const OPERATIONS: [(&str, u32); 18] = [
     ("news-1000", 20),
     ("methods-1000", 20),
     ("remote-64", 500),
+    ("remote-waits", 500),
     ("remote-64-names", 500),
     ("remote-64-by-64", 30),
     ("remote-64k", 30),
@@ -132,6 +137,9 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
             views::count(&name, times)
         }
         "direct" | "local" | "served-here" => runtime.block_on(here(&name, times)),
+        "local-waits" | "served-here-waits" | "remote-waits" => {
+            runtime.block_on(waiting(&name, times))
+        }
         "chain-none" => runtime.block_on(through(0, false, times)),
         "chain-before-1" => runtime.block_on(through(1, false, times)),
         "chain-before-7" => runtime.block_on(through(7, false, times)),
@@ -168,6 +176,53 @@ async fn here(name: &str, times: u32) -> Result<(), Failure> {
             "local" => alone.next(n).await?,
             _ => served.next(n).await?,
         });
+    }
+    Ok(())
+}
+
+/// A service whose method is not ready at its first poll, like one that asks a database.
+#[service(global)]
+trait Waiter {
+    #[api]
+    async fn next(&self, after: u64) -> u64;
+}
+
+struct WaitsOnce;
+
+impl Waiter for WaitsOnce {
+    async fn next(&self, after: u64) -> u64 {
+        let mut has_waited = false;
+        poll_fn(|task| match std::mem::replace(&mut has_waited, true) {
+            true => Poll::Ready(after + 1),
+            false => {
+                task.waker().wake_by_ref();
+                Poll::Pending
+            }
+        })
+        .await
+    }
+}
+
+/// Calls of a handler that waits once.
+async fn waiting(name: &str, times: u32) -> Result<(), Failure> {
+    let network = MemoryNetwork::new(1);
+    let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));
+    let node = |name, n| Node::builder(name).memory(network.clone(), addr(n)).cookie("micro");
+    let server = node("server", 1).serve(WaitsOnce).start().await?;
+    let waiter = match name {
+        "local-waits" => WaiterClient::local(WaitsOnce),
+        "served-here-waits" => WaiterClient::new(&server),
+        _ => {
+            let caller = node("caller", 2).seed(addr(1).to_string()).start().await?;
+            return count_up(&WaiterClient::new(&caller), times).await;
+        }
+    };
+    count_up(&waiter, times).await
+}
+
+async fn count_up(waiter: &WaiterClient, times: u32) -> Result<(), Failure> {
+    for n in 0..u64::from(times) {
+        black_box(waiter.next(black_box(n)).await?);
     }
     Ok(())
 }
