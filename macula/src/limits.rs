@@ -77,7 +77,7 @@ pub(crate) const LANE_CAPACITY: usize = 64 << 20;
 /// The number of bodies on their own streams that one peer may have in transfer: 64.
 pub(crate) const BODY_STREAMS: u32 = 64;
 /// The number of calls with streams that a node has to another one at once: 512.
-pub(crate) const STREAMING_CALLS: u32 = 512;
+pub const STREAMING_CALLS: u32 = 512;
 /// The bytes of items that a sender may send before any was read: 16 KiB.
 pub(crate) const ITEM_WINDOW: u64 = 16 << 10;
 /// The most bytes of items that a sender may be ahead of a quick reader: 4 MiB.

@@ -330,20 +330,9 @@ impl HandlerScope {
         Self(Some(ThreadLocalCallState { term, lease, given_up: false, handed }))
     }
 
-    /// The current deadline of the handler, including extensions.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.0.as_ref().map(ThreadLocalCallState::deadline)
-    }
-
-    /// Whether the deadline has passed. If so, the call can no longer be extended.
-    pub(crate) fn expire(&self) -> bool {
-        match &self.0 {
-            Some(ThreadLocalCallState { lease: Some(lease), .. }) => lease.expire(),
-            Some(ThreadLocalCallState { term, lease: None, .. }) => {
-                Instant::now() >= term.deadline()
-            }
-            None => false,
-        }
+    /// The lease of the call, which is made if there is none. `None` while the scope is entered.
+    pub(crate) fn control(&mut self) -> Option<CallControl> {
+        Some(self.0.as_mut()?.lease().clone())
     }
 
     /// Ends the call after the handler has returned: it can no longer be extended. Returns the
@@ -351,11 +340,6 @@ impl HandlerScope {
     #[inline]
     pub(crate) fn end(&self) -> Headers {
         self.lease().map_or_else(Headers::new, CallControl::end)
-    }
-
-    /// The reply headers that the handler has set so far.
-    pub(crate) fn reply_headers(&self) -> Headers {
-        self.lease().map_or_else(Headers::new, CallControl::reply_headers)
     }
 
     fn lease(&self) -> Option<&CallControl> {
@@ -434,7 +418,7 @@ mod tests {
         let mut scope = cx.scope();
         let clone = scope.enter(|| cx.clone()).unwrap();
         assert_eq!(clone.extend(SECOND), Ok(SECOND));
-        assert_eq!(scope.deadline(), Some(first + SECOND));
+        assert_eq!(scope.control().unwrap().deadline(), first + SECOND);
         assert_eq!((cx.deadline(), clone.deadline()), (first + SECOND, first + SECOND));
         assert_eq!(scope.enter(deadline).unwrap(), Some(first + SECOND));
         assert!(!clone.token().is_cancelled());
@@ -493,7 +477,7 @@ mod tests {
             Headers::new(),
         );
         assert_eq!(outer.enter(|| Context::detached(SECOND).extend(SECOND)).unwrap(), Ok(SECOND));
-        assert_eq!(outer.deadline(), Some(start + SECOND));
+        assert_eq!(outer.control().unwrap().deadline(), start + SECOND);
         for _ in 0..9 {
             assert_eq!(cx.extend(SECOND / 2), Ok(SECOND / 2));
         }

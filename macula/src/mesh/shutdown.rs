@@ -19,8 +19,8 @@ impl Mesh {
         self.0.server.is_draining()
     }
 
-    /// Withdraws the services of the node and refuses new calls as not executed. Running calls
-    /// continue. This is the first half of [`shutdown`](Self::shutdown).
+    /// Withdraws the services of the node and refuses new and queued calls as not executed. Running
+    /// calls continue. This is the first half of [`shutdown`](Self::shutdown).
     pub fn drain(&self) {
         if self.0.server.drain() {
             self.0.update_record(|record| record.status = NodeStatus::Draining);

@@ -30,7 +30,7 @@ mod service;
 pub(crate) mod services;
 mod streaming_call;
 
-pub use crate::limits::{MAX_DENIED_BYTES, MAX_EXTENSIONS};
+pub use crate::limits::{MAX_DENIED_BYTES, MAX_EXTENSIONS, STREAMING_CALLS};
 pub use crate::transport::items::{ItemBuffer, ItemReader, ItemWriter, ItemsError};
 pub use crate::wire::headers::{
     HeaderError, Headers, MAX_HEADER_KEY_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS,

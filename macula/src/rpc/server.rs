@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
 pub(super) use self::request::Requested;
 use super::rejections::RejectionCounters;
@@ -33,6 +34,8 @@ pub(crate) struct SharedServerState {
     /// Notified when the last request has ended.
     idle: Notify,
     draining: AtomicBool,
+    /// Cancelled when `draining` is set, for the requests that wait.
+    drains: CancellationToken,
 }
 
 impl SharedServerState {
@@ -52,6 +55,7 @@ impl SharedServerState {
             serving: AtomicUsize::new(0),
             idle: Notify::new(),
             draining: AtomicBool::new(false),
+            drains: CancellationToken::new(),
         }
     }
 
@@ -71,9 +75,11 @@ impl SharedServerState {
         }
     }
 
-    /// Rejects new requests from now on. Returns false if the server was already draining.
+    /// Rejects new and queued requests from now on. Returns false if it was already draining.
     pub(crate) fn drain(&self) -> bool {
-        !self.draining.swap(true, Ordering::SeqCst)
+        let was_draining = self.draining.swap(true, Ordering::SeqCst);
+        self.drains.cancel();
+        !was_draining
     }
 
     /// Whether new requests are rejected.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use macula::identity::NodeId;
 
 use crate::client::defaults::MethodDefaults;
+use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
 use crate::client::runtime::CallingNodeState;
@@ -41,6 +42,13 @@ pub(crate) struct CallSpec<'a> {
 }
 
 impl<'a> CallSpec<'a> {
+    /// Stores the error of a call that has failed before its first attempt, for operators.
+    pub(crate) fn note_failure(&self, error: &CallError) {
+        if let NodeOrLocalService::Node { runtime, .. } = &self.shared.place {
+            runtime.failed_calls.note(self.method.names(), error);
+        }
+    }
+
     pub(crate) fn new(shared: &'a SharedHandleData, method: CalledMethod) -> Self {
         Self {
             shared,

@@ -18,8 +18,8 @@ use tokio::time::{Instant, Sleep, sleep};
 pub(crate) use self::step::{UnicastCallDriverFuture, UnicastCallNextStep, UnicastCallStart};
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::arguments::EncodedArgsCache;
-use crate::client::attempt::error::AttemptError;
-use crate::client::attempt::local::{LocalAttempt, LocalAttemptState};
+use crate::client::attempt::failed::FailedAttempt;
+use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::AttemptOptions;
 use crate::client::call_spec::NodePickClosure;
 use crate::client::candidates::order::CandidateOrder;
@@ -30,12 +30,11 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::measures;
-use crate::client::outside::in_runtime;
+use crate::client::outside::{enter, in_runtime};
 use crate::client::plan::{ResolvedOptions, ResolvedTargetFilter};
 use crate::client::runtime::CallingNodeState;
 use crate::client::strategy::retry::{FailoverMachine, RetryDecision};
 use crate::cluster::choices::CallRandom;
-use crate::service::info::ProviderWaitLimit;
 use crate::service::payload::ArgsAndReply;
 use crate::service::served::ServedService;
 
@@ -84,17 +83,19 @@ impl UnicastCallDriver {
         })
     }
 
-    /// Creates the driver of a call that starts with the service of this process, at this stage.
+    /// Creates the driver of a call that starts with the service of this process, from `start` on.
     pub(crate) fn local(
         plan: ResolvedOptions,
         served: Arc<ServedService>,
         runtime: Option<Arc<CallingNodeState>>,
-        stage: LocalAttemptState,
+        start: LocalStart,
+        payload: &mut dyn ArgsAndReply,
     ) -> Box<Self> {
         let mut driver = Self::new(runtime, plan);
         let Self { runtime, plan, .. } = &*driver;
-        let attempt = LocalAttempt::new(plan, served, runtime.clone(), (plan.started, stage));
-        driver.running = Some(RunningAttempt::Local(Box::new(attempt)));
+        let attempt =
+            LocalAttempt::new((runtime.clone(), served), plan, plan.started, start, payload);
+        driver.running = Some(RunningAttempt::Local(attempt));
         driver
     }
 
@@ -164,7 +165,7 @@ impl UnicastCallDriver {
             Some(_) => self.failover.recount(order.len()),
         }
         if self.plan.hedge && candidates.nodes.len() > 1 {
-            let _entered = runtime.enter();
+            let _entered = enter(Some(runtime));
             let history = self.plan.history.as_ref();
             self.hedge = history.map(|method| Box::pin(sleep(method.latency.get())));
         }
@@ -204,7 +205,7 @@ impl UnicastCallDriver {
         &mut self,
         payload: &mut dyn ArgsAndReply,
         task: &mut Context<'_>,
-    ) -> Option<Result<(), Box<AttemptError>>> {
+    ) -> Option<Result<(), Box<FailedAttempt>>> {
         let Self { running, hedged, plan, .. } = self;
         let mut poll = |attempt: &mut RunningAttempt| match attempt.poll(plan, payload, task) {
             Poll::Pending => None,
@@ -293,7 +294,7 @@ impl UnicastCallDriver {
     /// has taken the only copy of the arguments.
     fn failed(
         &mut self,
-        mut error: AttemptError,
+        mut error: FailedAttempt,
         is_input_taken: bool,
         can_repeat: bool,
     ) -> Option<UnicastCallNextStep> {
@@ -308,11 +309,11 @@ impl UnicastCallDriver {
             // next attempt.
             self.plan.term = error.term;
         }
-        if error.ends_the_call() || is_input_taken || !can_repeat {
+        let Some(failed) = error.retry.filter(|_| can_repeat && !is_input_taken) else {
             let running = self.running.iter().chain(self.hedged.as_deref());
             running.for_each(|attempt| self.log.push(attempt.given_up()));
             return Some(self.end(error));
-        }
+        };
         if self.order.is_none() {
             self.find_other_candidates();
         }
@@ -320,8 +321,7 @@ impl UnicastCallDriver {
             return Some(self.end(error));
         };
         let rng = &mut draw.get_or_insert_with(|| candidates.draw(runtime, plan)).rng;
-        let waits = plan.wait == ProviderWaitLimit::ToDeadline;
-        let (failed, remaining) = (error.retry_hint(waits), plan.remaining());
+        let remaining = plan.remaining();
         let step = failover.after_failure(failed, is_waiting, remaining, &runtime.retries, rng);
         if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
             measures::retried(&runtime.name);
@@ -384,7 +384,7 @@ impl UnicastCallDriver {
     }
 
     /// Ends the call with the error of this attempt.
-    fn end(&mut self, error: AttemptError) -> UnicastCallNextStep {
+    fn end(&mut self, error: FailedAttempt) -> UnicastCallNextStep {
         let log = self.log.take(&self.plan.method);
         UnicastCallNextStep::End(Err(error.into_call_error(&self.plan.method, log)))
     }

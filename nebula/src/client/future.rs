@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 use tokio::task::coop::poll_proceed;
 
 use crate::client::attempt::in_place::run_in_place;
-use crate::client::attempt::local::LocalAttemptState;
+use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, ExplicitCallTarget, UnsentCall};
 use crate::client::driver::{
     UnicastCallDriver, UnicastCallDriverFuture, UnicastCallNextStep, UnicastCallStart,
@@ -137,10 +137,8 @@ impl<'a> UnicastCallState<'a> {
         ready!(poll_proceed(task)).made_progress();
         match begin(spec, payload, task) {
             ControlFlow::Break(ended) => {
-                if let (Err(error), NodeOrLocalService::Node { runtime, .. }) =
-                    (&ended, &spec.shared.place)
-                {
-                    runtime.failed_calls.note(spec.method.names(), error);
+                if let Err(error) = &ended {
+                    spec.note_failure(error);
                 }
                 *self = Self::Ended;
                 Poll::Ready(ended)
@@ -182,7 +180,7 @@ impl<'a> UnicastCallState<'a> {
                     span.ends_call(&ended, payload);
                     break ended;
                 }
-                Self::New(_) | Self::Ended => return Poll::Pending,
+                Self::New(_) | Self::Ended => panic!("a call was polled after its end"),
             }
         };
         *self = Self::Ended;
@@ -220,10 +218,10 @@ fn begin<'a>(
     }
     match LocalOrClusterRoute::of(spec) {
         LocalOrClusterRoute::Local { runtime, served, position } => {
-            let stage = match spec.method.contract() {
+            let from = match spec.method.contract() {
                 Some((_, method)) if !method.runs_in_place() => {
                     cold_path();
-                    LocalAttemptState::Start
+                    LocalStart::New(None)
                 }
                 _ => match run_in_place((&served, position), runtime, &start, payload, task) {
                     Ok(headers) => {
@@ -232,11 +230,12 @@ fn begin<'a>(
                         }
                         return ControlFlow::Break(Ok(()));
                     }
-                    Err(stage) => stage,
+                    Err(from) => from,
                 },
             };
             let plan = ResolvedOptions::new(spec, start, spec.types(payload));
-            let driver = UnicastCallDriver::local(plan, served.keep(), runtime.cloned(), stage);
+            let driver =
+                UnicastCallDriver::local(plan, served.keep(), runtime.cloned(), from, payload);
             ControlFlow::Continue(UnicastCallState::Driven(driver))
         }
         LocalOrClusterRoute::Cluster { runtime, local } => {

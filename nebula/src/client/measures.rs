@@ -37,7 +37,7 @@ pub(crate) fn failed(node: &str, outcome: &Outcome) {
 fn word(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Unreachable(_) => "unreachable",
-        Outcome::Overloaded => "overloaded",
+        Outcome::Overloaded | Outcome::TooManyStreams => "overloaded",
         Outcome::Draining => "draining",
         Outcome::NotServed => "not_served",
         Outcome::Incompatible | Outcome::UnreadableReply(_) => "incompatible",

@@ -214,6 +214,11 @@ impl ResolvedOptions {
         }
     }
 
+    /// Whether the call waits until a node takes it.
+    pub(crate) fn waits(&self) -> bool {
+        self.wait == ProviderWaitLimit::ToDeadline
+    }
+
     /// The time until the deadline.
     pub(crate) fn remaining(&self) -> Duration {
         self.term.deadline().saturating_duration_since(Instant::now())

@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use super::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use super::description::{DESCRIBE, ServiceDescription};
-use super::handler::ExecutionError;
 use super::info::ServiceInfo;
 use super::input::{DispatchResult, Input};
 use super::payload::TypedArgsAndReply;
@@ -23,9 +22,9 @@ use super::served::{PluginIndependentState, ServedService};
 use super::shorter_args::complete_args;
 use super::slot::{ServedServiceRef, ServiceSlot};
 use super::span::ServerSpan;
-use super::streams::closing::ClosingWatch;
 use super::streams::output::HandlerOutput;
 use super::streams::serve::{StreamedReply, StreamingCall};
+use super::streams::stop::StopRule;
 use super::types::{MethodTypesFingerprint, NO_KEY, OTHER_TYPES, TYPES_HEADER, key_text};
 use super::values::Format;
 use super::wire::encode as encode_value;
@@ -214,7 +213,7 @@ impl DecodedInboundCall {
                 if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
                     span.refused();
                 }
-                Err(error.into_fault())
+                Err(error.into_handler_error())
             }
         }
     }
@@ -229,7 +228,9 @@ impl DecodedInboundCall {
         let (scope, task) = (cx.scope(), &mut task::Context::from_waker(Waker::noop()));
         match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
             Ok(headers) => Handled::Done(encode(form, &*values, headers)),
-            Err(FirstPollWithoutReply::Failed(error)) => Handled::Done(Err(error.into_fault())),
+            Err(FirstPollWithoutReply::Failed(error)) => {
+                Handled::Done(Err(error.into_handler_error()))
+            }
             Err(FirstPollWithoutReply::Pending(call)) => {
                 Handled::Running(answer(call, form, values))
             }
@@ -241,11 +242,10 @@ impl DecodedInboundCall {
         let Self { served, position, mut cx, form, mut values } = self;
         let codec = form.codec();
         values.receive_input(&control, codec);
-        let input = values.input();
         let items = HandlerOutput::for_node(&mut cx, codec);
-        let closing = ClosingWatch::new(Arc::clone(&served));
+        let stop = StopRule::new(&served, position, values.input());
         let call = RunningCall::new(served, position, cx, false);
-        let mut call = StreamingCall { control, call, values, input, items, idle, closing };
+        let mut call = StreamingCall { control, call, values, items, idle, stop };
         let mut running: rpc::HandlerFuture = Box::pin(async move {
             match call.run().await? {
                 StreamedReply::Value(headers) => encode(form, &*call.values, headers),
@@ -267,7 +267,8 @@ fn answer(
     mut values: Box<dyn TypedArgsAndReply>,
 ) -> rpc::HandlerFuture {
     Box::pin(poll_fn(move |task| {
-        let headers = ready!(call.poll(&mut *values, task)).map_err(ExecutionError::into_fault)?;
+        let headers = ready!(call.poll(&mut *values, task))
+            .map_err(|failure| failure.into_handler_error())?;
         Poll::Ready(encode(form, &*values, headers))
     }))
 }

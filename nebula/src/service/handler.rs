@@ -6,13 +6,11 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use macula::rpc::{HandlerError, RpcError};
 use pin_project_lite::pin_project;
 
+use super::failure::Failure;
 use super::method::Method;
 use super::payload::{CallValues, TypedArgsAndReply};
-use super::plugin::Refusal;
-use crate::util::panics::panic_message;
 
 /// The future of a call: the handler alone, or the plugins around it.
 pub(crate) trait ErasedHandlerFuture: Send {
@@ -22,61 +20,7 @@ pub(crate) trait ErasedHandlerFuture: Send {
         self: Pin<&mut Self>,
         task: &mut Context<'_>,
         values: &mut dyn TypedArgsAndReply,
-    ) -> Poll<Result<(), ExecutionError>>;
-}
-
-/// The reason why a service did not reply to a call. It is boxed because it is rare, and results
-/// stay small.
-#[derive(Debug)]
-pub(crate) struct ExecutionError(pub(crate) Box<ExecutionErrorKind>);
-
-/// The content of a [`ExecutionError`].
-#[derive(Debug)]
-pub(crate) enum ExecutionErrorKind {
-    /// A plugin refused the call, or refused its reply if the call was `executed`.
-    Refused { refusal: Refusal, executed: bool },
-    /// The service has no such method.
-    Unknown,
-    /// The arguments cannot be decoded, the reply cannot be encoded, or the method panicked.
-    Fault(HandlerError),
-    /// The call of a caller in this process has ended before its handler, for this reason.
-    Ended(RpcError),
-}
-
-impl ExecutionError {
-    pub(crate) fn refused(refusal: Refusal, executed: bool) -> Self {
-        Self(Box::new(ExecutionErrorKind::Refused { refusal, executed }))
-    }
-
-    pub(crate) fn panicked(panic: Box<dyn Any + Send>) -> Self {
-        HandlerError::Panicked(panic_message(panic)).into()
-    }
-
-    pub(crate) fn ended(reason: RpcError) -> Self {
-        Self(Box::new(ExecutionErrorKind::Ended(reason)))
-    }
-
-    pub(crate) fn unknown() -> Self {
-        Self(Box::new(ExecutionErrorKind::Unknown))
-    }
-
-    /// Converts the error for a caller on another node.
-    pub(crate) fn into_fault(self) -> HandlerError {
-        match *self.0 {
-            ExecutionErrorKind::Refused { refusal, executed } => refusal.into_fault(executed),
-            ExecutionErrorKind::Unknown => {
-                HandlerError::Malformed("the service does not have this method after all".into())
-            }
-            ExecutionErrorKind::Fault(fault) => fault,
-            ExecutionErrorKind::Ended(reason) => HandlerError::Panicked(reason.to_string()),
-        }
-    }
-}
-
-impl From<HandlerError> for ExecutionError {
-    fn from(fault: HandlerError) -> Self {
-        Self(Box::new(ExecutionErrorKind::Fault(fault)))
-    }
+    ) -> Poll<Result<(), Box<Failure>>>;
 }
 
 pin_project! {
@@ -100,7 +44,7 @@ impl<M: Method, F: Future<Output = M::Reply> + Send> ErasedHandlerFuture for Han
         self: Pin<&mut Self>,
         task: &mut Context<'_>,
         values: &mut dyn TypedArgsAndReply,
-    ) -> Poll<Result<(), ExecutionError>> {
+    ) -> Poll<Result<(), Box<Failure>>> {
         let returned = ready!(self.project().future.poll(task));
         let values: &mut dyn Any = values;
         if let Some(values) = values.downcast_mut::<CallValues<M>>() {

@@ -15,6 +15,7 @@ pub(crate) mod error_status;
 pub(crate) mod events;
 pub(crate) mod exported;
 pub(crate) mod extensions;
+pub(crate) mod failure;
 pub(crate) mod handler;
 pub(crate) mod info;
 pub(crate) mod input;

@@ -9,10 +9,11 @@ use std::task::{Context as Task, Poll};
 use std::thread;
 
 use bytes::Bytes;
-use macula::rpc::{HandlerError, Headers};
+use macula::rpc::{CallControl, Headers, RpcError};
 
 use super::codec::CallCodec;
-use super::handler::{ErasedHandlerFuture, ExecutionError};
+use super::failure::Failure;
+use super::handler::ErasedHandlerFuture;
 use super::input::{DispatchResult, Input};
 use super::payload::TypedArgsAndReply;
 use super::plugin::end::AfterHooksGuard;
@@ -36,7 +37,7 @@ fn poll_execution(
     execution: &mut Option<HandlerExecution>,
     values: &mut dyn TypedArgsAndReply,
     task: &mut Task<'_>,
-) -> Poll<Result<(), ExecutionError>> {
+) -> Poll<Result<(), Box<Failure>>> {
     match execution {
         None => Poll::Ready(Ok(())),
         Some(HandlerExecution::Handler(handler)) => handler.as_mut().poll(task, values),
@@ -49,7 +50,7 @@ fn poll_execution(
 /// The reason why a call was not complete after its first poll.
 pub(crate) enum FirstPollWithoutReply {
     Pending(Box<RunningCall>),
-    Failed(ExecutionError),
+    Failed(Box<Failure>),
 }
 
 /// Starts a call and polls it once. Most calls are complete then, so the state of a call is boxed
@@ -107,7 +108,7 @@ fn poll_with_plugins(
 /// Converts the result of a first poll that did not end with a reply.
 #[cold]
 fn unfinished(
-    polled: thread::Result<Poll<Result<(), ExecutionError>>>,
+    polled: thread::Result<Poll<Result<(), Box<Failure>>>>,
     execution: Option<HandlerExecution>,
     scope: HandlerScope,
     local: bool,
@@ -117,7 +118,7 @@ fn unfinished(
     match polled {
         Ok(Poll::Ready(Err(error))) => FirstPollWithoutReply::Failed(error),
         Ok(_) => FirstPollWithoutReply::Pending(Box::new(call)),
-        Err(panic) => FirstPollWithoutReply::Failed(ExecutionError::panicked(panic)),
+        Err(panic) => FirstPollWithoutReply::Failed(Failure::panicked(panic)),
     }
 }
 
@@ -127,10 +128,10 @@ pub(crate) fn decode(
     position: u16,
     codec: CallCodec,
     args: &Bytes,
-) -> Result<Box<dyn TypedArgsAndReply>, ExecutionError> {
+) -> Result<Box<dyn TypedArgsAndReply>, Box<Failure>> {
     match served.dispatch().dispatch(position, &mut Input::make_values()).0 {
         DispatchResult::Values(mut values) => {
-            codec.read_args(args, &mut *values).map_err(HandlerError::Malformed)?;
+            codec.read_args(args, &mut *values).map_err(RpcError::Malformed)?;
             Ok(values)
         }
         other => Err(not_started(&other)),
@@ -163,7 +164,7 @@ impl FirstPollInput {
         self,
         execution: &mut Option<HandlerExecution>,
         values: &mut dyn TypedArgsAndReply,
-    ) -> Result<(), ExecutionError> {
+    ) -> Result<(), Box<Failure>> {
         let Self { served, position, cx, local } = self;
         if !served.chain().has_no_call_hooks() {
             return begin_with_plugins(execution, &served, position, cx, (values, local));
@@ -189,8 +190,9 @@ impl RunningCall {
         Self { start, execution: None, scope, span, is_registered: false }
     }
 
-    pub(crate) fn scope(&self) -> &HandlerScope {
-        &self.scope
+    /// The deadline and the cancellation of the call.
+    pub(crate) fn control(&mut self) -> Option<CallControl> {
+        self.scope.control()
     }
 
     /// Polls the call. The reply is stored in the values; the reply headers are returned.
@@ -198,7 +200,7 @@ impl RunningCall {
         &mut self,
         values: &mut dyn TypedArgsAndReply,
         task: &mut Task<'_>,
-    ) -> Poll<Result<Headers, ExecutionError>> {
+    ) -> Poll<Result<Headers, Box<Failure>>> {
         if std::mem::take(&mut self.is_registered) {
             return Poll::Pending;
         }
@@ -216,7 +218,7 @@ impl RunningCall {
         &mut self,
         values: &mut dyn TypedArgsAndReply,
         task: &mut Task<'_>,
-    ) -> Poll<Result<Headers, ExecutionError>> {
+    ) -> Poll<Result<Headers, Box<Failure>>> {
         let Self { start, execution, scope, .. } = self;
         let poll = || {
             if let Some(start) = start.take() {
@@ -230,7 +232,7 @@ impl RunningCall {
                 *execution = None;
                 scope.end()
             })),
-            Err(panic) => Poll::Ready(Err(ExecutionError::panicked(panic))),
+            Err(panic) => Poll::Ready(Err(Failure::panicked(panic))),
         }
     }
 }

@@ -6,9 +6,10 @@ use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
-use macula::rpc::HandlerError;
+use macula::rpc::RpcError;
 
-use super::handler::{ErasedHandlerFuture, ExecutionError};
+use super::failure::Failure;
+use super::handler::ErasedHandlerFuture;
 use super::info::ServiceInfo;
 use super::input::{DispatchResult, Input, Started};
 use super::method::Service;
@@ -174,7 +175,7 @@ impl dyn Dispatch {
         method: u16,
         cx: Context,
         values: &mut dyn TypedArgsAndReply,
-    ) -> Result<Pin<Box<dyn ErasedHandlerFuture>>, ExecutionError> {
+    ) -> Result<Pin<Box<dyn ErasedHandlerFuture>>, Box<Failure>> {
         match self.dispatch(method, &mut Input::start(cx, values)).0 {
             DispatchResult::Handler(handler) => Ok(handler),
             other => Err(not_started(&other)),
@@ -183,10 +184,10 @@ impl dyn Dispatch {
 }
 
 #[cold]
-pub(super) fn not_started(dispatched: &DispatchResult) -> ExecutionError {
+pub(super) fn not_started(dispatched: &DispatchResult) -> Box<Failure> {
     match dispatched {
-        DispatchResult::Gone => HandlerError::Draining.into(),
-        _ => ExecutionError::unknown(),
+        DispatchResult::Gone => RpcError::Draining.into(),
+        _ => RpcError::UnknownMethod.into(),
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::task::Poll;
 
-use macula::rpc::HandlerError;
+use macula::rpc::RpcError;
 use tracing::field::{Empty, display};
 use tracing::{Level, Span, debug_span, span_enabled};
 
-use super::handler::{ExecutionError, ExecutionErrorKind};
+use super::failure::Failure;
 use super::served::ServedService;
 use crate::context::Context;
 use crate::trace::{TraceContext, propagation, random, wanted};
@@ -72,13 +72,13 @@ impl ServerSpan {
     /// Polls the call inside the span, and records the outcome.
     pub(super) fn poll<T>(
         &mut self,
-        poll: impl FnOnce() -> Poll<Result<T, ExecutionError>>,
-    ) -> Poll<Result<T, ExecutionError>> {
+        poll: impl FnOnce() -> Poll<Result<T, Box<Failure>>>,
+    ) -> Poll<Result<T, Box<Failure>>> {
         let polled = self.span.in_scope(poll);
         if let Poll::Ready(ended) = &polled {
-            self.outcome = match ended.as_ref().map_err(|error| &*error.0) {
+            self.outcome = match ended.as_ref().map_err(Box::as_ref) {
                 Ok(_) => "replied",
-                Err(ExecutionErrorKind::Fault(HandlerError::Panicked(_))) => "panicked",
+                Err(Failure::Rpc(RpcError::Panicked(_))) => "panicked",
                 Err(_) => "refused",
             };
         }

@@ -14,15 +14,13 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{Entry, NodeRef};
-use crate::client::strategy::all::AllMachine;
-use crate::client::strategy::fanout::FanoutDecision;
-use crate::client::strategy::first::FirstMachine;
-use crate::client::strategy::quorum::QuorumMachine;
+use crate::client::strategy::fanout::{FanoutDecision, FanoutMachine};
 use macula::rpc::RpcError;
 
 /// The strategy of a call, and the responses that it received.
 pub(super) struct Machine {
-    strategy: Strategy,
+    mode: CallMode,
+    rule: FanoutMachine<u64, ()>,
     /// The first response of each server.
     first_responses: BTreeMap<usize, FirstResponse>,
 }
@@ -35,28 +33,20 @@ enum FirstResponse {
     Failed(Executed),
 }
 
-enum Strategy {
-    All(AllMachine<u64, ()>),
-    First(FirstMachine<u64, ()>),
-    Quorum(QuorumMachine<u64, ()>, usize),
-}
-
 impl Machine {
     /// Creates the strategy for this many servers. Each is a target twice, which must count once.
     pub(super) fn new(mode: CallMode, servers: usize) -> Self {
         let targets = || (0..servers).chain(0..servers).map(node).collect();
         let why = || CandidateReport::new("Any", "any");
-        let strategy = match mode {
-            CallMode::All => Strategy::All(AllMachine::new(targets(), why).unwrap()),
-            CallMode::First => Strategy::First(FirstMachine::new(targets(), why).unwrap()),
-            CallMode::Quorum(required) => {
-                Strategy::Quorum(QuorumMachine::new(targets(), required).unwrap(), required)
-            }
+        let rule = match mode {
+            CallMode::All => FanoutMachine::all(targets(), why).unwrap(),
+            CallMode::First => FanoutMachine::first(targets(), why).unwrap(),
+            CallMode::Quorum(required) => FanoutMachine::quorum(targets(), required).unwrap(),
             CallMode::Unicast(_) | CallMode::Keys(_) | CallMode::Hedged(_) => {
                 unreachable!("a call to one node")
             }
         };
-        Self { strategy, first_responses: BTreeMap::new() }
+        Self { mode, rule, first_responses: BTreeMap::new() }
     }
 
     fn on_responses(
@@ -77,11 +67,7 @@ impl Machine {
             }
         });
         let counted = |(server, result, elapsed)| (server, result, elapsed, true);
-        match &mut self.strategy {
-            Strategy::All(all) => all.on_replies(came),
-            Strategy::First(first) => first.on_replies(came.map(counted)),
-            Strategy::Quorum(quorum, _) => quorum.on_replies(came.map(counted)),
-        }
+        self.rule.on_replies(came.map(counted))
     }
 
     fn successes(&self) -> usize {
@@ -94,15 +80,14 @@ impl Machine {
     /// The expected decision, computed from the responses.
     fn decision(&self, servers: usize) -> Option<FanoutDecision> {
         let (successes, first_responses) = (self.successes(), self.first_responses.len());
-        match self.strategy {
-            Strategy::All(_) => (first_responses == servers).then_some(FanoutDecision::Reached),
-            Strategy::First(_) if successes > 0 => Some(FanoutDecision::Reached),
-            Strategy::First(_) => {
-                (first_responses == servers).then_some(FanoutDecision::CannotReach)
-            }
-            Strategy::Quorum(_, required) if successes >= required => Some(FanoutDecision::Reached),
-            Strategy::Quorum(_, required) => (successes + servers - first_responses < required)
+        match self.mode {
+            CallMode::All => (first_responses == servers).then_some(FanoutDecision::Reached),
+            CallMode::First if successes > 0 => Some(FanoutDecision::Reached),
+            CallMode::First => (first_responses == servers).then_some(FanoutDecision::CannotReach),
+            CallMode::Quorum(required) if successes >= required => Some(FanoutDecision::Reached),
+            CallMode::Quorum(required) => (successes + servers - first_responses < required)
                 .then_some(FanoutDecision::CannotReach),
+            _ => unreachable!("a call to one node"),
         }
     }
 }
@@ -193,15 +178,16 @@ impl Cluster {
             });
             each.fold(Executed::No, Executed::or)
         };
-        let (ok, by, executed) = match machine.strategy {
-            Strategy::All(all) => {
-                let entries: Vec<_> = all.finish(elapsed, open).into_iter().collect();
+        let (ok, by, executed) = match machine.mode {
+            CallMode::All => {
+                let entries: Vec<_> =
+                    machine.rule.into_replies(elapsed, open).into_iter().collect();
                 if !listed(&entries, true) {
                     return Err(wrong("not what all said"));
                 }
                 (successes == servers, None, executed(&entries))
             }
-            Strategy::First(first) => match first.finish(elapsed, open) {
+            CallMode::First => match machine.rule.into_first(elapsed, open) {
                 Ok(reply) => {
                     let server = place(&reply.node, servers);
                     let its = reply.value == value(key, server);
@@ -221,7 +207,7 @@ impl Cluster {
                 }
                 Err(other) => return Err(wrong(&format!("{other:?}"))),
             },
-            Strategy::Quorum(quorum, required) => match quorum.finish(elapsed, open) {
+            CallMode::Quorum(required) => match machine.rule.into_votes(elapsed, open) {
                 Ok(votes) => {
                     let counted = votes.successes().len();
                     let entries: Vec<_> = votes.into_iter().collect();
@@ -241,6 +227,7 @@ impl Cluster {
                 }
                 Err(other) => return Err(wrong(&format!("{other:?}"))),
             },
+            _ => unreachable!("a call to one node"),
         };
         self.finish_call(call, Outcome { at, by, ok, executed })
     }

@@ -3,16 +3,14 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::call::{CallMode, Outcome, Progress, Response, Unicast};
 use super::caller::id;
 use super::cluster::{Cluster, Event};
 use super::fanout::Machine;
 use super::invariants;
 use super::world::Time;
-use crate::client::attempt::error::{AttemptError, AttemptErrorKind, describe};
-use crate::client::error::attempt::{Attempt, Executed, Path};
+use crate::client::attempt::failed::tests::failed_on;
+use crate::client::error::attempt::{Attempt, Executed};
 use crate::client::reply::NodeRef;
 use crate::client::strategy::retry::{FailedAttemptRetryInfo, FailoverMachine, RetryDecision};
 use crate::cluster::Policy;
@@ -147,7 +145,7 @@ impl Cluster {
             Response::Failure(failure) => failure,
         };
         let here = self.local_server(self.call_states[call].caller) == Some(server);
-        let (failed, executed) = classify(failure, here, server, self.world.instant());
+        let (failed, executed) = classify(failure, here, server);
         self.call_states[call].executed = self.call_states[call].executed.or(executed);
         let waits = !self.call_states[call].open.is_empty();
         let remaining = Duration::from_micros(self.call_states[call].deadline.saturating_sub(at));
@@ -196,7 +194,6 @@ pub(super) fn classify(
     failure: macula::rpc::RpcError,
     here: bool,
     server: usize,
-    now: Instant,
 ) -> (FailedAttemptRetryInfo, Executed) {
     if let (true, macula::rpc::RpcError::Overloaded { retry_after }) = (here, &failure) {
         let busy = Some(*retry_after);
@@ -212,18 +209,12 @@ pub(super) fn classify(
             Executed::No,
         );
     }
-    let attempt = attempt(&failure, server);
-    let executed = attempt.executed;
-    let term = macula::rpc::DeadlineBudget::fixed(now);
-    (
-        AttemptError { attempt, term, kind: AttemptErrorKind::Failure(failure), ours: [0; 8] }
-            .retry_hint(false),
-        executed,
-    )
+    let failed = failed_on(NodeRef { id: id(server), name: "server".into() }, failure);
+    (failed.retry.expect("other nodes may be asked"), failed.attempt.executed)
 }
 
 /// The log entry of a failed attempt.
 pub(super) fn attempt(failure: &macula::rpc::RpcError, server: usize) -> Attempt {
     let node = NodeRef { id: id(server), name: "server".into() };
-    Attempt::ended(&node, Path::Direct, Duration::ZERO, describe(failure))
+    failed_on(node, failure.clone()).attempt
 }

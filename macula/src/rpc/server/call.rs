@@ -4,12 +4,13 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, CatchUnwind};
 use tokio::task::coop::unconstrained;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::polls::{BLOCKING_THRESHOLD, CallPollTimer, note};
 use crate::limits::{LANE_THRESHOLD, MAX_DENIED_BYTES, UNSENT_REPLIES};
@@ -105,13 +106,17 @@ impl IncomingCall {
         self.register()?;
         let channel = self.channel.clone();
         let watch = CallPollTimer::new(&service, incoming.method, &self.lease);
+        let deadline = self.lease.deadline();
+        let left = deadline.saturating_duration_since(Instant::now());
+        let last_turn = deadline - time_to_refuse(left, channel.link.last_round_trip());
         channel.server.executor.spawn_handler(watch.run(async move {
-            let lease = self.lease.clone();
+            let (lease, drains) = (self.lease.clone(), self.channel.server.drains.clone());
             tokio::select! {
                 // If the call ends at the moment of its turn, the handler does not run.
                 biased;
                 () = lease.cancelled().cancelled() => self.dismiss(),
-                () = lease.expired() => self.refuse(ReplyStatus::Expired),
+                () = drains.cancelled() => self.refuse(ReplyStatus::Draining),
+                () = sleep_until(last_turn) => self.refuse(ReplyStatus::Expired),
                 permit = turn => self.run(&service, incoming, permit).await,
             }
         }));
@@ -272,6 +277,14 @@ impl IncomingCall {
         // If the link has closed, the caller knows.
         let _ = self.channel.link.send(message);
     }
+}
+
+/// The time before its deadline at which a call with this much time `left` leaves the queue, so that
+/// its caller still learns that it has not run. The deadline here is half a round trip later than
+/// the caller's, the refusal takes the other half, and both machines may be busy.
+fn time_to_refuse(left: Duration, round_trip: Duration) -> Duration {
+    let slack = (left / 20).clamp(Duration::from_millis(2), Duration::from_millis(100));
+    (round_trip * 3 / 2 + slack).min(left / 2)
 }
 
 /// Measures how long a handler runs. A call that its caller cancels is not counted.

@@ -6,8 +6,9 @@ use std::task::Context as Task;
 
 use macula::rpc::Headers;
 
-use super::local::LocalAttemptState;
+use super::local::LocalStart;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
+use crate::client::outside::is_in_runtime;
 use crate::client::plan::CallTimingAndHeaders;
 use crate::client::runtime::CallingNodeState;
 use crate::context::{Context, HandlerScope};
@@ -21,7 +22,7 @@ use crate::trace::wanted;
 ///
 /// # Errors
 ///
-/// Returns the stage from which the call goes on, or its error.
+/// Returns the point from which the call goes on, or its error.
 #[inline(always)]
 pub(crate) fn run_in_place(
     (served, position): (&Arc<ServedService>, u16),
@@ -29,24 +30,25 @@ pub(crate) fn run_in_place(
     start: &CallTimingAndHeaders,
     payload: &mut dyn ArgsAndReply,
     task: &mut Task<'_>,
-) -> Result<Headers, LocalAttemptState> {
+) -> Result<Headers, LocalStart> {
     // The work of plugins and of the handler belongs to the client span of the call, if it has one.
-    let Some(values) = payload.values().filter(|_| !wanted()) else {
+    // A handler may need a runtime, which the attempt enters.
+    let Some(values) = payload.values().filter(|_| !wanted() && is_in_runtime()) else {
         cold_path();
-        return Err(LocalAttemptState::Start);
+        return Err(LocalStart::New(None));
     };
     let Some(place) = served.gate(position).pass() else {
         cold_path();
-        return Err(LocalAttemptState::Start);
+        return Err(LocalStart::New(None));
     };
     if served.is_closed() {
         cold_path();
         // The service may have been closed as idle after the lookup, before this permit was taken.
-        return Err(LocalAttemptState::Start);
+        return Err(LocalStart::New(None));
     }
     let is_encoded = is_encoded(runtime.map(|own| &**own), served);
     if is_encoded {
-        round_trip_args(values).map_err(LocalAttemptState::Failed)?;
+        round_trip_args(values).map_err(LocalStart::Failed)?;
     }
     let CallTimingAndHeaders { term, headers, .. } = start;
     let scope = HandlerScope::new(*term, None, headers.clone());
@@ -54,12 +56,10 @@ pub(crate) fn run_in_place(
     let cx = || Context::new(caller(), *term, None, headers.clone());
     let polled = poll_in_place((served, position, true), cx, scope, values, task);
     if is_encoded && polled.is_ok() {
-        round_trip_reply(values).map_err(LocalAttemptState::Failed)?;
+        round_trip_reply(values).map_err(LocalStart::Failed)?;
     }
     polled.map_err(|why| match why {
-        FirstPollWithoutReply::Pending(call) => {
-            LocalAttemptState::Running { call, _place: place.keep() }
-        }
-        FirstPollWithoutReply::Failed(error) => LocalAttemptState::Failed(error),
+        FirstPollWithoutReply::Pending(call) => LocalStart::Running(call, place.keep()),
+        FirstPollWithoutReply::Failed(error) => LocalStart::Failed(error),
     })
 }

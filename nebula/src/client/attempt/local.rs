@@ -1,114 +1,107 @@
-//! An attempt on a service of this process. It needs no encoding, no task (unless the method asks
-//! for one), and no timer unless the call waits in the queue of its method or in the handler.
+//! An attempt on a service of this process that was not over at its first poll. It passes the same
+//! admission gates as calls from other nodes, and needs no task unless the method asks for one.
 //!
-//! The handler is polled first, inside the panic guard and the scope that nested calls inherit
-//! from; a timer is made only when it is pending. At the deadline the handler is dropped at once,
-//! unless it has extended the call by then. The call passes the same admission gates as calls from
-//! other nodes.
+//! The attempt takes the values of the call, and gives them back with the reply, or with a refusal
+//! after which another node may be asked. At the deadline the handler is dropped at once, unless it
+//! has extended the call by then.
 
-mod state;
-
-use std::ops::ControlFlow;
-use std::pin::{Pin, pin};
+use std::future::{pending, poll_fn, ready};
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context as Task, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use macula::rpc::admission::{Entry, Permit};
-use macula::rpc::{
-    CallControl, DeadlineBudget, HandlerError, Headers, Phase as RpcPhase, RpcError,
-};
-use tokio::runtime::Handle;
+use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcError, run_blocking};
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, Sleep, sleep_until};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
-pub(crate) use self::state::LocalAttemptState;
 use super::AttemptResult;
-use super::error::{AttemptError, AttemptErrorKind, describe, failure_of};
+use super::failed::{Asked, FailedAttempt};
 use super::local_streams::LocalStreams;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
-use super::spawned::SpawnedCall;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
+use crate::client::candidates::cancelled;
+use crate::client::error::attempt::Path;
 use crate::client::method::CalledMethod;
+use crate::client::outside::enter;
 use crate::client::plan::{ResolvedOptions, StreamOptions};
 use crate::client::reply::{IN_PROCESS, NodeRef};
 use crate::client::runtime::CallingNodeState;
 use crate::client::span::record_attempt;
+use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
 use crate::context::Context;
 use crate::service::codec::{CallCodec, STREAM_HEADER};
-use crate::service::handler::{ExecutionError, ExecutionErrorKind};
+use crate::service::failure::Failure;
 use crate::service::payload::{ArgsAndReply, TypedArgsAndReply};
 use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, decode};
 use crate::service::served::ServedService;
 
+type Values = Box<dyn TypedArgsAndReply>;
+
+/// The point from which an attempt goes on.
+pub(crate) enum LocalStart {
+    /// Nothing has run. It has the encoded arguments if an earlier attempt may have taken them.
+    New(Option<(CallCodec, Bytes)>),
+    /// The handler was polled once.
+    Running(Box<RunningCall>, Permit),
+    Failed(Box<Failure>),
+}
+
+/// How an attempt ends.
+pub(super) enum LocalEnd {
+    Replied(Values, Headers),
+    /// The handler has begun to send items, and goes on while they are read.
+    Opened(Box<OpenedItems>, Headers),
+    /// The values are gone if the handler was dropped.
+    Failed(Option<Values>, Box<Failure>),
+}
+
 pub(crate) struct LocalAttempt {
     /// None for a client without a node.
-    pub(super) runtime: Option<Arc<CallingNodeState>>,
+    runtime: Option<Arc<CallingNodeState>>,
     served: Arc<ServedService>,
-    pub(super) method: CalledMethod,
-    /// The index of the method in the service.
-    position: u16,
-    /// The arguments, if an earlier attempt has taken those of the payload.
-    args: Option<(CallCodec, Bytes)>,
-    /// The values of the call, if the payload does not hold them in the types of the method.
-    pub(super) values: Option<Box<dyn TypedArgsAndReply>>,
     began: Instant,
-    term: DeadlineBudget,
-    /// The lease of the call, if anything besides the handler needs it.
-    lease: Option<CallControl>,
-    /// Ends the attempt as soon as it is cancelled.
-    cancellation: Option<CancellationToken>,
-    headers: Headers,
-    /// The encoding of a call by name.
-    #[cfg(feature = "json")]
-    codec: CallCodec,
-    pub(super) stage: LocalAttemptState,
-    stream_options: Option<StreamOptions>,
-    pub(super) streams: Option<Box<LocalStreams>>,
-    timer: Option<Pin<Box<Sleep>>>,
-    cancelled: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    control: CallControl,
+    run: BoxFuture<'static, LocalEnd>,
 }
 
 impl LocalAttempt {
-    /// Creates an attempt at this stage. Nothing runs before the first poll.
+    /// Creates an attempt on this service, which takes the values of the payload. Nothing runs
+    /// before the first poll.
     pub(crate) fn new(
+        (runtime, served): (Option<Arc<CallingNodeState>>, Arc<ServedService>),
         plan: &ResolvedOptions,
-        served: Arc<ServedService>,
-        runtime: Option<Arc<CallingNodeState>>,
-        (began, stage): (Instant, LocalAttemptState),
+        began: Instant,
+        mut start: LocalStart,
+        payload: &mut dyn ArgsAndReply,
     ) -> Self {
-        let mut headers = plan.headers.clone();
-        let codec = CallCodec::take_from(&mut headers).unwrap_or_default();
-        if codec.is_json() {
-            headers.remove(STREAM_HEADER);
-        }
-        Self {
-            runtime,
-            position: plan.method.position_in(&served).unwrap_or(u16::MAX),
-            served,
-            method: plan.method.clone(),
-            args: None,
-            values: None,
-            began,
-            term: plan.term,
-            lease: None,
-            cancellation: plan.cancellation.clone(),
-            #[cfg(feature = "json")]
-            codec,
-            headers,
-            stage,
-            stream_options: plan.streams,
-            streams: None,
-            timer: None,
-            cancelled: None,
-        }
-    }
-
-    /// Sets the arguments, if an earlier attempt has taken those of the payload.
-    pub(crate) fn with_args(self, args: Option<(CallCodec, Bytes)>) -> Self {
-        Self { args, ..self }
+        let control = match &mut start {
+            LocalStart::Running(call, _) => call.control(),
+            _ => None,
+        };
+        let control = control.unwrap_or_else(|| CallControl::new(plan.term));
+        let limits = Limits { control: control.clone(), caller: plan.cancellation.clone() };
+        let run = match (start, payload.values()) {
+            (LocalStart::Running(call, _permit), Some(values)) => {
+                let handler = Handler { call, values: values.take(), _permit };
+                let executed = has_run(&served);
+                Ok(limits.watch(handler.run(), move || executed).boxed())
+            }
+            (LocalStart::Running(..), None) => Err(RpcError::UnknownMethod.into()),
+            (LocalStart::Failed(failure), _) => Err(failure),
+            (LocalStart::New(args), _) => {
+                let call = NewCall::new((runtime.clone(), Arc::clone(&served)), plan);
+                call.take_values(args, payload).map(|values| call.run(values, limits).boxed())
+            }
+        };
+        let run = run.unwrap_or_else(|failure| ready(LocalEnd::Failed(None, failure)).boxed());
+        Self { runtime, served, began, control, run }
     }
 
     /// The node that runs it.
@@ -120,279 +113,281 @@ impl LocalAttempt {
         self.began
     }
 
-    /// Returns the lease of the call, for callers that wait for several attempts.
-    pub(crate) fn lease(&mut self) -> CallControl {
-        self.lease.get_or_insert_with(|| CallControl::new(self.term)).clone()
+    /// The deadline and the cancellation of the call.
+    pub(crate) fn control(&self) -> &CallControl {
+        &self.control
     }
 
     pub(super) fn poll(
         &mut self,
+        plan: &ResolvedOptions,
         payload: &mut dyn ArgsAndReply,
         task: &mut Task<'_>,
     ) -> Poll<AttemptResult> {
-        let runtime = self.runtime.clone();
-        let _entered = runtime.as_ref().and_then(|own| own.enter());
-        let polled = self.poll_stages(payload, task);
-        if polled.is_ready() {
-            self.stage = LocalAttemptState::Ended;
-        }
-        polled
-    }
-
-    fn poll_stages(
-        &mut self,
-        payload: &mut dyn ArgsAndReply,
-        task: &mut Task<'_>,
-    ) -> Poll<AttemptResult> {
-        loop {
-            match &mut self.stage {
-                LocalAttemptState::Start => {
-                    if self.served.is_closed() {
-                        return Poll::Ready(Err(self.unavailable()));
-                    }
-                    let deadline = self.term.deadline();
-                    let left = || deadline.saturating_duration_since(Instant::now());
-                    match self.served.gate(self.position).enter_for(left) {
-                        Entry::Admitted(permit) => self.run(payload, permit)?,
-                        Entry::Queued(waiting) => self.stage = LocalAttemptState::Queued(waiting),
-                        Entry::Refused { retry_after } => {
-                            if let Some(runtime) = &self.runtime {
-                                runtime.mesh.note_overloaded();
-                            }
-                            let failure = RpcError::Overloaded { retry_after };
-                            return Poll::Ready(Err(self.failed(failure)));
-                        }
-                    }
-                }
-                LocalAttemptState::Queued(waiting) => {
-                    let permit = waiting.as_mut().poll(task);
-                    // A permit that arrives together with the end of the call is too late.
-                    if let Poll::Ready(error) = self.poll_end(task) {
-                        return Poll::Ready(Err(error));
-                    }
-                    self.run(payload, ready!(permit))?;
-                }
-                LocalAttemptState::Running { call, .. } => {
-                    let Some(values) = self.values.as_deref_mut().or_else(|| payload.values())
-                    else {
-                        return Poll::Pending;
-                    };
-                    let polled = call.poll(values, task);
-                    let polled = match self.poll_streams(payload, polled, task) {
-                        ControlFlow::Break(headers) => return Poll::Ready(Ok(headers)),
-                        ControlFlow::Continue(polled) => polled,
-                    };
-                    match polled {
-                        Poll::Ready(Ok(headers)) => match self.store_reply(payload) {
-                            Ok(()) => return Poll::Ready(Ok(headers)),
-                            Err(error) => self.stage = LocalAttemptState::Failed(error),
-                        },
-                        Poll::Ready(Err(error)) => self.stage = LocalAttemptState::Failed(error),
-                        Poll::Pending => return self.poll_end(task).map(Err),
-                    }
-                }
-                LocalAttemptState::Spawned(call) => match call.poll(task) {
-                    Poll::Ready((values, ended)) => {
-                        self.values = Some(values);
-                        // Arguments of a refused call are returned too, since another node may be
-                        // asked.
-                        let stored = self.store_reply(payload);
-                        match ended.and_then(|headers| stored.map(|()| headers)) {
-                            Ok(headers) => return Poll::Ready(Ok(headers)),
-                            Err(error) => self.stage = LocalAttemptState::Failed(error),
-                        }
-                    }
-                    Poll::Pending => match self.poll_streams(payload, Poll::Pending, task) {
-                        ControlFlow::Break(headers) => return Poll::Ready(Ok(headers)),
-                        ControlFlow::Continue(Poll::Ready(Err(error))) => {
-                            self.stage = LocalAttemptState::Failed(error);
-                        }
-                        ControlFlow::Continue(_) => return self.poll_end(task).map(Err),
-                    },
-                },
-                LocalAttemptState::Failed(_) => {
-                    match std::mem::replace(&mut self.stage, LocalAttemptState::Ended) {
-                        LocalAttemptState::Failed(error) => {
-                            return Poll::Ready(Err(self.no_reply(error)));
-                        }
-                        _ => return Poll::Pending,
-                    }
-                }
-                LocalAttemptState::Ended => return Poll::Pending,
+        let _entered = enter(self.runtime.as_deref());
+        let ended = match ready!(self.run.poll_unpin(task)) {
+            LocalEnd::Replied(values, headers) => {
+                self.store_reply(values, plan, payload).map(|()| headers)
             }
+            LocalEnd::Opened(items, headers) => {
+                let (runtime, method) = (self.runtime.clone(), plan.method.clone());
+                let (node, path, began) = (self.node(), Path::Local, self.began);
+                let origin = StreamOrigin { runtime, method, node, path, began };
+                let idle = plan.streams.and_then(|streams| streams.idle);
+                payload.open(&mut Some(OpenedStream { items: *items, origin, idle }));
+                Ok(headers)
+            }
+            LocalEnd::Failed(values, failure) => {
+                if let Some((lent, mut values)) = payload.values().zip(values) {
+                    lent.swap(&mut *values);
+                }
+                Err(failure)
+            }
+        };
+        Poll::Ready(ended.map_err(|failure| self.failed(*failure, plan)))
+    }
+
+    /// Moves the reply into the payload: as it is, or as JSON for a call by name.
+    fn store_reply(
+        &self,
+        mut values: Values,
+        plan: &ResolvedOptions,
+        payload: &mut dyn ArgsAndReply,
+    ) -> Result<(), Box<Failure>> {
+        let Some(lent) = payload.values() else {
+            let codec = CallCodec::take_from(&mut plan.headers.clone()).unwrap_or_default();
+            let (codec, reply) = codec.write_reply(&*values).map_err(RpcError::ReplyUnwritable)?;
+            return Ok(codec.read_reply(&reply, payload).map_err(RpcError::ReplyUnwritable)?);
+        };
+        lent.swap(&mut *values);
+        if is_encoded(self.runtime.as_deref(), &self.served) {
+            round_trip_reply(lent)
+        } else {
+            Ok(())
         }
     }
 
-    /// Starts the handler, which holds `permit`.
-    fn run(
-        &mut self,
+    #[cold]
+    fn failed(&self, failure: Failure, plan: &ResolvedOptions) -> Box<FailedAttempt> {
+        let unavailable = || {
+            let stops = self.runtime.as_ref().is_some_and(|runtime| runtime.mesh.is_draining());
+            let reason = if stops { "is shutting down" } else { "takes no calls now" };
+            Failure::Refused { refusal: Refusal::Unavailable(reason.to_owned()), executed: false }
+        };
+        let failure = match failure {
+            Failure::Rpc(RpcError::Draining) => unavailable(),
+            Failure::Rpc(RpcError::UnknownMethod) if self.served.is_closed() => unavailable(),
+            Failure::Rpc(RpcError::UnknownMethod) => {
+                let theirs =
+                    plan.method.position_in(&self.served).and_then(|at| self.served.info().at(at));
+                Failure::Rpc(RpcError::Incompatible {
+                    theirs: theirs.map_or([0; 8], |method| method.key()),
+                })
+            }
+            failure => failure,
+        };
+        let asked = Asked {
+            node: self.node(),
+            path: Path::Local,
+            elapsed: self.began.elapsed(),
+            term: plan.term,
+            key: plan.method.contract().map_or([0; 8], |(_, method)| method.key()),
+            waits: plan.waits(),
+            executed: None,
+        };
+        FailedAttempt::new(failure, &asked)
+    }
+}
+
+/// Whether the method has run if its call is pending: a plugin that wraps it may be what waits.
+fn has_run(served: &ServedService) -> Executed {
+    if served.chain().has_around_hooks() { Executed::Unknown } else { Executed::Yes }
+}
+
+/// What ends a call before its handler does.
+struct Limits {
+    control: CallControl,
+    /// Cancelled when the caller of the handler that makes this call is gone.
+    caller: Option<CancellationToken>,
+}
+
+impl Limits {
+    /// Resolves when the deadline has passed or the call was cancelled.
+    async fn over(&self) -> fn(Phase, Executed) -> Failure {
+        tokio::select! {
+            biased;
+            () = cancelled(self.caller.as_ref()) => Failure::Cancelled,
+            () = self.control.expired() => Failure::Late,
+        }
+    }
+
+    /// Runs a handler until the call is over. A reply that comes at that moment counts.
+    async fn watch(
+        self,
+        handler: impl Future<Output = LocalEnd>,
+        executed: impl Fn() -> Executed + Send,
+    ) -> LocalEnd {
+        // A handler that uses up the budget of the task at every poll cannot hide the end. And it is
+        // polled whatever is left of that budget, which `select!` would not do: see `RunningCall`.
+        let (mut handler, mut over) = (pin!(handler), pin!(unconstrained(self.over())));
+        poll_fn(move |task| match handler.as_mut().poll(task) {
+            Poll::Pending => {
+                let failure = ready!(over.as_mut().poll(task));
+                Poll::Ready(LocalEnd::Failed(None, Box::new(failure(Phase::Run, executed()))))
+            }
+            ended => ended,
+        })
+        .await
+    }
+}
+
+/// A handler with its values. It is dropped before its permit.
+struct Handler {
+    call: Box<RunningCall>,
+    values: Values,
+    _permit: Permit,
+}
+
+impl Handler {
+    async fn run(mut self) -> LocalEnd {
+        match poll_fn(|task| self.call.poll(&mut *self.values, task)).await {
+            Ok(headers) => LocalEnd::Replied(self.values, headers),
+            Err(failure) => LocalEnd::Failed(Some(self.values), failure),
+        }
+    }
+
+    /// Runs in a task of its own: it may block its thread, and its caller must not wait for that
+    /// beyond the deadline. The permit is held until the handler has ended.
+    async fn spawn(self, control: CallControl, is_waiting: Arc<AtomicBool>) -> LocalEnd {
+        let run = async move {
+            is_waiting.store(false, Relaxed);
+            self.run().await
+        };
+        let mut task = AbortOnDropHandle::new(tokio::spawn(run_blocking(run).boxed()));
+        // A thread that blocks learns only from its context that the caller has gone.
+        let cancels = control.cancelled().clone().drop_guard();
+        let ended = (&mut task).await;
+        cancels.disarm();
+        // The runtime is shutting down.
+        ended.unwrap_or_else(|_| LocalEnd::Failed(None, RpcError::Aborted.into()))
+    }
+}
+
+/// A call that has not passed the gate of its method.
+struct NewCall {
+    runtime: Option<Arc<CallingNodeState>>,
+    served: Arc<ServedService>,
+    method: CalledMethod,
+    /// The index of the method in the service.
+    position: u16,
+    term: DeadlineBudget,
+    headers: Headers,
+    streams: Option<StreamOptions>,
+}
+
+impl NewCall {
+    fn new(
+        (runtime, served): (Option<Arc<CallingNodeState>>, Arc<ServedService>),
+        plan: &ResolvedOptions,
+    ) -> Self {
+        let mut headers = plan.headers.clone();
+        if CallCodec::take_from(&mut headers).unwrap_or_default().is_json() {
+            headers.remove(STREAM_HEADER);
+        }
+        let position = plan.method.position_in(&served).unwrap_or(u16::MAX);
+        let (method, term, streams) = (plan.method.clone(), plan.term, plan.streams);
+        Self { runtime, served, method, position, term, headers, streams }
+    }
+
+    /// Returns the arguments in the types of the method: those of the payload, or else decoded ones.
+    fn take_values(
+        &self,
+        encoded: Option<(CallCodec, Bytes)>,
         payload: &mut dyn ArgsAndReply,
-        permit: Permit,
-    ) -> Result<(), Box<AttemptError>> {
+    ) -> Result<Values, Box<Failure>> {
+        if self.served.is_closed() {
+            return Err(RpcError::Draining.into());
+        }
+        let (codec, args) = match payload.values() {
+            Some(values) => match encoded.filter(|_| values.args().is_none()) {
+                Some(encoded) => encoded,
+                None => {
+                    if is_encoded(self.runtime.as_deref(), &self.served) {
+                        round_trip_args(values)?;
+                    }
+                    return Ok(values.take());
+                }
+            },
+            #[cfg(feature = "json")]
+            None => CallCodec::Json.write_args(payload).map_err(RpcError::Malformed)?,
+            #[cfg(not(feature = "json"))]
+            None => return Err(RpcError::UnknownMethod.into()),
+        };
+        decode(&self.served, self.position, codec, &args)
+    }
+
+    async fn run(mut self, values: Values, limits: Limits) -> LocalEnd {
+        let _permit = match self.admit(&limits).await {
+            Ok(permit) => permit,
+            Err(failure) => return LocalEnd::Failed(Some(values), failure),
+        };
+        let Self { runtime, served, position, term, headers, streams, .. } = self;
+        record_attempt(runtime.as_ref().map_or(IN_PROCESS, |own| &own.name));
+        let (caller, control) =
+            (runtime.map(|own| Arc::clone(&own.caller)), limits.control.clone());
+        let mut cx = Context::new(caller, term, Some(control.clone()), headers);
+        let streams = streams.map(|options| {
+            LocalStreams::new(options, (&served, position), &mut cx, values.input())
+        });
+        let is_spawned = served.info().at(position).is_some_and(|method| method.is_spawned());
+        // A spawned handler may wait for a thread, and get it at any moment.
+        let (is_waiting, executed) = (Arc::new(AtomicBool::new(is_spawned)), has_run(&served));
+        let call = Box::new(RunningCall::new(served, position, cx, true));
+        let handler = Handler { call, values, _permit };
+        let mut handler = match is_spawned {
+            true => handler.spawn(control.clone(), Arc::clone(&is_waiting)).boxed(),
+            false => handler.run().boxed(),
+        };
+        if let Some(streams) = streams {
+            handler = streams.run(handler, control).boxed();
+        }
+        let executed = move || if is_waiting.load(Relaxed) { Executed::Unknown } else { executed };
+        limits.watch(handler, executed).await
+    }
+
+    /// Resolves when the node shuts down, so that the call would be refused at its turn.
+    async fn until_shutdown(&self) {
+        self.served.closed().await;
+        if !self.runtime.as_ref().is_some_and(|runtime| runtime.mesh.is_draining()) {
+            pending().await
+        }
+    }
+
+    /// Waits for a place among the running calls of the method.
+    async fn admit(&mut self, limits: &Limits) -> Result<Permit, Box<Failure>> {
+        let left = || self.term.deadline().saturating_duration_since(Instant::now());
+        let permit = match self.served.gate(self.position).enter_for(left) {
+            Entry::Admitted(permit) => permit,
+            Entry::Queued(turn) => tokio::select! {
+                // A permit that arrives together with the end of the call is too late.
+                biased;
+                failure = limits.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
+                () = self.until_shutdown() => return Err(RpcError::Draining.into()),
+                permit = turn => permit,
+            },
+            Entry::Refused { retry_after } => {
+                if let Some(runtime) = &self.runtime {
+                    runtime.mesh.note_overloaded();
+                }
+                return Err(RpcError::Overloaded { retry_after }.into());
+            }
+        };
         // The plugins of the service may have changed during the wait.
         let now = self.runtime.as_ref().and_then(|runtime| runtime.serving(&self.method));
         if let Some(now) = now.filter(|now| now.is_same_service(&self.served)) {
             self.served = now;
         }
-        if self.served.is_closed() {
-            // The service may have been closed as idle after the lookup, before this permit was
-            // taken.
-            return Err(self.unavailable());
-        }
-        record_attempt(self.runtime.as_ref().map_or(IN_PROCESS, |own| &own.name));
-        if let Err(error) = self.decode_args(payload) {
-            return Err(self.no_reply(error));
-        }
-        let own_task = match self.served.info().at(self.position) {
-            Some(method) if method.is_spawned() => Handle::try_current().ok(),
-            _ => None,
-        };
-        let lease = own_task.is_some().then(|| self.lease());
-        let caller = self.runtime.as_ref().map(|runtime| Arc::clone(&runtime.caller));
-        let mut cx = Context::new(caller, self.term, self.lease.clone(), self.headers.clone());
-        self.streams = self
-            .stream_options
-            .map(|options| LocalStreams::new(options, &self.served, &mut cx, payload.input()));
-        let call = RunningCall::new(Arc::clone(&self.served), self.position, cx, true);
-        let mut values =
-            || self.values.take().or_else(|| payload.values().map(|values| values.take()));
-        self.stage = match own_task.zip(lease).and_then(|own| Some((own, values()?))) {
-            None => LocalAttemptState::Running { call: Box::new(call), _place: permit },
-            Some(((runtime, lease), values)) => {
-                LocalAttemptState::Spawned(SpawnedCall::new(&runtime, call, values, lease, permit))
-            }
-        };
-        Ok(())
-    }
-
-    /// Decodes the arguments into the types of the method, if the payload does not hold them.
-    fn decode_args(&mut self, payload: &mut dyn ArgsAndReply) -> Result<(), ExecutionError> {
-        let has_args = payload.values().map(|values| values.args().is_some());
-        let (codec, args) = match (has_args, self.args.take()) {
-            (Some(false), Some(args)) => args,
-            (Some(_), _) => {
-                let is_encoded = is_encoded(self.runtime.as_deref(), &self.served);
-                return payload.values().filter(|_| is_encoded).map_or(Ok(()), round_trip_args);
-            }
-            #[cfg(feature = "json")]
-            (None, _) => CallCodec::Json.write_args(payload).map_err(HandlerError::Malformed)?,
-            #[cfg(not(feature = "json"))]
-            (None, _) => return Err(ExecutionError::unknown()),
-        };
-        self.values = Some(decode(&self.served, self.position, codec, &args)?);
-        Ok(())
-    }
-
-    /// Moves the reply into the payload, if the handler did not write it there.
-    fn store_reply(&mut self, payload: &mut dyn ArgsAndReply) -> Result<(), ExecutionError> {
-        let own = self.values.take();
-        if let Some(values) = payload.values() {
-            if let Some(mut own) = own {
-                values.swap(&mut *own);
-            }
-            return match is_encoded(self.runtime.as_deref(), &self.served) {
-                true => round_trip_reply(values),
-                false => Ok(()),
-            };
-        }
-        #[cfg(feature = "json")]
-        if let Some(own) = own {
-            let (codec, reply) = self.codec.write_reply(&*own).map_err(HandlerError::Unwritable)?;
-            codec.read_reply(&reply, payload).map_err(HandlerError::Unwritable)?;
-        }
-        Ok(())
-    }
-
-    /// Resolves when the deadline has passed or the call was cancelled. Unconstrained, so that a
-    /// handler which uses up the cooperative budget of the task at every poll cannot hide the end.
-    fn poll_end(&mut self, task: &mut Task<'_>) -> Poll<Box<AttemptError>> {
-        if let Some(token) = &self.cancellation {
-            let wait = || Box::pin(token.clone().cancelled_owned());
-            let cancelled = self.cancelled.get_or_insert_with(wait).as_mut();
-            if pin!(unconstrained(cancelled)).poll(task).is_ready() {
-                let (phase, executed) = self.progress();
-                let how = (phase, Outcome::Cancelled, executed);
-                return Poll::Ready(self.error(AttemptErrorKind::Cancelled, how));
-            }
-        }
-        let deadline = self.term.deadline();
-        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
-        while pin!(unconstrained(timer.as_mut())).poll(task).is_ready() {
-            // The deadline only moves later, so it is read again only when the timer fires.
-            match &self.stage {
-                LocalAttemptState::Running { call, .. } if !call.scope().expire() => {
-                    let moved = call.scope().deadline().unwrap_or(deadline);
-                    timer.as_mut().reset(moved);
-                }
-                LocalAttemptState::Spawned(call) if !call.lease().expire() => {
-                    timer.as_mut().reset(call.lease().deadline());
-                }
-                _ => {
-                    let (phase, executed) = self.progress();
-                    let kind =
-                        AttemptErrorKind::Failure(RpcError::Deadline { phase: RpcPhase::Run });
-                    let how = (phase, Outcome::TimedOut, executed);
-                    return Poll::Ready(self.error(kind, how));
-                }
-            }
-        }
-        Poll::Pending
-    }
-
-    /// Returns the phase, and whether the method has run.
-    fn progress(&self) -> (Phase, Executed) {
-        match &self.stage {
-            // A plugin that wraps the method may be the one that is pending.
-            LocalAttemptState::Running { .. } | LocalAttemptState::Spawned(_) => {
-                match self.served.chain().has_around_hooks() {
-                    true => (Phase::Run, Executed::Unknown),
-                    false => (Phase::Run, Executed::Yes),
-                }
-            }
-            _ => (Phase::Queue, Executed::No),
-        }
-    }
-
-    #[cold]
-    fn no_reply(&self, error: ExecutionError) -> Box<AttemptError> {
-        match *error.0 {
-            ExecutionErrorKind::Unknown if self.served.is_closed() => self.unavailable(),
-            ExecutionErrorKind::Unknown => {
-                let theirs = self.served.info().at(self.position);
-                let theirs = theirs.map_or([0; 8], |method| method.key());
-                self.failed(RpcError::Incompatible { theirs })
-            }
-            ExecutionErrorKind::Fault(HandlerError::Draining) => self.unavailable(),
-            ExecutionErrorKind::Refused {
-                refusal: Refusal::Unavailable(reason),
-                executed: false,
-            } => {
-                let how = (Phase::Queue, Outcome::Draining, Executed::No);
-                self.error(AttemptErrorKind::Unavailable(reason), how)
-            }
-            ExecutionErrorKind::Refused { refusal: Refusal::Denied(status), executed: false } => {
-                let how = (Phase::Queue, Outcome::Denied(Some(status)), Executed::No);
-                self.error(AttemptErrorKind::Failure(RpcError::Denied(Bytes::new())), how)
-            }
-            kind => self.failed(failure_of(ExecutionError(Box::new(kind)))),
-        }
-    }
-
-    fn unavailable(&self) -> Box<AttemptError> {
-        let stops = self.runtime.as_ref().is_some_and(|runtime| runtime.mesh.is_draining());
-        let reason = if stops { "is shutting down" } else { "takes no calls now" };
-        let how = (Phase::Queue, Outcome::Draining, Executed::No);
-        self.error(AttemptErrorKind::Unavailable(reason.to_owned()), how)
-    }
-
-    fn failed(&self, failure: RpcError) -> Box<AttemptError> {
-        let how = describe(&failure);
-        self.error(AttemptErrorKind::Failure(failure), how)
-    }
-
-    fn error(&self, kind: AttemptErrorKind, how: (Phase, Outcome, Executed)) -> Box<AttemptError> {
-        let attempt = Attempt::ended(&self.node(), Path::Local, self.began.elapsed(), how);
-        let ours = self.method.contract().map_or([0; 8], |(_, method)| method.key());
-        Box::new(AttemptError { attempt, term: self.term, kind, ours })
+        // The service may have been closed as idle after the lookup, before this permit was taken.
+        if self.served.is_closed() { Err(RpcError::Draining.into()) } else { Ok(permit) }
     }
 }

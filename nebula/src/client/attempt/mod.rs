@@ -4,15 +4,14 @@
 
 pub(crate) mod arguments;
 pub(crate) mod encoding;
-pub(crate) mod error;
+pub(crate) mod failed;
 pub(crate) mod in_place;
 pub(crate) mod local;
 mod local_streams;
 pub(crate) mod remote;
-mod remote_request;
 mod reply_check;
+mod request;
 mod round_trip;
-mod spawned;
 pub(crate) mod verdict;
 
 use std::sync::Arc;
@@ -22,8 +21,8 @@ use macula::rpc::Headers;
 
 use crate::client::attempt::arguments::EncodedArgsCache;
 use crate::client::attempt::encoding::NegotiatedEncoding;
-use crate::client::attempt::error::AttemptError;
-use crate::client::attempt::local::{LocalAttempt, LocalAttemptState};
+use crate::client::attempt::failed::FailedAttempt;
+use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::{AttemptOptions, RemoteAttempt};
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
 use crate::client::plan::ResolvedOptions;
@@ -37,12 +36,12 @@ use crate::service::payload::ArgsAndReply;
     reason = "nearly all are remote, and in a box with their call"
 )]
 pub(crate) enum RunningAttempt {
-    Local(Box<LocalAttempt>),
+    Local(LocalAttempt),
     Remote(RemoteAttempt),
 }
 
 /// The result of an attempt: the reply headers, with the reply in the payload, or the error.
-pub(crate) type AttemptResult = Result<Headers, Box<AttemptError>>;
+pub(crate) type AttemptResult = Result<Headers, Box<FailedAttempt>>;
 
 impl RunningAttempt {
     /// Starts an attempt on a node: in this process if it is the own node, otherwise over the mesh.
@@ -64,9 +63,10 @@ impl RunningAttempt {
                 // Arguments that cannot be encoded fail only an attempt on another node.
                 let _ = args.encode(payload, NegotiatedEncoding::first(plan.types).codec(), true);
             }
-            let begun = (options.began, LocalAttemptState::Start);
-            let attempt = LocalAttempt::new(plan, Arc::clone(served), runtime.cloned(), begun);
-            return Ok(Self::Local(Box::new(attempt.with_args(args.taken()))));
+            let (served, start) = (Arc::clone(served), LocalStart::New(args.taken()));
+            let attempt =
+                LocalAttempt::new((runtime.cloned(), served), plan, options.began, start, payload);
+            return Ok(Self::Local(attempt));
         }
         let Some(runtime) = runtime else { return Err("there is no node to send them".to_owned()) };
         let attempt = RemoteAttempt::new(runtime, plan, node, (args, payload), options)?;
@@ -98,7 +98,7 @@ impl RunningAttempt {
         task: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         match self {
-            Self::Local(attempt) => attempt.poll(payload, task),
+            Self::Local(attempt) => attempt.poll(plan, payload, task),
             Self::Remote(attempt) => attempt.poll(plan, payload, task),
         }
     }

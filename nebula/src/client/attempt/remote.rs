@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use macula::rpc::{
-    DeadlineBudget, DeadlineExtension, Headers, ReplyItems, Response, ResponseFuture, RpcError,
+    self, DeadlineExtension, Headers, Phase, ReplyItems, Response, ResponseFuture, RpcError,
     SentFlag,
 };
 use tokio::time::Instant;
@@ -15,13 +15,14 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::AttemptResult;
 use super::arguments::EncodedArgsCache;
 use super::encoding::NegotiatedEncoding;
-use super::error::{AttemptError, AttemptErrorKind, describe};
-use super::remote_request::{RemoteRequestOptions, create_request, open_streams};
+use super::failed::{Asked, FailedAttempt};
 use super::reply_check::check_replies;
+use super::request::RemoteRequest;
 use super::verdict::verdict;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase, path_to};
+use crate::client::error::attempt::{Executed, Path, path_to};
 use crate::client::history::LearnedMethodData;
 use crate::client::measures;
+use crate::client::outside::enter;
 use crate::client::plan::ResolvedOptions;
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
@@ -29,36 +30,26 @@ use crate::client::span::record_attempt;
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
 use crate::cluster::outliers::{AttemptVerdict, EndedAttempt};
 use crate::service::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
+use crate::service::failure::Failure;
 use crate::service::payload::ArgsAndReply;
 use crate::service::types::NO_KEY;
 
 pub(crate) struct RemoteAttempt {
-    runtime: Arc<CallingNodeState>,
-    target: NodeRef,
+    request: RemoteRequest,
     began: Instant,
-    term: DeadlineBudget,
-    /// The key of the method on that node, as the trait declares it.
-    key: [u8; 8],
-    encoding: NegotiatedEncoding,
     /// The number of times that the request was sent again in another encoding.
     repeats: u8,
-    can_fail_over: bool,
-    moved: Option<DeadlineExtension>,
     /// The arguments, if those of the payload may be gone.
     args: Option<Box<EncodedArgsCache>>,
     /// The history of the method, if one is kept.
     history: Option<Arc<LearnedMethodData>>,
     /// The attempt probes whether an ejected node has recovered.
     is_probe: bool,
-    /// The reply has the time that the method ran, if it did not wait.
-    asks_for_run_time: bool,
     calling: ResponseFuture,
     /// Whether the task that polls is registered to be woken, so that its next poll has nothing to
     /// do.
     is_registered: bool,
-    /// For a call that can be cancelled: whether its request was sent, and the future of its
-    /// cancellation.
-    cancellation: Option<(SentFlag, Pin<Box<WaitForCancellationFutureOwned>>)>,
+    cancellation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     is_over: bool,
 }
 
@@ -97,52 +88,36 @@ impl RemoteAttempt {
         let AttemptOptions { began, keeps_args, can_fail_over, moved, task } = options;
         let history = plan.history.as_ref().filter(|_| plan.types.are_typed());
         let known = history.and_then(|known| known.encoding(&runtime.mesh, &target.id, plan.types));
-        let encoding = known.unwrap_or(NegotiatedEncoding::first(plan.types));
-        let key = plan.key_on(runtime, &target.id);
-        let missing = plan.missing_args(key);
-        let (encoding, body) = encoding.encode((args, payload), missing, keeps_args)?;
-        let cancellation = plan
-            .cancellation
-            .clone()
-            .map(|token| (SentFlag::default(), Box::pin(token.cancelled_owned())));
-        let sent = cancellation.as_ref().map(|(sent, _)| sent.clone());
-        let progress =
-            RemoteRequestOptions { term: plan.term, can_fail_over, moved: moved.clone(), sent };
-        let mut request = create_request(plan, key, (encoding, body), progress)?;
-        let asks = can_fail_over && history.is_some_and(|known| known.batcher.asks_for_run_time());
-        // A call whose headers are full does not ask.
-        let asks_for_run_time = asks && request.headers.insert(RUN_TIME_HEADER, "").is_ok();
-        let is_probe = runtime.live.outliers().begins(&target.id, began);
-        let calling = match (&plan.streams, task) {
-            (Some(streams), _) => {
-                open_streams(runtime, target, request, (encoding, payload), *streams)
-            }
-            (None, Some(task)) => runtime.mesh.call_now(target.id, request, began, task.waker()),
-            (None, None) => runtime.mesh.call_to(target.id, request),
-        };
-        Ok(Self {
+        let mut request = RemoteRequest {
             runtime: Arc::clone(runtime),
             target: target.clone(),
-            began,
             term: plan.term,
-            key,
-            encoding,
-            repeats: 0,
-            can_fail_over,
+            key: plan.key_on(runtime, &target.id),
+            encoding: known.unwrap_or(NegotiatedEncoding::first(plan.types)),
+            leaves_if_silent: can_fail_over && plan.idempotent,
+            asks_for_run_time: can_fail_over
+                && history.is_some_and(|known| known.batcher.asks_for_run_time()),
             moved,
+            sent: plan.cancellation.as_ref().map(|_| SentFlag::default()),
+        };
+        let now = task.map(|task| (began, task.waker()));
+        let calling = request.send(plan, (args, payload), keeps_args, now)?;
+        Ok(Self {
+            request,
+            began,
+            repeats: 0,
             args: keeps_args.then(|| Box::new(args.clone())),
             history: plan.history.clone(),
-            is_probe,
-            asks_for_run_time,
+            is_probe: runtime.live.outliers().begins(&target.id, began),
             is_registered: calling.is_sent(),
             calling,
-            cancellation,
+            cancellation: plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned())),
             is_over: false,
         })
     }
 
     pub(super) fn node(&self) -> &NodeRef {
-        &self.target
+        &self.request.target
     }
 
     pub(super) fn began(&self) -> Instant {
@@ -156,8 +131,8 @@ impl RemoteAttempt {
         task: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         // Opening a stream needs timers.
-        let runtime = plan.streams.map(|_| Arc::clone(&self.runtime));
-        let _entered = runtime.as_ref().and_then(|own| own.enter());
+        let runtime = plan.streams.map(|_| Arc::clone(&self.request.runtime));
+        let _entered = runtime.as_deref().and_then(|own| enter(Some(own)));
         while !std::mem::take(&mut self.is_registered) {
             let Poll::Ready(response) = Pin::new(&mut self.calling).poll(task) else { break };
             let next = match self.next_encoding(&response, plan, payload) {
@@ -165,19 +140,18 @@ impl RemoteAttempt {
                 Ok(None) => return Poll::Ready(self.ended(response, plan, payload)),
                 Err(error) => return Poll::Ready(Err(error)),
             };
-            (self.encoding, self.term) = (next, response.term);
+            (self.request.encoding, self.request.term) = (next, response.term);
             if let Err(reason) = self.resend(plan, payload, task) {
-                let how = (Phase::Resolve, Outcome::Unwritable(reason.into()), Executed::No);
-                return Poll::Ready(Err(self.failed(AttemptErrorKind::Undecodable, how)));
+                return Poll::Ready(Err(self.failed(Failure::Unwritable(reason), plan)));
             }
         }
-        let Some((sent, cancelled)) = &mut self.cancellation else { return Poll::Pending };
+        let Some(cancelled) = &mut self.cancellation else { return Poll::Pending };
         ready!(cancelled.as_mut().poll(task));
-        let how = match sent.yet() {
-            true => (Phase::Run, Outcome::Cancelled, Executed::Unknown),
-            false => (Phase::Dial, Outcome::Cancelled, Executed::No),
+        let failure = match self.request.sent.as_ref().is_some_and(SentFlag::yet) {
+            true => Failure::Cancelled(Phase::Run, rpc::Executed::Unknown),
+            false => Failure::Cancelled(Phase::Dial, rpc::Executed::No),
         };
-        Poll::Ready(Err(self.failed(AttemptErrorKind::Cancelled, how)))
+        Poll::Ready(Err(self.failed(failure, plan)))
     }
 
     /// Returns the encoding for sending the request again, if the node has refused the current one
@@ -191,24 +165,22 @@ impl RemoteAttempt {
         response: &Response,
         plan: &ResolvedOptions,
         payload: &mut dyn ArgsAndReply,
-    ) -> Result<Option<NegotiatedEncoding>, Box<AttemptError>> {
-        match (&response.result, self.encoding) {
+    ) -> Result<Option<NegotiatedEncoding>, Box<FailedAttempt>> {
+        match (&response.result, self.request.encoding) {
             (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
                 match check_replies(samples, payload) {
                     Ok(()) => Ok(Some(NegotiatedEncoding::Names(theirs))),
-                    Err(reason) => {
+                    Err(why) => {
                         // The next call requests samples first.
                         self.keep_encoding(plan);
                         self.report_verdict(AttemptVerdict::Neither);
-                        let outcome = Outcome::UnreadableReply(reason.into());
-                        let kind =
-                            AttemptErrorKind::OtherTypes { theirs: theirs.unwrap_or(NO_KEY) };
-                        Err(self.failed(kind, (Phase::Queue, outcome, Executed::No)))
+                        let theirs = theirs.unwrap_or(NO_KEY);
+                        Err(self.failed(Failure::OtherReplies { theirs, why }, plan))
                     }
                 }
             }
             (Err(failure), encoding) if self.repeats < MAX_REPEATS => {
-                Ok(encoding.after(failure, self.key, plan.types))
+                Ok(encoding.after(failure, self.request.key, plan.types))
             }
             _ => Ok(None),
         }
@@ -223,30 +195,23 @@ impl RemoteAttempt {
         task: &Context<'_>,
     ) -> Result<(), String> {
         self.repeats += 1;
-        if !matches!(self.encoding, NegotiatedEncoding::Samples(_)) {
+        if !matches!(self.request.encoding, NegotiatedEncoding::Samples(_)) {
             self.keep_encoding(plan);
         }
-        let args = self.args.get_or_insert_default();
-        let missing = plan.missing_args(self.key);
-        let (encoding, body) = self.encoding.encode((args, payload), missing, false)?;
-        self.encoding = encoding;
-        let Self { term, can_fail_over, .. } = *self;
-        let sent = self.cancellation.as_ref().map(|(sent, _)| sent.clone());
-        let progress =
-            RemoteRequestOptions { term, can_fail_over, moved: self.moved.clone(), sent };
-        let request = create_request(plan, self.key, (self.encoding, body), progress)?;
-        let Self { runtime, target, encoding, .. } = &*self;
-        self.calling = match &plan.streams {
-            Some(streams) => open_streams(runtime, target, request, (*encoding, payload), *streams),
-            None => runtime.mesh.call_now(target.id, request, Instant::now(), task.waker()),
-        };
+        let (args, now) = (self.args.get_or_insert_default(), (Instant::now(), task.waker()));
+        self.calling = self.request.send(plan, (args, payload), false, Some(now))?;
         self.is_registered = self.calling.is_sent();
         Ok(())
     }
 
     fn keep_encoding(&self, plan: &ResolvedOptions) {
         if let Some(history) = &self.history {
-            history.set_encoding(&self.runtime.mesh, self.target.id, plan.types, self.encoding);
+            history.set_encoding(
+                &self.request.runtime.mesh,
+                self.request.target.id,
+                plan.types,
+                self.request.encoding,
+            );
         }
     }
 
@@ -257,48 +222,45 @@ impl RemoteAttempt {
         payload: &mut dyn ArgsAndReply,
     ) -> AttemptResult {
         let Response { result, mut headers, term, load } = response;
-        self.term = term;
+        self.request.term = term;
         self.report_verdict(verdict(&result));
         if let Some(items) = self.calling.take_items() {
             self.measure(true);
             self.open_stream(items, plan, payload);
             return Ok(headers);
         }
-        let (kind, how) = match result {
+        let failure = match result {
             Ok(body) => match self.read_reply(&body, &mut headers, payload) {
                 Ok(()) => {
                     self.measure(true);
                     return Ok(headers);
                 }
-                Err(reason) => {
-                    let outcome = Outcome::Malformed(reason.into());
-                    (AttemptErrorKind::Undecodable, (Phase::Reply, outcome, Executed::Yes))
-                }
+                Err(reason) => Failure::Undecodable(reason),
             },
-            Err(failure) => {
+            Err(error) => {
                 self.measure(false);
-                let mut how = describe(&failure);
-                if let NegotiatedEncoding::Samples(_) = self.encoding {
-                    // A request for samples runs no method.
-                    how.2 = Executed::No;
-                }
-                let kind = match (failure, self.encoding) {
-                    // The request was not sent to the node.
-                    (RpcError::RequestTooLarge { limit }, _) if load.is_none() => {
-                        AttemptErrorKind::TooLarge { limit }
-                    }
-                    (RpcError::Malformed(_), NegotiatedEncoding::Names(theirs)) => {
-                        AttemptErrorKind::OtherTypes { theirs: theirs.unwrap_or(NO_KEY) }
-                    }
-                    (RpcError::Malformed(_), NegotiatedEncoding::OldRelease(_)) => {
-                        AttemptErrorKind::OtherTypes { theirs: NO_KEY }
-                    }
-                    (failure, _) => AttemptErrorKind::Failure(failure),
-                };
-                (kind, how)
+                // Only the replies of the node have its load.
+                self.failure(error, load.is_some())
             }
         };
-        Err(self.failed(kind, how))
+        Err(self.failed(failure, plan))
+    }
+
+    /// Returns what an error of the request means for the call.
+    fn failure(&self, error: RpcError, has_replied: bool) -> Failure {
+        match (error, self.request.encoding) {
+            (RpcError::RequestTooLarge { limit }, _) if !has_replied => Failure::TooLarge { limit },
+            (RpcError::Overloaded { retry_after }, _) if !has_replied => {
+                Failure::TooManyStreams { retry_after }
+            }
+            (RpcError::Malformed(why), NegotiatedEncoding::Names(theirs)) => {
+                Failure::OtherArguments { theirs: theirs.unwrap_or(NO_KEY), why }
+            }
+            (RpcError::Malformed(why), NegotiatedEncoding::OldRelease(_)) => {
+                Failure::OtherArguments { theirs: NO_KEY, why }
+            }
+            (error, _) => Failure::Rpc(error),
+        }
     }
 
     /// Gives the caller the items that the handler sends.
@@ -309,13 +271,13 @@ impl RemoteAttempt {
         payload: &mut dyn ArgsAndReply,
     ) {
         let origin = StreamOrigin {
-            runtime: Some(Arc::clone(&self.runtime)),
+            runtime: Some(Arc::clone(&self.request.runtime)),
             method: plan.method.clone(),
-            node: self.target.clone(),
+            node: self.request.target.clone(),
             path: self.path(),
             began: self.began,
         };
-        let items = OpenedItems::Remote { items, codec: self.encoding.codec() };
+        let items = OpenedItems::Remote { items, codec: self.request.encoding.codec() };
         let idle = plan.streams.and_then(|streams| streams.idle);
         payload.open(&mut Some(OpenedStream { items, origin, idle }));
     }
@@ -329,10 +291,10 @@ impl RemoteAttempt {
     ) -> Result<(), String> {
         let codec = match headers.get(HEADER) == Some(CBOR) {
             true => CallCodec::Cbor,
-            false => self.encoding.codec(),
+            false => self.request.encoding.codec(),
         };
         headers.remove(HEADER);
-        if let Some(history) = self.history.as_ref().filter(|_| self.asks_for_run_time) {
+        if let Some(history) = self.history.as_ref().filter(|_| self.request.asks_for_run_time) {
             let micros = headers.get(RUN_TIME_HEADER).and_then(|micros| micros.parse().ok());
             history.batcher.set_run_time(micros);
             headers.remove(RUN_TIME_HEADER);
@@ -342,21 +304,32 @@ impl RemoteAttempt {
 
     /// The way of the present connection to the node.
     pub(crate) fn path(&self) -> Path {
-        path_to(&self.runtime.mesh, &self.target.id)
+        path_to(&self.request.runtime.mesh, &self.request.target.id)
     }
 
     #[cold]
-    fn failed(&self, kind: AttemptErrorKind, how: (Phase, Outcome, Executed)) -> Box<AttemptError> {
-        let attempt = Attempt::ended(&self.target, self.path(), self.began.elapsed(), how);
-        measures::failed(&self.runtime.name, &attempt.outcome);
-        Box::new(AttemptError { attempt, term: self.term, kind, ours: self.key })
+    fn failed(&self, failure: Failure, plan: &ResolvedOptions) -> Box<FailedAttempt> {
+        let asked = Asked {
+            node: self.request.target.clone(),
+            path: self.path(),
+            elapsed: self.began.elapsed(),
+            term: self.request.term,
+            key: self.request.key,
+            waits: plan.waits(),
+            // A request for samples runs no method.
+            executed: matches!(self.request.encoding, NegotiatedEncoding::Samples(_))
+                .then_some(Executed::No),
+        };
+        let failed = FailedAttempt::new(failure, &asked);
+        measures::failed(&self.request.runtime.name, &failed.attempt.outcome);
+        failed
     }
 
     /// Reports the end of the attempt to the outlier detection.
     fn report_verdict(&mut self, verdict: AttemptVerdict) {
         self.is_over = true;
-        let Self { runtime, target, .. } = &*self;
-        let attempt = self.ended_attempt(self.term.deadline());
+        let RemoteRequest { runtime, target, .. } = &self.request;
+        let attempt = self.ended_attempt(self.request.term.deadline());
         runtime.live.outliers().ended(&runtime.choices, &target.name, attempt, verdict);
     }
 
@@ -373,16 +346,21 @@ impl RemoteAttempt {
     }
 
     fn ended_attempt(&self, deadline: Instant) -> EndedAttempt {
-        EndedAttempt { node: self.target.id, began: self.began, deadline, is_probe: self.is_probe }
+        EndedAttempt {
+            node: self.request.target.id,
+            began: self.began,
+            deadline,
+            is_probe: self.is_probe,
+        }
     }
 }
 
 impl Drop for RemoteAttempt {
     fn drop(&mut self) {
         if !self.is_over {
-            let Self { runtime, target, calling, term, .. } = &*self;
+            let RemoteRequest { runtime, target, term, .. } = &self.request;
             // The node may have extended the deadline.
-            let attempt = self.ended_attempt(calling.deadline().unwrap_or(term.deadline()));
+            let attempt = self.ended_attempt(self.calling.deadline().unwrap_or(term.deadline()));
             runtime.live.outliers().dropped(&runtime.choices, &target.name, attempt);
             self.measure(false);
         }

@@ -6,11 +6,11 @@
 //! a service shows that, not the first call between two nodes. Services that only their own node
 //! can call are left out.
 
-use macula::rpc::HandlerError;
+use macula::rpc::RpcError;
 
 use crate::client::runtime::CallingNodeState;
 use crate::service::codec::CallCodec;
-use crate::service::handler::ExecutionError;
+use crate::service::failure::Failure;
 use crate::service::payload::TypedArgsAndReply;
 use crate::service::served::ServedService;
 
@@ -27,14 +27,14 @@ pub(super) fn is_encoded(runtime: Option<&CallingNodeState>, served: &ServedServ
 /// Fails if they cannot be written or read.
 #[cold]
 #[inline(never)]
-pub(super) fn round_trip_args(values: &mut dyn TypedArgsAndReply) -> Result<(), ExecutionError> {
+pub(super) fn round_trip_args(values: &mut dyn TypedArgsAndReply) -> Result<(), Box<Failure>> {
     if values.args().is_none() {
         return Ok(());
     }
     let written = CallCodec::of_types(values.types()).write_args(values);
     let read = written.and_then(|(codec, args)| codec.read_args(&args, values));
     read.map_err(|why| {
-        HandlerError::Malformed(format!("another node could not read them: {why}")).into()
+        RpcError::Malformed(format!("another node could not read them: {why}")).into()
     })
 }
 
@@ -45,13 +45,13 @@ pub(super) fn round_trip_args(values: &mut dyn TypedArgsAndReply) -> Result<(), 
 /// Fails if it cannot be written or read.
 #[cold]
 #[inline(never)]
-pub(super) fn round_trip_reply(values: &mut dyn TypedArgsAndReply) -> Result<(), ExecutionError> {
+pub(super) fn round_trip_reply(values: &mut dyn TypedArgsAndReply) -> Result<(), Box<Failure>> {
     if values.reply().is_none() {
         return Ok(());
     }
     let written = CallCodec::of_types(values.types()).write_reply(values);
     let read = written.and_then(|(codec, reply)| codec.read_reply(&reply, values));
     read.map_err(|why| {
-        HandlerError::Unwritable(format!("another node could not read it: {why}")).into()
+        RpcError::ReplyUnwritable(format!("another node could not read it: {why}")).into()
     })
 }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::coop::consume_budget;
 
 use self::counts::CastCountGuard;
-use crate::client::attempt::local::LocalAttemptState;
+use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, UnsentCall};
 use crate::client::driver::{UnicastCallDriver, UnicastCallStart};
 use crate::client::error::CallError;
@@ -23,12 +23,12 @@ use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::future::{LocalOrClusterRoute, UnicastCallState};
 use crate::client::method::CalledMethod;
+use crate::client::outside::spawn;
 use crate::client::plan::{CallTimingAndHeaders, ResolvedOptions};
 use crate::client::runtime::CallingNodeState;
 use crate::client::span::{outcome, span_of};
 use crate::service::method::Method;
 use crate::service::payload::{ArgsAndReply, CallValues};
-use crate::service::types::MethodTypesFingerprint;
 
 /// A one-way call of the method `M`: see [`Call::cast`](crate::Call::cast).
 #[must_use = "a call does nothing until it is awaited"]
@@ -61,11 +61,11 @@ fn cast(
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
         consume_budget().await;
-        let (method, types) = (spec.method.clone(), spec.types(&*payload));
+        let method = spec.method.clone();
         let (call, runtime) = match span_of(&mut spec, &mut *payload, "cast") {
-            None => begin(&mut spec, types).await?,
+            None => begin(&mut spec, &mut *payload).await?,
             Some(mut span) => {
-                let begun = span.enter(begin(&mut spec, types)).await;
+                let begun = span.enter(begin(&mut spec, &mut *payload)).await;
                 if begun.is_err() {
                     span.ends(outcome(&begun));
                 }
@@ -86,14 +86,14 @@ type BegunCallAndRuntime = (UnicastCallState<'static>, Option<Arc<CallingNodeSta
 /// reply headers are dropped.
 async fn begin(
     spec: &mut CallSpec<'_>,
-    types: MethodTypesFingerprint,
+    payload: &mut dyn ArgsAndReply,
 ) -> Result<BegunCallAndRuntime, CallError> {
     let (start, may_begin) = CallTimingAndHeaders::of(spec);
-    may_begin?;
+    may_begin.inspect_err(|error| spec.note_failure(error))?;
     let plan = ResolvedOptions {
         cancellation: None,
         metadata: None,
-        ..ResolvedOptions::new(spec, start, types)
+        ..ResolvedOptions::new(spec, start, spec.types(payload))
     };
     let (driver, runtime) = match LocalOrClusterRoute::of(spec) {
         LocalOrClusterRoute::Local { runtime, served, .. } => (
@@ -101,13 +101,15 @@ async fn begin(
                 plan,
                 served.keep(),
                 runtime.cloned(),
-                LocalAttemptState::Start,
+                LocalStart::New(None),
+                payload,
             ),
             runtime,
         ),
         LocalOrClusterRoute::Cluster { runtime, local } => {
             let plan = ResolvedOptions { local, ..plan };
-            let driver = match UnicastCallDriver::begin(runtime, plan, spec.take_pick())? {
+            let begun = UnicastCallDriver::begin(runtime, plan, spec.take_pick());
+            let driver = match begun.inspect_err(|error| spec.note_failure(error))? {
                 UnicastCallStart::Ready(driver) => driver,
                 UnicastCallStart::Searching(search) => search.await?,
             };
@@ -153,7 +155,7 @@ async fn send(
     };
     match runtime {
         Some(runtime) => runtime.background.run(task),
-        None => drop(tokio::spawn(task.boxed())),
+        None => spawn(task.boxed()),
     }
     // The node has been shut down meanwhile, and the task with it.
     has_begun.await.unwrap_or(Err(CallError::Cancelled(AttemptLog::default())))

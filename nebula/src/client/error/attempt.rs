@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use macula::Mesh;
 use macula::identity::NodeId;
+use macula::rpc::STREAMING_CALLS;
 use macula::text::Safe;
 
 use crate::client::reply::NodeRef;
@@ -60,6 +61,12 @@ impl Attempt {
             outcome,
             executed: Executed::No,
         }
+    }
+
+    /// Whether its time was over while it waited for a place.
+    pub(crate) fn was_queued(&self) -> bool {
+        (self.phase, &self.outcome, self.executed)
+            == (Phase::Queue, &Outcome::TimedOut, Executed::No)
     }
 }
 
@@ -134,6 +141,8 @@ pub enum Outcome {
     Unreachable(Box<str>),
     /// The node had no room for one more call.
     Overloaded,
+    /// This node has as many calls with streams to that one as it may, so nothing was sent.
+    TooManyStreams,
     /// The service there takes no calls now: it is paused or drained, or its node is shutting down.
     Draining,
     /// The node does not serve the method (any more).
@@ -184,6 +193,7 @@ impl fmt::Display for Outcome {
         match self {
             Self::Unreachable(why) => write!(f, "unreachable: {}", Safe(why)),
             Self::Overloaded => f.write_str("overloaded"),
+            Self::TooManyStreams => write!(f, "{STREAMING_CALLS} streams to it are open"),
             Self::Draining => f.write_str("takes no calls now"),
             Self::NotServed => f.write_str("does not serve the method"),
             Self::Incompatible => f.write_str("serves another shape of the method"),

@@ -15,6 +15,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
+use macula::rpc::STREAMING_CALLS;
 use macula::text::Safe;
 
 use crate::error::Error;
@@ -252,6 +253,15 @@ impl<E> CallError<E> {
                  allows, so it has ended{}",
                 advice(ran)
             )?,
+            Self::Deadline(log) if log.attempts().last().is_some_and(Attempt::was_queued) => {
+                write!(
+                    f,
+                    "the call waited for a place on {node} until its time was over, and the method {ran}: \
+                 raise `max_concurrent` or add nodes, and see that the calls which have the places do \
+                 not wait for this one{}",
+                    advice(ran)
+                )?
+            }
             Self::Deadline(_) => match log.and_then(AttemptLog::last_name) {
                 Some(_) => write!(
                     f,
@@ -278,6 +288,12 @@ impl<E> CallError<E> {
             Self::Disconnected(_) => {
                 write!(f, "the connection to {node} failed, and the method {ran}{}", advice(ran))?
             }
+            Self::Overloaded { log, .. } if log.ends_with(&Outcome::TooManyStreams) => write!(
+                f,
+                "this node has {STREAMING_CALLS} calls with streams open to {node}, the most between \
+                 two nodes, and the method {ran}: end some of them, or serve it on more nodes{}",
+                advice(ran)
+            )?,
             Self::Overloaded { retry_after, .. } => write!(
                 f,
                 "{node} is overloaded, and the method {ran}: try again in {retry_after:?}{}",

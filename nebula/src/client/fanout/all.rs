@@ -3,7 +3,7 @@ use std::fmt;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{self, Stream, StreamExt};
 
-use super::{FanoutCall, answers};
+use super::{FanoutCall, Machine};
 use crate::client::call_spec::{CallSpec, UnsentCall};
 use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::NoTarget;
@@ -11,7 +11,7 @@ use crate::client::outside::in_runtime;
 use crate::client::reply::Entry;
 use crate::client::reply::replies::Replies;
 use crate::client::span::{CallObservers, observed, span_of, success};
-use crate::client::strategy::all::AllMachine;
+use crate::client::strategy::fanout::FanoutMachine;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::CallValues;
 
@@ -33,16 +33,17 @@ impl<'a, M: Method> All<'a, M> {
         self,
     ) -> impl Stream<Item = Entry<Value<M>, Error<M>>> + Send + Unpin + use<'a, M> {
         let UnsentCall { mut spec, args, input } = self.0;
+        let node = spec.node();
         let started = async move {
             let mut values = CallValues::<M>::new(args, input);
             let mut span = span_of(&mut spec, &mut values, "all");
-            let started = within(&mut span, start(spec, values)).await;
+            let started = within(span.as_mut(), start(spec, values)).await;
             if let (Err(_), Some(span)) = (&started, &mut span) {
                 span.ends(success(&started));
             }
             Some((started.ok()?, span.map(|span| (span, SuccessAndFailureFlags::default()))))
         };
-        stream::once(started)
+        stream::once(in_runtime(node, started))
             .flat_map(|started| match started {
                 Some(running) => stream::unfold(Some(running), step::<M>).flatten().boxed(),
                 None => stream::empty().boxed(),
@@ -71,16 +72,8 @@ async fn make<M: Method>(
     spec: CallSpec<'_>,
     values: CallValues<M>,
 ) -> Result<Replies<Value<M>, Error<M>>, NoTarget> {
-    let (mut machine, mut call) = start(spec, values).await?;
-    while let Some(arrived) = call.next().await {
-        if machine.on_replies(answers::<M>(arrived)).is_some() {
-            break;
-        }
-    }
-    // A call that is decided ignores it.
-    machine.on_deadline();
-    let elapsed = call.started.elapsed();
-    Ok(machine.finish(elapsed, |_, node| call.silent(node, Outcome::Cancelled)))
+    let (machine, call) = start(spec, values).await?;
+    Ok(call.run::<M, _>(machine, None, |all, elapsed, log| all.into_replies(elapsed, log)).await)
 }
 
 impl<M: Method> fmt::Debug for All<'_, M> {
@@ -123,8 +116,7 @@ impl SuccessAndFailureFlags {
     }
 }
 
-type TypedAllMachine<M> = AllMachine<Value<M>, Error<M>>;
-type RunningAllCall<M> = (TypedAllMachine<M>, FanoutCall);
+type RunningAllCall<M> = (Machine<M>, FanoutCall);
 /// A running call with its span.
 type AllCallWithSpan<M> = (RunningAllCall<M>, Option<(CallObservers, SuccessAndFailureFlags)>);
 type ReplyEntryStream<M> = stream::Iter<std::vec::IntoIter<Entry<Value<M>, Error<M>>>>;
@@ -134,7 +126,7 @@ async fn start<M: Method>(
     values: CallValues<M>,
 ) -> Result<RunningAllCall<M>, NoTarget> {
     let call = FanoutCall::begin(spec, Box::new(values), false).await;
-    Ok((AllMachine::new(call.targets.clone(), || call.why.clone())?, call))
+    Ok((FanoutMachine::all(call.targets.clone(), || call.why.clone())?, call))
 }
 
 /// Waits for the next results, and returns the entries that are known then.
@@ -142,26 +134,18 @@ async fn step<M: Method>(
     running: Option<AllCallWithSpan<M>>,
 ) -> Option<(ReplyEntryStream<M>, Option<AllCallWithSpan<M>>)> {
     let ((mut machine, mut call), mut span) = running?;
-    let arrived = match &mut span {
-        None => call.next().await,
-        Some((span, _)) => span.enter(call.next()).await,
-    };
-    let ended = match arrived {
-        Some(arrived) => machine.on_replies(answers::<M>(arrived)).is_some(),
-        None => {
-            machine.on_deadline();
-            true
-        }
-    };
+    let (node, mut any) = (call.runtime.clone(), None);
+    let next = in_runtime(node, call.step::<M>(&mut machine, &mut any));
+    let goes_on = within(span.as_mut().map(|(span, _)| span), next).await;
     let mut entries: Vec<_> = machine.drain().collect();
     if let Some((_, summary)) = &mut span {
         summary.take(&entries);
     }
-    if !ended {
+    if goes_on {
         return Some((stream::iter(entries), Some(((machine, call), span))));
     }
     let elapsed = call.started.elapsed();
-    let rest = machine.finish(elapsed, |_, node| call.silent(node, Outcome::Cancelled));
+    let rest = machine.into_replies(elapsed, |_, node| call.silent(node, Outcome::Cancelled));
     if let Some((span, summary)) = &mut span {
         summary.take(&rest);
         span.ends(summary.outcome());
@@ -170,7 +154,7 @@ async fn step<M: Method>(
     Some((stream::iter(entries), None))
 }
 
-async fn within<T>(span: &mut Option<CallObservers>, made: impl Future<Output = T>) -> T {
+async fn within<T>(span: Option<&mut CallObservers>, made: impl Future<Output = T>) -> T {
     match span {
         None => made.await,
         Some(span) => span.enter(made).await,

@@ -2,14 +2,13 @@ use std::fmt;
 
 use futures_util::future::{BoxFuture, FutureExt};
 
-use super::{FanoutCall, SuccessPredicate, votes};
+use super::{FanoutCall, SuccessPredicate};
 use crate::client::call_spec::{CallSpec, UnsentCall};
-use crate::client::error::attempt::Outcome;
 use crate::client::error::fanout_error::FirstError;
 use crate::client::outside::in_runtime;
 use crate::client::reply::Reply;
 use crate::client::span::{observed, span_of, success};
-use crate::client::strategy::first::FirstMachine;
+use crate::client::strategy::fanout::FanoutMachine;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::CallValues;
 
@@ -53,19 +52,9 @@ async fn make<M: Method>(
     values: CallValues<M>,
     success: Option<SuccessPredicate<'_, M>>,
 ) -> Result<Reply<Value<M>>, FirstError<Value<M>, Error<M>>> {
-    let mut call = FanoutCall::begin(spec, Box::new(values), false).await;
-    let mut machine = FirstMachine::new(call.targets.clone(), || call.why.clone())?;
-    while let Some(arrived) = call.next().await {
-        if machine.on_replies(votes::<M>(arrived, success.as_ref())).is_some() {
-            break;
-        }
-    }
-    // A call that is decided ignores it.
-    machine.on_deadline();
-    let elapsed = call.started.elapsed();
-    let result = machine.finish(elapsed, |_, node| call.silent(node, Outcome::Cancelled));
-    call.decided();
-    result
+    let call = FanoutCall::begin(spec, Box::new(values), false).await;
+    let machine = FanoutMachine::first(call.targets.clone(), || call.why.clone())?;
+    call.run::<M, _>(machine, success, |first, elapsed, log| first.into_first(elapsed, log)).await
 }
 
 impl<M: Method> fmt::Debug for First<'_, M> {

@@ -17,9 +17,9 @@ mod targets;
 use std::any::Any;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::Poll;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::stream::{BoxStream, StreamExt};
@@ -27,16 +27,16 @@ use macula::rpc::Headers;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::attempt::RunningAttempt;
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::fanout::deadlines::OpenAttemptDeadlines;
 use crate::client::fanout::disagreement::VoterTopologyMismatch;
-use crate::client::plan::ResolvedOptions;
+use crate::client::outside::spawn;
 use crate::client::reply::{NodeRef, ReplyTimeAndHeaders};
 use crate::client::runtime::CallingNodeState;
+use crate::client::strategy::fanout::{FanoutMachine, Vote};
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::{CallValues, TypedArgsAndReply};
@@ -52,12 +52,10 @@ type IndexedTargetResult = (usize, Result<(Box<dyn TypedArgsAndReply>, Headers),
 type TimedTargetResult =
     (usize, Result<Box<dyn TypedArgsAndReply>, CallError>, ReplyTimeAndHeaders);
 
-/// Like `TimedTargetResult`, but typed, for the state machines that decide.
-type TypedTargetResult<M> = (usize, Result<Value<M>, CallError<Error<M>>>, ReplyTimeAndHeaders);
+type Machine<M> = FanoutMachine<Value<M>, Error<M>>;
 
-/// Like `TypedTargetResult`, with whether it counts as a success.
-type SuccessFlaggedResult<M> =
-    (usize, Result<Value<M>, CallError<Error<M>>>, ReplyTimeAndHeaders, bool);
+/// Returns the attempts on a target that has not replied.
+type SilentLog<'a> = &'a dyn Fn(usize, &NodeRef) -> AttemptLog;
 
 /// The attempts of one call to several nodes, independent of its types.
 pub(crate) struct FanoutCall {
@@ -85,34 +83,35 @@ pub(crate) struct FanoutCall {
     results: BoxStream<'static, IndexedTargetResult>,
 }
 
-/// The attempt on the target with this index.
-struct TargetAttempt {
-    index: usize,
-    attempt: RunningAttempt,
-    /// Holds the arguments, and then the reply. `None` once the reply was returned.
-    payload: Option<Box<dyn TypedArgsAndReply>>,
-    plan: Arc<ResolvedOptions>,
-}
-
-impl Future for TargetAttempt {
-    type Output = IndexedTargetResult;
-
-    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<IndexedTargetResult> {
-        let Self { index, attempt, payload, plan } = &mut *self;
-        let Some(values) = payload else { return Poll::Pending };
-        let result = ready!(attempt.poll(plan, &mut **values, task));
-        let lost = || CallError::Disconnected(AttemptLog::default());
-        Poll::Ready((
-            *index,
-            match result {
-                Ok(headers) => payload.take().map(|payload| (payload, headers)).ok_or_else(lost),
-                Err(error) => Err(error.into_call_error(&plan.method, AttemptLog::default())),
-            },
-        ))
-    }
-}
-
 impl FanoutCall {
+    /// Passes the next results to the machine. Returns whether the call goes on.
+    // The predicate need not be `Sync`, so it is borrowed mutably over the await.
+    async fn step<M: Method>(
+        &mut self,
+        machine: &mut Machine<M>,
+        success: &mut Option<SuccessPredicate<'_, M>>,
+    ) -> bool {
+        let Some(arrived) = self.next().await else {
+            machine.on_deadline();
+            return false;
+        };
+        machine.on_replies(votes::<M>(arrived, success.as_ref())).is_none()
+    }
+
+    /// Runs the call to its end, and returns what `result` makes of the machine.
+    async fn run<M: Method, T>(
+        mut self,
+        mut machine: Machine<M>,
+        mut success: Option<SuccessPredicate<'_, M>>,
+        result: impl FnOnce(Machine<M>, Duration, SilentLog<'_>) -> T,
+    ) -> T {
+        while self.step::<M>(&mut machine, &mut success).await {}
+        let silent = |_, node: &NodeRef| self.silent(node, Outcome::Cancelled);
+        let result = result(machine, self.started.elapsed(), &silent);
+        self.decided();
+        result
+    }
+
     /// Waits for the next moment at which results arrive, and returns them: one reply, or at a
     /// deadline the results of all attempts that it ends, since the decision must not depend on
     /// their order. `None` when no more can arrive.
@@ -197,36 +196,24 @@ impl FanoutCall {
         let rest = async move { rest.await.unwrap_or_default() };
         match &self.runtime {
             Some(runtime) => runtime.background.run(rest),
-            None => drop(tokio::spawn(rest.boxed())),
+            None => spawn(rest.boxed()),
         }
     }
 }
 
 /// Converts the results into typed replies.
-fn answers<M: Method>(
-    arrived: Vec<TimedTargetResult>,
-) -> impl Iterator<Item = TypedTargetResult<M>> {
-    arrived.into_iter().map(|(index, result, metadata)| {
-        let answer = match result {
-            Err(error) => Err(error.widen()),
-            Ok(payload) => {
-                let payload: Box<dyn Any> = payload;
-                match payload.downcast::<CallValues<M>>() {
-                    Ok(mut values) => values.answer(Ok(())),
-                    Err(_) => Err(CallError::Disconnected(AttemptLog::default())),
-                }
-            }
-        };
-        (index, answer, metadata)
-    })
-}
-
-/// Like `answers`, each with whether it counts as a success.
 fn votes<M: Method>(
     arrived: Vec<TimedTargetResult>,
     success: Option<&SuccessPredicate<'_, M>>,
-) -> impl Iterator<Item = SuccessFlaggedResult<M>> {
-    answers::<M>(arrived).map(move |(index, answer, metadata)| {
+) -> impl Iterator<Item = Vote<Value<M>, Error<M>>> {
+    arrived.into_iter().map(move |(index, result, metadata)| {
+        let answer = result.map_err(CallError::widen).and_then(|payload| {
+            let payload: Box<dyn Any> = payload;
+            match payload.downcast::<CallValues<M>>() {
+                Ok(mut values) => values.answer(Ok(())),
+                Err(_) => Err(CallError::Disconnected(AttemptLog::default())),
+            }
+        });
         let counts = counts::<M>(success, &answer);
         (index, answer, metadata, counts)
     })

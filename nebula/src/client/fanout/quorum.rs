@@ -2,15 +2,14 @@ use std::fmt;
 
 use futures_util::future::{BoxFuture, FutureExt};
 
-use super::{FanoutCall, SuccessPredicate, VoterTopologyMismatch, votes};
+use super::{FanoutCall, SuccessPredicate, VoterTopologyMismatch};
 use crate::client::call_spec::{CallSpec, UnsentCall};
-use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::error::fanout_error::QuorumError;
 use crate::client::outside::in_runtime;
 use crate::client::reply::votes::Votes;
 use crate::client::span::{observed, span_of, success};
-use crate::client::strategy::quorum::QuorumMachine;
+use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::CallValues;
@@ -65,21 +64,8 @@ async fn make<M: Method>(
         Err(QuorumRefusal::NoTarget(why)) => return Err(QuorumError::NoTarget(why)),
         Err(QuorumRefusal::Disagreement(disagreement)) => return Err(disagreement.into()),
     };
-    let mut machine = QuorumMachine::new(call.targets.clone(), required)?;
-    let mut is_decided = false;
-    while let Some(arrived) = call.next().await {
-        is_decided = machine.on_replies(votes::<M>(arrived, success.as_ref())).is_some();
-        if is_decided {
-            break;
-        }
-    }
-    if !is_decided {
-        machine.on_deadline();
-    }
-    let elapsed = call.started.elapsed();
-    let result = machine.finish(elapsed, |_, node| call.silent(node, Outcome::Cancelled));
-    call.decided();
-    result
+    let machine = FanoutMachine::quorum(call.targets.clone(), required)?;
+    call.run::<M, _>(machine, success, |quorum, elapsed, log| quorum.into_votes(elapsed, log)).await
 }
 
 /// The reason why a quorum is refused before any call.

@@ -1,6 +1,6 @@
 //! Finds the targets of a call to several nodes, and starts one attempt on each.
 
-use std::future::ready;
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
 
 use futures_util::FutureExt;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::deadlines::{AttemptDeadline, OpenAttemptDeadlines};
 use super::disagreement::VoterTopologyMismatch;
-use super::{FanoutCall, IndexedTargetResult, TargetAttempt};
+use super::{FanoutCall, IndexedTargetResult};
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::arguments::EncodedArgsCache;
 use crate::client::attempt::remote::AttemptOptions;
@@ -167,14 +167,11 @@ impl FanoutCall {
                 (self.runtime.as_ref(), (&mut args, &mut *payload));
             let mut deadline = AttemptDeadline::Remote(plan.term.deadline(), moved);
             results.push(match RunningAttempt::start(runtime, plan, node, values, options) {
-                Ok(mut attempt) => {
-                    let mut values = payload.empty();
-                    if let RunningAttempt::Local(attempt) = &mut attempt {
-                        deadline = AttemptDeadline::Local(attempt.lease());
-                        std::mem::swap(&mut values, &mut payload);
+                Ok(attempt) => {
+                    if let RunningAttempt::Local(attempt) = &attempt {
+                        deadline = AttemptDeadline::Local(attempt.control().clone());
                     }
-                    let (payload, plan) = (Some(values), Arc::clone(plan));
-                    TargetAttempt { index, attempt, payload, plan }.boxed()
+                    ask(index, attempt, payload.empty(), Arc::clone(plan)).boxed()
                 }
                 Err(reason) => {
                     let unsent = plan.unsent(self.runtime.as_deref(), reason);
@@ -185,4 +182,18 @@ impl FanoutCall {
         }
         Self { deadlines: deadlines.into_iter().collect(), results: results.boxed(), ..self }
     }
+}
+
+/// Runs the attempt on the target with this index. Its reply is stored in `values`.
+async fn ask(
+    index: usize,
+    mut attempt: RunningAttempt,
+    mut values: Box<dyn TypedArgsAndReply>,
+    plan: Arc<ResolvedOptions>,
+) -> IndexedTargetResult {
+    let result = match poll_fn(|task| attempt.poll(&plan, &mut *values, task)).await {
+        Ok(headers) => Ok((values, headers)),
+        Err(failed) => Err(failed.into_call_error(&plan.method, AttemptLog::default())),
+    };
+    (index, result)
 }

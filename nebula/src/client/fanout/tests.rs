@@ -75,8 +75,8 @@ async fn straggler_ends(stragglers: Stragglers, slow: Duration) -> bool {
     let results = stream::select(quick, stream::once(straggler)).boxed();
     let deadline = Instant::now() + Duration::from_secs(5);
     let mut call = FanoutCall { stragglers, ..call([deadline; 2], results) };
-    let arrived: Vec<_> = answers::<Next>(call.next().await.unwrap()).collect();
-    assert!(matches!(arrived[..], [(0, Ok(0), _)]));
+    let arrived: Vec<_> = votes::<Next>(call.next().await.unwrap(), None).collect();
+    assert!(matches!(arrived[..], [(0, Ok(0), ..)]));
     call.decided();
     tokio::time::sleep(Duration::from_secs(10)).await;
     ended.load(SeqCst)

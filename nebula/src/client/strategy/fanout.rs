@@ -1,17 +1,19 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-//! The state that all strategies for several nodes share: the targets and their results.
+//! Decides when a call to several nodes is over, and with which result.
 //!
 //! Promise: a node counts once, however often it is a target and however many results arrive for
 //! it; a failed call never counts as a success; each target has an entry in the end.
 //!
-//! A driver sends one call to each of `targets()`, passes each result with the target's index,
-//! those of one moment together, and stops at the first [`FanoutDecision`]. An attempt whose deadline has
-//! passed is a result like any other, and only the clock of the driver decides when that is.
+//! A driver sends one call to each target, passes each result with the target's index, those of one
+//! moment together, and stops at the first [`FanoutDecision`]. An attempt whose deadline has passed
+//! is a result like any other, and only the clock of the driver decides when that is.
 
 use std::time::Duration;
 
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::candidate_report::{CandidateReport, NoTarget};
+use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::replies::{Replies, RequiredAndActualSuccesses};
 use crate::client::reply::votes::Votes;
 use crate::client::reply::{Entry, NodeRef, Reply, ReplyHeadersByNode, ReplyTimeAndHeaders};
@@ -19,229 +21,191 @@ use crate::client::reply::{Entry, NodeRef, Reply, ReplyHeadersByNode, ReplyTimeA
 /// The result of a call that no later reply can change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum FanoutDecision {
-    /// The strategy has enough replies.
+    /// There are enough replies.
     Reached,
-    /// The strategy cannot get enough replies any more.
+    /// There cannot be enough replies any more.
     CannotReach,
 }
 
-/// The reason why nodes have no result in the end.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum SilenceReason {
-    /// The deadline passed.
-    Deadline,
-    /// The result was decided before they replied.
-    Decided,
-}
+/// The index of a target, its result, when it came, and whether the caller accepts its value.
+pub(crate) type Vote<T, E> = (usize, Result<T, CallError<E>>, ReplyTimeAndHeaders, bool);
 
-/// The targets of one call and the results so far.
+/// The state of `.all()`, `.first()` or `.quorum(..)`.
 #[derive(Debug)]
-pub(crate) struct FanoutProgress<T, E> {
+#[cfg_attr(test, derive(Clone))]
+pub(crate) struct FanoutMachine<T, E> {
     targets: Vec<NodeRef>,
+    /// The number of successes that end the call. `None` waits for all targets.
+    required: Option<usize>,
     answered: Vec<bool>,
     open: usize,
     /// The successes and the other results, each with the target's index and in the order of
     /// arrival.
     successes: Vec<(usize, Reply<T>)>,
     others: Vec<(usize, Entry<T, E>)>,
-    /// The reply headers of both.
     reply_headers: ReplyHeadersByNode,
+    decision: Option<FanoutDecision>,
+    is_late: bool,
 }
 
-impl<T, E> FanoutProgress<T, E> {
+impl<T, E> FanoutMachine<T, E> {
     /// Keeps the first of targets with the same id, in the given order.
-    pub(crate) fn new(targets: Vec<NodeRef>) -> Self {
+    fn new(mut targets: Vec<NodeRef>, required: Option<usize>) -> Self {
         let mut known = std::collections::BTreeSet::new();
-        let targets: Vec<_> = targets
-            .into_iter()
-            .filter(|node| known.insert(node.id) || cfg!(mutant = "node_counts_twice"))
-            .collect();
+        targets.retain(|node| known.insert(node.id) || cfg!(mutant = "node_counts_twice"));
         Self {
             answered: vec![false; targets.len()],
             open: targets.len(),
             targets,
+            required,
             successes: Vec::new(),
             others: Vec::new(),
             reply_headers: ReplyHeadersByNode::default(),
+            decision: None,
+            is_late: false,
         }
     }
 
-    #[cfg(test)]
-    /// The targets; results carry the index in this list.
-    pub(crate) fn targets(&self) -> &[NodeRef] {
-        &self.targets
+    /// Waits for every target. Fails with `why` if there is none.
+    pub(crate) fn all(
+        targets: Vec<NodeRef>,
+        why: impl FnOnce() -> CandidateReport,
+    ) -> Result<Self, NoTarget> {
+        if targets.is_empty() { Err(NoTarget(why())) } else { Ok(Self::new(targets, None)) }
     }
 
-    /// The number of targets that have not replied.
-    pub(crate) fn open(&self) -> usize {
-        self.open
+    /// Waits for one success. Fails with `why` if there is no target.
+    pub(crate) fn first(
+        targets: Vec<NodeRef>,
+        why: impl FnOnce() -> CandidateReport,
+    ) -> Result<Self, FirstError<T, E>> {
+        match targets.is_empty() {
+            true => Err(FirstError::NoTarget(why())),
+            false => Ok(Self::new(targets, Some(1))),
+        }
     }
 
-    /// The number of successes.
-    pub(crate) fn successes(&self) -> usize {
-        self.successes.len()
+    /// Waits for `required` successes. Fails if that is 0, or more than there are targets.
+    pub(crate) fn quorum(
+        targets: Vec<NodeRef>,
+        required: usize,
+    ) -> Result<Self, QuorumError<T, E>> {
+        let machine = Self::new(targets, Some(required));
+        match (1..=machine.open).contains(&required) {
+            true => Ok(machine),
+            false => Err(QuorumError::Unreachable { workers: machine.open, required }),
+        }
     }
 
-    /// The number of calls that failed because a node found the deadline passed before this node
-    /// did.
-    pub(crate) fn late(&self) -> usize {
-        let late = |(_, entry): &&(usize, Entry<T, E>)| {
-            matches!(entry.result, Err(CallError::Deadline(_)))
-        };
-        self.others.iter().filter(late).count()
-    }
-
-    /// Takes a result. `success` is the result of the predicate, which counts for `Ok` only.
-    /// Returns false, without an effect, for a second result of one target or an index out of
-    /// range.
-    pub(crate) fn accept(
+    /// Takes the results of one moment. Enough successes decide at once, failures together. Later
+    /// results of the same target, and all after the decision or the deadline, are ignored.
+    pub(crate) fn on_replies(
         &mut self,
-        index: usize,
-        result: Result<T, CallError<E>>,
-        metadata: ReplyTimeAndHeaders,
-        success: bool,
-    ) -> bool {
+        results: impl IntoIterator<Item = Vote<T, E>>,
+    ) -> Option<FanoutDecision> {
+        if self.decision.is_some() || self.is_late {
+            return None;
+        }
+        let is_reached = results.into_iter().any(|vote| {
+            self.accept(vote);
+            self.required.map_or(self.open == 0, |required| self.successes.len() >= required)
+        });
+        let can_reach = self.successes.len() + self.open >= self.required.unwrap_or(0);
+        self.decision = match is_reached {
+            true => Some(FanoutDecision::Reached),
+            false => (!can_reach).then_some(FanoutDecision::CannotReach),
+        };
+        self.decision
+    }
+
+    fn accept(&mut self, (index, result, metadata, success): Vote<T, E>) {
         let (Some(answered), Some(node)) = (self.answered.get_mut(index), self.targets.get(index))
         else {
-            return false;
+            return;
         };
         if std::mem::replace(answered, true) {
-            return false;
+            return;
         }
         let (node, ReplyTimeAndHeaders { elapsed, headers }) = (node.clone(), metadata);
         self.reply_headers.put(node.id, headers);
         match result {
-            Ok(value) if success => {
+            Ok(value) if success && self.required.is_some() => {
                 self.successes.push((index, Reply { node, value, elapsed }));
             }
             result => self.others.push((index, Entry { node, result, elapsed })),
         }
         self.open -= 1;
-        true
     }
 
-    /// Takes results of one moment, and returns the decision, if there is one: enough successes
-    /// decide at once, failures together.
-    pub(crate) fn decide(
-        &mut self,
-        results: impl IntoIterator<Item = (usize, Result<T, CallError<E>>, ReplyTimeAndHeaders, bool)>,
-        required: usize,
-    ) -> Option<FanoutDecision> {
-        let reached = results.into_iter().any(|(index, result, metadata, success)| {
-            self.accept(index, result, metadata, success) && self.successes() >= required
-        });
-        let can_reach = self.successes() + self.open >= required;
-        match reached {
-            true => Some(FanoutDecision::Reached),
-            false => (!can_reach).then_some(FanoutDecision::CannotReach),
-        }
+    /// The deadline of the whole call has passed. A decision stays.
+    pub(crate) fn on_deadline(&mut self) {
+        self.is_late = true;
     }
 
-    /// Takes out the results that are no successes, in the order of arrival.
-    pub(crate) fn drain_others(&mut self) -> impl Iterator<Item = Entry<T, E>> {
+    /// Takes out the results of `all` so far, in the order of arrival.
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Entry<T, E>> {
         self.others.drain(..).map(|(_, entry)| entry)
     }
 
-    /// Takes out the latest success.
-    pub(crate) fn pop_success(&mut self) -> Option<Reply<T>> {
-        self.successes.pop().map(|(_, reply)| reply)
-    }
-
-    /// Returns the successes and the rest, each in the order of arrival, as votes. `required` is
-    /// the number of successes that were needed.
-    pub(crate) fn votes(self, required: usize) -> Votes<T, E> {
-        let successes = self.successes.into_iter().map(|(_, reply)| reply).collect();
-        let others = self.others.into_iter().map(|(_, entry)| entry).collect();
-        Votes::new(successes, others, required, self.reply_headers)
-    }
-
-    /// Returns one entry per target, in the order of the targets. A silent target gets its attempts
-    /// from `log`; `elapsed` is the time of the whole call. `required` is the number of successes
-    /// that were needed, for strategies that count.
-    pub(crate) fn replies(
+    /// Returns one entry for each target that was not drained, in the order of the targets. A silent
+    /// one is `Deadline`, or `Cancelled` if the decision came first, with its attempts from `log`.
+    /// `elapsed` is the time of the whole call.
+    pub(crate) fn into_replies(
         self,
-        silence: SilenceReason,
         elapsed: Duration,
-        required: Option<usize>,
         mut log: impl FnMut(usize, &NodeRef) -> AttemptLog,
     ) -> Replies<T, E> {
-        let tally = required.map(|required| RequiredAndActualSuccesses {
-            required,
-            successes: self.successes.len(),
-        });
+        let successes = self.successes.len();
+        let tally =
+            self.required.map(|required| RequiredAndActualSuccesses { required, successes });
+        let silence =
+            if self.decision.is_some() { CallError::Cancelled } else { CallError::Deadline };
         let mut entries = self.others;
         entries.extend(self.successes.into_iter().map(|(index, reply)| (index, reply.into())));
         for (index, (node, answered)) in self.targets.into_iter().zip(self.answered).enumerate() {
             if !answered {
-                let log = log(index, &node);
-                let error = match silence {
-                    SilenceReason::Deadline => CallError::Deadline(log),
-                    SilenceReason::Decided => CallError::Cancelled(log),
-                };
-                entries.push((index, Entry { node, result: Err(error), elapsed }));
+                let result = Err(silence(log(index, &node)));
+                entries.push((index, Entry { node, result, elapsed }));
             }
         }
         entries.sort_by_key(|(index, _)| *index);
         let entries = entries.into_iter().map(|(_, entry)| entry).collect();
         Replies::new(entries, tally).with(self.reply_headers)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::client::error::attempt::Executed;
-    use crate::client::error::attempt_log::tests::attempt;
-    use crate::client::reply::tests::node;
-
-    const MS: Duration = Duration::from_millis(1);
-
-    /// For tests that branch from one state.
-    impl<T: Clone, E: Clone> Clone for FanoutProgress<T, E> {
-        fn clone(&self) -> Self {
-            Self {
-                targets: self.targets.clone(),
-                answered: self.answered.clone(),
-                open: self.open,
-                successes: self.successes.clone(),
-                others: self.others.clone(),
-                reply_headers: self.reply_headers.clone(),
-            }
+    /// Returns the success of `first`, or else [the entries](Self::into_replies).
+    pub(crate) fn into_first(
+        mut self,
+        elapsed: Duration,
+        log: impl FnMut(usize, &NodeRef) -> AttemptLog,
+    ) -> Result<Reply<T>, FirstError<T, E>> {
+        match self.successes.pop() {
+            Some((_, reply)) => Ok(reply),
+            None => Err(FirstError::NoSuccess(self.into_replies(elapsed, log))),
         }
     }
 
-    #[test]
-    fn fan_out_lists_a_repeated_target_once() {
-        let fanout = FanoutProgress::<u8, ()>::new(vec![node(1), node(2), node(1)]);
-        assert_eq!(fanout.targets(), [node(1), node(2)]);
-        assert_eq!(fanout.open(), 2);
-    }
-
-    #[test]
-    fn fanout_ignores_a_second_reply_of_a_node() {
-        let mut fanout = FanoutProgress::<u8, ()>::new(vec![node(1), node(2)]);
-        assert!(fanout.accept(1, Err(CallError::Denied(AttemptLog::default())), MS.into(), true));
-        assert!(!fanout.accept(1, Ok(1), MS.into(), true), "second answer");
-        assert!(!fanout.accept(2, Ok(1), MS.into(), true), "not a target");
-        assert_eq!((fanout.open(), fanout.successes()), (1, 0));
-    }
-
-    #[test]
-    fn fan_out_returns_one_entry_for_each_target_in_their_order() {
-        let silent = |silence| {
-            let mut fanout = FanoutProgress::<u8, ()>::new(vec![node(1), node(2), node(3)]);
-            assert!(fanout.accept(2, Ok(3), MS.into(), true));
-            assert!(fanout.accept(0, Ok(1), MS.into(), false));
-            let log =
-                |_: usize, node: &NodeRef| AttemptLog::from(attempt(&node.name, Executed::Unknown));
-            let replies = fanout.replies(silence, 9 * MS, None, log);
-            assert_eq!(replies.ok().collect::<Vec<_>>(), [&1, &3]);
-            let silent = replies.get("n2@h").unwrap().clone();
-            assert_eq!(silent.elapsed, 9 * MS);
-            silent.result.unwrap_err()
-        };
-        let log = || AttemptLog::from(attempt("n2@h", Executed::Unknown));
-        assert_eq!(silent(SilenceReason::Deadline), CallError::Deadline(log()));
-        assert_eq!(silent(SilenceReason::Decided), CallError::Cancelled(log()));
+    /// Returns the votes of a quorum, or else [the entries](Self::into_replies): as `Deadline` if
+    /// the nodes that ran out of time could have made up the quorum.
+    pub(crate) fn into_votes(
+        self,
+        elapsed: Duration,
+        log: impl FnMut(usize, &NodeRef) -> AttemptLog,
+    ) -> Result<Votes<T, E>, QuorumError<T, E>> {
+        let required = self.required.unwrap_or(0);
+        if self.decision == Some(FanoutDecision::Reached) {
+            let successes = self.successes.into_iter().map(|(_, reply)| reply).collect();
+            let others = self.others.into_iter().map(|(_, entry)| entry).collect();
+            return Ok(Votes::new(successes, others, required, self.reply_headers));
+        }
+        // A node that noticed the deadline before this node did counts as late, not as failed.
+        let results = self.others.iter().map(|(_, entry)| &entry.result);
+        let late = results.filter(|result| matches!(result, Err(CallError::Deadline(_)))).count();
+        let could_have = self.successes.len() + self.open + late >= required;
+        let error = if could_have { QuorumError::Deadline } else { QuorumError::NotReached };
+        Err(error(self.into_replies(elapsed, log)))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,10 +1,7 @@
 //! State machines that decide on replies and failures of a call. They are plain values without
 //! clocks.
 
-pub(crate) mod all;
 pub(crate) mod fanout;
-pub(crate) mod first;
-pub(crate) mod quorum;
 pub(crate) mod retry;
 pub(crate) mod threshold;
 

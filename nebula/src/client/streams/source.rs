@@ -8,18 +8,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream};
-use macula::rpc::{DeadlineBudget, Headers, ReplyItems, RpcError};
+use macula::rpc::{DeadlineBudget, ReplyItems, RpcError};
 use tokio::time::Instant;
 
-use crate::client::attempt::error::{AttemptError, AttemptErrorKind, describe, failure_of};
+use crate::client::attempt::failed::{Asked, FailedAttempt};
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
+use crate::client::error::attempt::{Executed, Path};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::method::CalledMethod;
+use crate::client::outside::enter;
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
 use crate::service::codec::CallCodec;
-use crate::service::handler::ExecutionError;
+use crate::service::failure::Failure;
 use crate::service::streams::idle::IdleTimer;
 use crate::service::streams::output::EncodeItems;
 
@@ -40,7 +41,7 @@ pub(crate) enum OpenedItems {
 }
 
 /// A handler in this process that sends items.
-pub(crate) type LocalHandler = BoxFuture<'static, Result<Headers, ExecutionError>>;
+pub(crate) type LocalHandler = BoxFuture<'static, Result<(), Box<Failure>>>;
 
 /// The call that has opened a stream.
 pub(crate) struct StreamOrigin {
@@ -53,24 +54,18 @@ pub(crate) struct StreamOrigin {
 
 impl StreamOrigin {
     /// The error of a stream that ends with this failure. Its method has certainly run.
-    pub(crate) fn failed(&self, failure: RpcError) -> CallError {
-        let (phase, outcome, _) = describe(&failure);
-        self.error(AttemptErrorKind::Failure(failure), phase, outcome)
-    }
-
-    /// The error of a stream with an item that cannot be read here.
-    pub(crate) fn unreadable(&self, reason: String) -> CallError {
-        let outcome = Outcome::Malformed(reason.into());
-        self.error(AttemptErrorKind::Undecodable, Phase::Reply, outcome)
-    }
-
-    fn error(&self, kind: AttemptErrorKind, phase: Phase, outcome: Outcome) -> CallError {
-        let how = (phase, outcome, Executed::Yes);
-        let attempt = Attempt::ended(&self.node, self.path, self.began.elapsed(), how);
-        let ours = self.method.contract().map_or([0; 8], |(_, method)| method.key());
-        let term = DeadlineBudget::fixed(Instant::now());
-        let error = AttemptError { attempt, term, kind, ours };
-        error.into_call_error(&self.method, AttemptLog::default().take(&self.method))
+    fn failed(&self, failure: Failure) -> CallError {
+        let asked = Asked {
+            node: self.node.clone(),
+            path: self.path,
+            elapsed: self.began.elapsed(),
+            term: DeadlineBudget::fixed(Instant::now()),
+            key: self.method.contract().map_or([0; 8], |(_, method)| method.key()),
+            waits: false,
+            executed: Some(Executed::Yes),
+        };
+        let log = AttemptLog::default().take(&self.method);
+        FailedAttempt::new(failure, &asked).into_call_error(&self.method, log)
     }
 }
 
@@ -111,7 +106,7 @@ enum ItemSource<F: ItemFormat> {
 /// A handler in this process, whose last items may not be read yet.
 enum HandlerState {
     Running(LocalHandler),
-    Ended(Result<(), ExecutionError>),
+    Ended(Result<(), Box<Failure>>),
 }
 
 impl<F: ItemFormat> ReadItems<F> {
@@ -136,27 +131,31 @@ impl<F: ItemFormat> ReadItems<F> {
             ItemSource::Over => None,
             ItemSource::Remote { items, codec } => match ready!(items.poll_next(task)) {
                 Ok(item) => item.map(|item| F::read(&item, *codec)),
-                Err(failure) => return Poll::Ready(Some(Err(origin.failed(failure)))),
+                Err(failure) => {
+                    return Poll::Ready(Some(Err(origin.failed(Failure::Rpc(failure)))));
+                }
             },
             ItemSource::Here { items, handler } => {
-                let _entered = origin.runtime.as_ref().and_then(|own| own.enter());
+                let _entered = enter(origin.runtime.as_deref());
                 match ready!(poll_handler::<F>(items, handler, task)) {
                     Ok(item) => item,
                     Err(error) => {
-                        return Poll::Ready(Some(Err(origin.failed(failure_of(error)))));
+                        return Poll::Ready(Some(Err(origin.failed(*error))));
                     }
                 }
             }
         };
-        Poll::Ready(item.map(|item| item.map_err(|reason| origin.unreadable(reason))))
+        Poll::Ready(
+            item.map(|item| item.map_err(|reason| origin.failed(Failure::Undecodable(reason)))),
+        )
     }
 
     /// Resolves when no item has come for too long.
     fn poll_idle(&mut self, task: &mut Context<'_>) -> Poll<CallError> {
-        let _entered = self.origin.runtime.as_ref().and_then(|own| own.enter());
+        let _entered = enter(self.origin.runtime.as_deref());
         // Each item resets the timer.
         ready!(self.idle.poll(0, task));
-        Poll::Ready(self.origin.failed(RpcError::Idle))
+        Poll::Ready(self.origin.failed(Failure::Rpc(RpcError::Idle)))
     }
 }
 
@@ -165,7 +164,7 @@ fn poll_handler<F: ItemFormat>(
     items: &mut F::Here,
     handler: &mut HandlerState,
     task: &mut Context<'_>,
-) -> Poll<Result<Option<ReadItem<F>>, ExecutionError>> {
+) -> Poll<Result<Option<ReadItem<F>>, Box<Failure>>> {
     loop {
         let item = F::poll_here(items, task);
         if let Poll::Ready(Some(item)) = item {
@@ -178,7 +177,7 @@ fn poll_handler<F: ItemFormat>(
                 return Poll::Ready(std::mem::replace(ended, Ok(())).map(|()| None));
             }
             HandlerState::Running(running) => match running.poll_unpin(task) {
-                Poll::Ready(ended) => *handler = HandlerState::Ended(ended.map(drop)),
+                Poll::Ready(ended) => *handler = HandlerState::Ended(ended),
                 Poll::Pending => {
                     return match F::poll_here(items, task) {
                         Poll::Ready(Some(item)) => Poll::Ready(Ok(Some(item))),

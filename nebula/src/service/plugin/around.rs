@@ -8,7 +8,7 @@ use std::panic::resume_unwind;
 use std::pin::Pin;
 use std::task::{self, Poll, ready};
 
-use macula::rpc::{RpcError, StopReason};
+use macula::rpc::StopReason;
 use pin_project_lite::pin_project;
 
 use super::call_state::{PluginCall, Progress};
@@ -18,7 +18,8 @@ use super::finished::Ended;
 use super::inbound::Inbound;
 use super::refusal::Refusal;
 use crate::context::{Context, HandlerReplyHeadersGuard};
-use crate::service::handler::{ErasedHandlerFuture, ExecutionError};
+use crate::service::failure::Failure;
+use crate::service::handler::ErasedHandlerFuture;
 use crate::service::info::MethodInfo;
 use crate::service::payload::TypedArgsAndReply;
 use crate::util::panics::panic_message;
@@ -98,7 +99,7 @@ pub(crate) struct AroundHooksState {
 pub(super) type AroundHooksResult = Result<Result<(), Refusal>, Box<dyn Any + Send>>;
 
 /// The values of a completed call, and its result.
-pub(super) type CallValuesAndResult = (Box<dyn TypedArgsAndReply>, Result<(), ExecutionError>);
+pub(super) type CallValuesAndResult = (Box<dyn TypedArgsAndReply>, Result<(), Box<Failure>>);
 
 pin_project! {
     /// The future of the `around` hooks of a call. It returns the values of the call at its end.
@@ -163,9 +164,9 @@ impl AroundHooksState {
                 self.end.report(Ended::Refused(&refusal), None);
                 // For a caller on another node, who gets this reason instead of the error.
                 self.end.cx.control().set_stop_reason(StopReason::Closing);
-                Err(ExecutionError::ended(RpcError::Aborted))
+                Err(StopReason::Closing.into())
             }
-            Some(refusal) => Err(ExecutionError::refused(refusal, executed)),
+            Some(refusal) => Err(Failure::refused(refusal, executed)),
         };
         self.end.report_result(&ended, &mut *self.values);
         if ended.is_err() {
@@ -180,7 +181,7 @@ impl<F: Future<Output = CallValuesAndResult> + Send> ErasedHandlerFuture for Aro
         self: Pin<&mut Self>,
         task: &mut task::Context<'_>,
         values: &mut dyn TypedArgsAndReply,
-    ) -> Poll<Result<(), ExecutionError>> {
+    ) -> Poll<Result<(), Box<Failure>>> {
         let (mut own, ended) = ready!(self.project().future.poll(task));
         values.swap(&mut *own);
         Poll::Ready(ended)

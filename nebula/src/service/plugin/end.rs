@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::erased::PluginLink;
 use super::finished::{CompletedCall, Ended};
 use crate::context::Context;
-use crate::service::handler::{ErasedHandlerFuture, ExecutionError, ExecutionErrorKind};
+use crate::service::failure::Failure;
+use crate::service::handler::ErasedHandlerFuture;
 use crate::service::info::MethodInfo;
 use crate::service::payload::TypedArgsAndReply;
 use crate::service::serve::Dispatch;
@@ -43,7 +44,7 @@ impl AfterHooksGuard {
         handler: Pin<&mut dyn ErasedHandlerFuture>,
         values: &mut dyn TypedArgsAndReply,
         task: &mut task::Context<'_>,
-    ) -> Poll<Result<(), ExecutionError>> {
+    ) -> Poll<Result<(), Box<Failure>>> {
         match catch_unwind(AssertUnwindSafe(|| handler.poll(task, values))) {
             Ok(polled) => {
                 let ended = ready!(polled);
@@ -62,18 +63,16 @@ impl AfterHooksGuard {
     /// Runs the `after` hooks with the result of the call.
     pub(super) fn report_result(
         &mut self,
-        ended: &Result<(), ExecutionError>,
+        ended: &Result<(), Box<Failure>>,
         values: &mut dyn TypedArgsAndReply,
     ) {
         if self.began.is_none() {
             return;
         }
-        match ended.as_ref().map_err(|error| &*error.0) {
+        match ended.as_ref().map_err(Box::as_ref) {
             Ok(()) if values.is_error() => self.report(Ended::Failed, Some(values)),
             Ok(()) => self.report(Ended::Replied, Some(values)),
-            Err(ExecutionErrorKind::Refused { refusal, .. }) => {
-                self.report(Ended::Refused(refusal), None)
-            }
+            Err(Failure::Refused { refusal, .. }) => self.report(Ended::Refused(refusal), None),
             Err(_) => self.report(Ended::Cancelled, None),
         }
     }

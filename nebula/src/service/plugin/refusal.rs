@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
-use macula::rpc::HandlerError;
+use macula::rpc::{Phase, RpcError};
 use macula::text::Safe;
 
 use crate::status::Status;
@@ -44,19 +44,17 @@ impl Refusal {
         Self::Denied(Status::forbidden(reason))
     }
 
-    /// Converts the refusal for a remote caller. Only a call that has not been executed may be
+    /// Returns the error of the call. Only a call that has not been executed may be
     /// reported as refused.
-    pub(crate) fn into_fault(self, executed: bool) -> HandlerError {
+    pub(crate) fn into_rpc_error(self, executed: bool) -> RpcError {
         match self {
-            Self::Expired if executed => HandlerError::Overran,
-            refusal if executed => HandlerError::Panicked(refusal.message_after_execution()),
-            Self::Denied(status) => HandlerError::Denied(status.to_bytes().into()),
-            Self::Failed(message) => {
-                HandlerError::Denied(plugin_failure(message).to_bytes().into())
-            }
-            Self::Overloaded { retry_after } => HandlerError::Overloaded { retry_after },
-            Self::Unavailable(_) => HandlerError::Draining,
-            Self::Expired => HandlerError::Expired,
+            Self::Expired if executed => RpcError::Overran,
+            refusal if executed => RpcError::Panicked(refusal.message_after_execution()),
+            Self::Denied(status) => RpcError::Denied(status.to_bytes().into()),
+            Self::Failed(message) => RpcError::Denied(plugin_failure(message).to_bytes().into()),
+            Self::Overloaded { retry_after } => RpcError::Overloaded { retry_after },
+            Self::Unavailable(_) => RpcError::Draining,
+            Self::Expired => RpcError::Deadline { phase: Phase::Queue },
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use macula::rpc::RpcError;
 use tokio::time::Instant;
 
 use super::around::AroundHooksState;
@@ -10,7 +11,7 @@ use super::end::{AfterHooksGuard, HookedService};
 use super::erased::PluginLink;
 use super::finished::CompletedCall;
 use crate::context::Context;
-use crate::service::handler::ExecutionError;
+use crate::service::failure::Failure;
 use crate::service::payload::TypedArgsAndReply;
 use crate::service::running::HandlerExecution;
 use crate::service::serve::Dispatch;
@@ -26,9 +27,9 @@ pub(crate) fn begin_with_plugins(
     position: u16,
     mut cx: Context,
     (values, local): (&mut dyn TypedArgsAndReply, bool),
-) -> Result<(), ExecutionError> {
+) -> Result<(), Box<Failure>> {
     let (chain, info) = (served.chain(), served.info());
-    let Some(method) = info.at(position) else { return Err(ExecutionError::unknown()) };
+    let Some(method) = info.at(position) else { return Err(RpcError::UnknownMethod.into()) };
     let mut progress = Progress::new(local && info.is_global());
     let began = chain.has_after_hooks().then(Instant::now);
     let call = PluginCall { values: &mut *values, progress: &mut progress };
@@ -41,7 +42,7 @@ pub(crate) fn begin_with_plugins(
     }
     let mut end = AfterHooksGuard { service: Arc::clone(served) as _, method, cx, began };
     if ends_here {
-        let ended = result.map_err(|refusal| ExecutionError::refused(refusal, false));
+        let ended = result.map_err(|refusal| Failure::refused(refusal, false));
         end.report_result(&ended, values);
         progress.restore_args(values);
         return ended;

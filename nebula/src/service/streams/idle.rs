@@ -1,10 +1,11 @@
 //! Notices when nothing moves on a stream.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
-use tokio::time::{Sleep, sleep};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, Sleep, sleep};
 
 /// Measures for how long nothing has moved.
 #[derive(Debug)]
@@ -12,18 +13,19 @@ pub(crate) struct IdleTimer {
     /// None for any time.
     limit: Option<Duration>,
     timer: Option<Pin<Box<Sleep>>>,
+    is_running: bool,
     /// The progress when the timer began.
     progress: u64,
 }
 
 impl IdleTimer {
     pub(crate) fn new(limit: Option<Duration>) -> Self {
-        Self { limit, timer: None, progress: 0 }
+        Self { limit, timer: None, is_running: false, progress: 0 }
     }
 
     /// Something has moved, or nothing has to.
     pub(crate) fn reset(&mut self) {
-        self.timer = None;
+        self.is_running = false;
     }
 
     /// Resolves when nothing has moved for the whole time. `progress` changes whenever something
@@ -33,6 +35,13 @@ impl IdleTimer {
         if std::mem::replace(&mut self.progress, progress) != progress {
             self.reset();
         }
-        self.timer.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(task)
+        let timer = self.timer.get_or_insert_with(|| Box::pin(sleep(limit)));
+        if !std::mem::replace(&mut self.is_running, true)
+            && let Some(end) = Instant::now().checked_add(limit)
+        {
+            timer.as_mut().reset(end);
+        }
+        // A stream that uses up the budget of its task at every poll cannot hide the end.
+        pin!(unconstrained(timer)).poll(task)
     }
 }

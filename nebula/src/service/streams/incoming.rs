@@ -14,6 +14,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, Stream, StreamExt};
 use macula::rpc::{CallControl, ItemBuffer, ItemReader, ItemsError};
 use tokio::runtime::Handle;
+use tokio::task::coop::poll_proceed;
 use tokio::time::sleep;
 
 use super::input_progress::InputProgress;
@@ -27,6 +28,9 @@ use crate::util::panics::{catch_panic, panic_message};
 /// A handler that reads is dropped at once when its call is over. Who still reads after this time is a task or a
 /// thread of its own.
 const HANDLER_DROP_TIME: Duration = Duration::from_millis(100);
+
+/// So many items count as one operation in the cooperative budget of a task.
+const READS_PER_BUDGET: u8 = 16;
 
 /// A stream that a method takes as an argument: the items that its caller sends.
 ///
@@ -76,6 +80,8 @@ pub struct Incoming<T> {
     calls: Vec<CallWithInput>,
     /// Whether the deadlines of these calls are lifted.
     has_begun: bool,
+    /// The reads since the task was last charged for them.
+    reads: u8,
     /// How the stream has ended.
     ended: Option<Result<(), String>>,
     /// One of the calls is over, and its handler was dropped.
@@ -160,6 +166,7 @@ impl<T: Send + 'static> Incoming<T> {
             items: Some(Box::pin(items)),
             calls: Vec::new(),
             has_begun: false,
+            reads: 0,
             ended: None,
             is_call_over: false,
         }
@@ -206,7 +213,7 @@ impl<T: Send + 'static> Incoming<T> {
     /// [`UnexpectedEof`](io::ErrorKind::UnexpectedEof): the stream is cut off. Its caller has gone, it
     /// has failed, or the method has replied meanwhile. The text has the reason.
     pub async fn try_next(&mut self) -> io::Result<Option<T>> {
-        let item = poll_fn(|task| self.poll_item(task)).await;
+        let item = poll_fn(|task| self.poll_read(task)).await;
         item.transpose().map_err(|reason| io::Error::new(io::ErrorKind::UnexpectedEof, reason))
     }
 
@@ -217,6 +224,16 @@ impl<T: Send + 'static> Incoming<T> {
         self
     }
 
+    /// Like `poll_item`, but lets other tasks run although the caller always has an item ready.
+    fn poll_read(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
+        if self.reads == READS_PER_BUDGET {
+            ready!(poll_proceed(task)).made_progress();
+            self.reads = 0;
+        }
+        self.reads += 1;
+        self.poll_item(task)
+    }
+
     fn poll_item(&mut self, task: &mut Task<'_>) -> Poll<Option<Result<T, String>>> {
         if let Some(ended) = &self.ended {
             return Poll::Ready(ended.clone().err().map(Err));
@@ -224,6 +241,7 @@ impl<T: Send + 'static> Incoming<T> {
         let item = match self.poll_items(task) {
             Poll::Ready(item) => item,
             Poll::Pending => {
+                self.calls.iter().for_each(|call| call.progress.note_wait());
                 ready!(self.poll_over(task));
                 Some(Err("the call has ended before its stream".to_owned()))
             }
@@ -297,7 +315,7 @@ impl<T: Send + 'static> Stream for Incoming<T> {
     type Item = T;
 
     fn poll_next(mut self: Pin<&mut Self>, task: &mut Task<'_>) -> Poll<Option<T>> {
-        let reason = match ready!(self.poll_item(task)) {
+        let reason = match ready!(self.poll_read(task)) {
             Some(Ok(item)) => return Poll::Ready(Some(item)),
             None => return Poll::Ready(None),
             Some(Err(reason)) => reason,

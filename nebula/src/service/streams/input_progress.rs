@@ -1,7 +1,7 @@
 //! How far the input of a call was read: [`InputProgress`].
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::task::Context as Task;
 
 use futures_util::task::AtomicWaker;
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 pub struct InputProgress {
     ended: OnceLock<(Instant, Result<(), String>)>,
     items: AtomicU64,
+    is_awaited: AtomicBool,
     call: AtomicWaker,
 }
 
@@ -36,7 +37,17 @@ impl InputProgress {
         self.ended.get()?.1.as_ref().err().map(String::as_str)
     }
 
+    /// Whether the reader has asked for an item that has not come.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.is_awaited.load(Relaxed)
+    }
+
+    pub(super) fn note_wait(&self) {
+        self.is_awaited.store(true, Relaxed);
+    }
+
     pub(super) fn note_item(&self) {
+        self.is_awaited.store(false, Relaxed);
         self.items.fetch_add(1, Relaxed);
     }
 

@@ -2,23 +2,19 @@
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
-use std::task::{Context as Task, Poll};
+use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
 
 use macula::rpc::{CallControl, HandlerError, Headers, ItemWriter, ItemsError, StopReason};
 
-use super::closing::ClosingWatch;
 use super::idle::IdleTimer;
-use super::input::InputSlot;
 use super::output::{EncodedItems, lock};
+use super::stop::StopRule;
 use crate::service::payload::TypedArgsAndReply;
 use crate::service::running::RunningCall;
 
 /// After so many full buffers, other tasks of the thread have their turn.
 const BUFFERS_PER_TURN: usize = 8;
-
-/// The error of a handler that was stopped for a reason which its [`CallControl`] has.
-const STOPPED: HandlerError = HandlerError::Overran;
 
 /// How a call ends.
 pub(crate) enum StreamedReply {
@@ -33,11 +29,10 @@ pub(crate) struct StreamingCall {
     pub(crate) control: CallControl,
     pub(crate) call: RunningCall,
     pub(crate) values: Box<dyn TypedArgsAndReply>,
-    pub(crate) input: Option<Arc<dyn InputSlot>>,
     pub(crate) items: Arc<Mutex<EncodedItems>>,
     /// The time after which a caller that reads nothing is given up.
     pub(crate) idle: Option<Duration>,
-    pub(crate) closing: ClosingWatch,
+    pub(crate) stop: StopRule,
 }
 
 impl StreamingCall {
@@ -45,9 +40,11 @@ impl StreamingCall {
     pub(crate) async fn run(&mut self) -> Result<StreamedReply, HandlerError> {
         let begun = poll_fn(|task| {
             let polled = self.poll(task);
-            match lock(&self.items).has_begun {
+            let has_begun = lock(&self.items).has_begun;
+            match has_begun {
                 true => Poll::Ready(Ok(polled)),
-                false => polled.map(Err),
+                false if polled.is_ready() => polled.map(Err),
+                false => self.poll_stop(None, task).map(|stopped| Err(Err(stopped))),
             }
         });
         let polled = match begun.await {
@@ -61,19 +58,21 @@ impl StreamingCall {
     }
 
     fn poll(&mut self, task: &mut Task<'_>) -> Poll<Result<Headers, HandlerError>> {
-        let polled = self.call.poll(&mut *self.values, task);
-        let Some(input) = self.input.as_ref().filter(|_| polled.is_pending()) else {
-            return polled.map_err(|error| error.into_fault());
-        };
-        input.progress().wake_at_end(task);
-        let reason = match (input.progress().failure(), input.progress().read_at()) {
-            (Some(reason), _) => StopReason::Input(reason.to_owned()),
-            // A method that has read its input is like any other.
-            (None, None) if self.closing.poll_last(task).is_ready() => StopReason::Closing,
-            _ => return Poll::Pending,
-        };
+        let ended = ready!(self.call.poll(&mut *self.values, task));
+        Poll::Ready(match self.stop.input_failure() {
+            Some(reason) => Err(self.stopped(reason)),
+            None => ended.map_err(|failure| failure.into_handler_error()),
+        })
+    }
+
+    fn poll_stop(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<HandlerError> {
+        self.stop.poll(sent, task).map(|reason| self.stopped(reason))
+    }
+
+    /// Returns the error of a stopped handler, in whose place the caller gets this reason.
+    fn stopped(&self, reason: StopReason) -> HandlerError {
         self.control.set_stop_reason(reason);
-        Poll::Ready(Err(STOPPED))
+        HandlerError::Overran
     }
 
     /// Sends the items of the handler, which has just been polled with this result, and their end. If
@@ -104,18 +103,15 @@ impl StreamingCall {
                         }
                     }
                     Poll::Pending if idle.poll(writer.progress(), task).is_ready() => {
-                        self.control.set_stop_reason(StopReason::Idle);
-                        return Poll::Ready(Err(STOPPED));
+                        return Poll::Ready(Err(self.stopped(StopReason::Idle)));
                     }
                     Poll::Pending => {}
                 }
-                return self.closing.poll(writer.progress(), task).map(|()| {
-                    self.control.set_stop_reason(StopReason::Closing);
-                    Err(STOPPED)
-                });
+                drop(encoded);
+                return self.poll_stop(Some(writer.progress()), task).map(Err);
             }
             task.waker().wake_by_ref();
-            Poll::Pending
+            self.poll_stop(Some(writer.progress()), task).map(Err)
         })
         .await
     }

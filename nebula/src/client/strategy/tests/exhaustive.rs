@@ -13,15 +13,10 @@
 
 use std::fmt::Debug;
 
-use crate::client::error::candidate_report::{CandidateReport, NoTarget};
+use crate::client::error::candidate_report::NoTarget;
 use crate::client::error::fanout_error::{FirstError, QuorumError};
-use crate::client::strategy::all::AllMachine;
 use crate::client::strategy::fanout::FanoutDecision;
-use crate::client::strategy::first::FirstMachine;
-use crate::client::strategy::quorum::QuorumMachine;
-use crate::client::strategy::tests::harness::{
-    All, End, FinalResult, First, Kind, Quorum, ReplyKind, Strategy, nodes,
-};
+use crate::client::strategy::tests::harness::{End, FinalResult, Kind, ReplyKind, Strategy, why};
 
 /// The maximum number of nodes.
 const NODES: usize = 7;
@@ -144,13 +139,13 @@ struct Walk<M> {
 
 impl<M: Model> Walk<M> {
     /// Walks the whole tree, and returns its size.
-    fn all(machine: &impl Strategy, model: M, nodes: usize) -> Points {
+    fn all(machine: &Strategy, model: M, nodes: usize) -> Points {
         let mut walk = Self { model, nodes, arrived: Vec::new(), seen: Points::default() };
         walk.on(machine);
         walk.seen
     }
 
-    fn on<S: Strategy>(&mut self, machine: &S) {
+    fn on(&mut self, machine: &Strategy) {
         self.seen.open += 1;
         let mut over = machine.clone();
         over.deadline();
@@ -185,7 +180,7 @@ impl<M: Model> Walk<M> {
     }
 
     /// Checks that later results are ignored, and that the end is the expected one.
-    fn ends(&self, mut over: impl Strategy) {
+    fn ends(&self, mut over: Strategy) {
         for index in 0..self.nodes {
             assert_eq!(over.on_result(index, ReplyKind::Success, 50), None, "{self:?}");
         }
@@ -232,9 +227,8 @@ fn quorum_matches_the_model_for_up_to_seven_nodes() {
     let mut total = 0;
     for count in 0..=NODES {
         for required in 0..=count + 1 {
-            match QuorumMachine::new(nodes(count), required) {
+            match Strategy::quorum(count, required) {
                 Ok(machine) => {
-                    let machine: Quorum = machine;
                     assert!((1..=count).contains(&required));
                     let seen = Walk::all(&machine, QuorumModel(required), count);
                     assert_eq!(seen, points(count, required, count - required));
@@ -257,11 +251,10 @@ fn quorum_matches_the_model_for_up_to_seven_nodes() {
 
 #[test]
 fn first_matches_the_model_for_up_to_seven_nodes() {
-    let why = || CandidateReport::new("Users", "find");
-    let empty: Result<First, _> = FirstMachine::new(Vec::new(), why);
+    let empty = Strategy::first(0);
     assert!(matches!(empty, Err(FirstError::NoTarget(given)) if given == why()));
     for count in 1..=NODES {
-        let machine: First = FirstMachine::new(nodes(count), why).unwrap();
+        let machine = Strategy::first(count).unwrap();
         let seen = Walk::all(&machine, FirstModel, count);
         assert_eq!(seen, points(count, 1, count - 1));
     }
@@ -269,11 +262,10 @@ fn first_matches_the_model_for_up_to_seven_nodes() {
 
 #[test]
 fn all_matches_the_model_for_up_to_seven_nodes() {
-    let why = || CandidateReport::new("Users", "find");
-    let empty: Result<All, _> = AllMachine::new(Vec::new(), why);
+    let empty = Strategy::all(0);
     assert_eq!(empty.unwrap_err(), NoTarget(why()));
     for count in 1..=NODES {
-        let machine: All = AllMachine::new(nodes(count), why).unwrap();
+        let machine = Strategy::all(count).unwrap();
         let seen = Walk::all(&machine, AllModel, count);
         // Only the last result decides.
         assert_eq!(seen, points(count, count + 1, count));

@@ -6,14 +6,12 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::attempt_log::tests::attempt;
+use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::replies::Replies;
 use crate::client::reply::tests::node;
 use crate::client::reply::{Entry, NodeRef};
-use crate::client::strategy::all::AllMachine;
-use crate::client::strategy::fanout::FanoutDecision;
-use crate::client::strategy::first::FirstMachine;
-use crate::client::strategy::quorum::QuorumMachine;
+use crate::client::strategy::fanout::{FanoutDecision, FanoutMachine};
 
 /// The result of a node that replies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -80,92 +78,89 @@ pub(super) enum Kind {
     Deadline,
 }
 
-/// The interface of a strategy to its driver.
-pub(super) trait Strategy: Clone {
-    fn on_result(&mut self, index: usize, reply: ReplyKind, step: u32) -> Option<FanoutDecision>;
-    fn deadline(&mut self);
-    fn end(self) -> End;
-}
+type Machine = FanoutMachine<usize, usize>;
 
-pub(super) type Quorum = QuorumMachine<usize, usize>;
-pub(super) type First = FirstMachine<usize, usize>;
-pub(super) type All = AllMachine<usize, usize>;
+/// A machine, and the function that reads its end.
+#[derive(Clone, Debug)]
+pub(super) struct Strategy(Machine, fn(Machine) -> End);
 
-impl Strategy for Quorum {
-    fn on_result(&mut self, index: usize, reply: ReplyKind, step: u32) -> Option<FanoutDecision> {
+impl Strategy {
+    pub(super) fn quorum(count: usize, required: usize) -> Result<Self, QuorumError<usize, usize>> {
+        Ok(Self(Machine::quorum(nodes(count), required)?, end_of_quorum))
+    }
+
+    pub(super) fn first(count: usize) -> Result<Self, FirstError<usize, usize>> {
+        Ok(Self(Machine::first(nodes(count), why)?, end_of_first))
+    }
+
+    pub(super) fn all(count: usize) -> Result<Self, NoTarget> {
+        let end = |all: Machine| listed(Kind::All, &all.into_replies(after(END), silent));
+        Ok(Self(Machine::all(nodes(count), why)?, end))
+    }
+
+    pub(super) fn on_result(
+        &mut self,
+        index: usize,
+        reply: ReplyKind,
+        step: u32,
+    ) -> Option<FanoutDecision> {
         let (result, success) = reply.result(index);
-        self.on_reply(index, result, after(step), success)
+        self.0.on_reply(index, result, after(step), success)
     }
 
-    fn deadline(&mut self) {
-        self.on_deadline();
+    pub(super) fn deadline(&mut self) {
+        self.0.on_deadline();
     }
 
-    fn end(self) -> End {
-        match self.finish(after(END), silent) {
-            Ok(votes) => {
-                assert_eq!(votes.successes().len(), votes.required());
-                let said = |(index, shown)| match shown {
-                    FinalResult::Received(reply, step) => (index, reply, step),
-                    other => panic!("a vote of node {index}: {other:?}"),
-                };
-                let successes = votes.successes().iter().map(|reply| {
-                    let (index, reply, step) = said(shown(&Entry::from(reply.clone())));
-                    assert_eq!(reply, ReplyKind::Success);
-                    (index, step)
-                });
-                let failures = votes.failures().iter().map(|entry| {
-                    let (index, reply, step) = said(shown(entry));
-                    assert_ne!(reply, ReplyKind::Success);
-                    (index, step)
-                });
-                End::Votes { successes: successes.collect(), failures: failures.collect() }
-            }
-            Err(QuorumError::NotReached(replies)) => listed(Kind::NotReached, &replies),
-            Err(QuorumError::Deadline(replies)) => listed(Kind::Deadline, &replies),
-            Err(other) => panic!("{other:?} after calls were made"),
-        }
+    pub(super) fn end(self) -> End {
+        self.1(self.0)
     }
 }
 
-impl Strategy for First {
-    fn on_result(&mut self, index: usize, reply: ReplyKind, step: u32) -> Option<FanoutDecision> {
-        let (result, success) = reply.result(index);
-        self.on_reply(index, result, after(step), success)
-    }
+/// The reason why there is no target.
+pub(super) fn why() -> CandidateReport {
+    CandidateReport::new("Users", "find")
+}
 
-    fn deadline(&mut self) {
-        self.on_deadline();
-    }
-
-    fn end(self) -> End {
-        match self.finish(after(END), silent) {
-            Ok(reply) => match shown(&Entry::from(reply)) {
-                (index, FinalResult::Received(ReplyKind::Success, step)) => End::First(index, step),
-                other => panic!("a first success: {other:?}"),
-            },
-            Err(FirstError::NoSuccess(replies)) => listed(Kind::NoSuccess, &replies),
-            Err(other) => panic!("{other:?} after calls were made"),
+fn end_of_quorum(quorum: Machine) -> End {
+    match quorum.into_votes(after(END), silent) {
+        Ok(votes) => {
+            assert_eq!(votes.successes().len(), votes.required());
+            let said = |(index, shown)| match shown {
+                FinalResult::Received(reply, step) => (index, reply, step),
+                other => panic!("a vote of node {index}: {other:?}"),
+            };
+            let successes = votes.successes().iter().map(|reply| {
+                let (index, reply, step) = said(shown(&Entry::from(reply.clone())));
+                assert_eq!(reply, ReplyKind::Success);
+                (index, step)
+            });
+            let failures = votes.failures().iter().map(|entry| {
+                let (index, reply, step) = said(shown(entry));
+                assert_ne!(reply, ReplyKind::Success);
+                (index, step)
+            });
+            End::Votes { successes: successes.collect(), failures: failures.collect() }
         }
+        Err(QuorumError::NotReached(replies)) => listed(Kind::NotReached, &replies),
+        Err(QuorumError::Deadline(replies)) => listed(Kind::Deadline, &replies),
+        Err(other) => panic!("{other:?} after calls were made"),
     }
 }
 
-impl Strategy for All {
-    fn on_result(&mut self, index: usize, reply: ReplyKind, step: u32) -> Option<FanoutDecision> {
-        self.on_reply(index, reply.result(index).0, after(step))
-    }
-
-    fn deadline(&mut self) {
-        self.on_deadline();
-    }
-
-    fn end(self) -> End {
-        listed(Kind::All, &self.finish(after(END), silent))
+fn end_of_first(first: Machine) -> End {
+    match first.into_first(after(END), silent) {
+        Ok(reply) => match shown(&Entry::from(reply)) {
+            (index, FinalResult::Received(ReplyKind::Success, step)) => End::First(index, step),
+            other => panic!("a first success: {other:?}"),
+        },
+        Err(FirstError::NoSuccess(replies)) => listed(Kind::NoSuccess, &replies),
+        Err(other) => panic!("{other:?} after calls were made"),
     }
 }
 
 /// Returns this number of nodes, the id of each of which is its index.
-pub(super) fn nodes(count: usize) -> Vec<NodeRef> {
+fn nodes(count: usize) -> Vec<NodeRef> {
     (0..count).map(|index| node(u8::try_from(index).expect("few nodes"))).collect()
 }
 

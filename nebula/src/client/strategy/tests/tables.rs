@@ -5,15 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::client::error::candidate_report::CandidateReport;
 use crate::client::error::fanout_error::{FirstError, QuorumError};
-use crate::client::strategy::all::AllMachine;
 use crate::client::strategy::fanout::FanoutDecision;
-use crate::client::strategy::first::FirstMachine;
-use crate::client::strategy::quorum::QuorumMachine;
-use crate::client::strategy::tests::harness::{
-    All, End, FinalResult, First, Kind, Quorum, ReplyKind, Strategy, nodes,
-};
+use crate::client::strategy::tests::harness::{End, FinalResult, Kind, ReplyKind, Strategy};
 use crate::client::strategy::threshold::sealed::Required;
 use crate::client::strategy::threshold::{at_least, available_majority, majority};
 
@@ -64,7 +58,7 @@ fn sign(word: ReplyKind) -> char {
 }
 
 /// Runs the events, and returns the end in the notation of the tables.
-fn run(mut machine: impl Strategy, events: &str) -> String {
+fn run(mut machine: Strategy, events: &str) -> String {
     let mut end: Option<String> = None;
     for (event, step) in events.split_whitespace().zip(1..) {
         let decision = match (event, &event.chars().collect::<Vec<_>>()[..]) {
@@ -130,11 +124,9 @@ fn describe(end: End, when: &str) -> String {
 /// Returns the end of one line of a strategy.
 fn end(given: &str) -> String {
     let (strategy, events) = given.split_once(':').unwrap_or_else(|| panic!("no `:`: {given}"));
-    let why = || CandidateReport::new("Users", "find");
     match strategy.split_whitespace().collect::<Vec<_>>()[..] {
         ["quorum", n, need] => {
-            let machine: Result<Quorum, _> =
-                QuorumMachine::new(nodes(number("n", n)), number("need", need));
+            let machine = Strategy::quorum(number("n", n), number("need", need));
             match machine {
                 Ok(machine) => run(machine, events),
                 Err(QuorumError::Unreachable { workers, required }) => {
@@ -145,7 +137,7 @@ fn end(given: &str) -> String {
             }
         }
         ["first", n] => {
-            let machine: Result<First, _> = FirstMachine::new(nodes(number("n", n)), why);
+            let machine = Strategy::first(number("n", n));
             match machine {
                 Ok(machine) => run(machine, events),
                 Err(FirstError::NoTarget(_)) => "no target".to_owned(),
@@ -153,7 +145,7 @@ fn end(given: &str) -> String {
             }
         }
         ["all", n] => {
-            let machine: Result<All, _> = AllMachine::new(nodes(number("n", n)), why);
+            let machine = Strategy::all(number("n", n));
             machine.map_or_else(|_| "no target".to_owned(), |machine| run(machine, events))
         }
         _ => panic!("no strategy: {strategy}"),
@@ -176,7 +168,7 @@ fn needed(given: &str) -> String {
     };
     let (configured, live) = (number("configured", configured), number("live", live));
     let required = threshold.required(configured, live);
-    let reach = match QuorumMachine::<(), ()>::new(nodes(live), required) {
+    let reach = match Strategy::quorum(live, required) {
         Ok(_) => "reachable",
         Err(_) => "unreachable",
     };

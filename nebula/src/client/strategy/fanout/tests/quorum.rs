@@ -1,24 +1,9 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::client::reply::tests::node;
-use crate::client::strategy::tests::{NodeResult, each_order};
 
-const MS: Duration = Duration::from_millis(1);
-
-/// For tests that branch from one state.
-impl<T: Clone, E: Clone> Clone for QuorumMachine<T, E> {
-    fn clone(&self) -> Self {
-        Self { fanout: self.fanout.clone(), required: self.required, end: self.end }
-    }
-}
-
-fn no_log(_: usize, _: &NodeRef) -> AttemptLog {
-    AttemptLog::default()
-}
-
-fn machine(nodes: usize, required: usize) -> QuorumMachine<usize, ()> {
-    QuorumMachine::new((0..nodes as u8).map(node).collect(), required).unwrap()
+fn machine(nodes: usize, required: usize) -> FanoutMachine<usize, ()> {
+    FanoutMachine::quorum((0..nodes as u8).map(node).collect(), required).unwrap()
 }
 
 /// Counts the nodes of `order` with this result.
@@ -53,7 +38,7 @@ fn check(said: &[NodeResult], order: &[usize], required: usize) {
         decided = decided.or(expected.map(|decision| (decision, step)));
     }
     quorum.on_deadline();
-    match (decided, quorum.finish(99 * MS, no_log)) {
+    match (decided, quorum.into_votes(99 * MS, no_log)) {
         (Some((FanoutDecision::Reached, step)), Ok(votes)) => {
             let arrived = &order[..step];
             let of = |what| arrived.iter().copied().filter(move |index| said[*index] == what);
@@ -103,7 +88,7 @@ fn quorum_matches_the_definition_for_up_to_five_nodes_in_every_order() {
 fn unreachable_quorum_is_refused_before_any_call() {
     for (nodes, required) in [(0, 1), (0, 2), (1, 2), (2, 3), (3, 0), (0, 0)] {
         let targets = (0..nodes).map(node).collect();
-        match QuorumMachine::<(), ()>::new(targets, required).unwrap_err() {
+        match FanoutMachine::<(), ()>::quorum(targets, required).unwrap_err() {
             QuorumError::Unreachable { workers, required: needed } => {
                 assert_eq!((workers, needed), (nodes as usize, required));
             }
@@ -114,9 +99,9 @@ fn unreachable_quorum_is_refused_before_any_call() {
 
 #[test]
 fn quorum_counts_a_repeated_node_once() {
-    let quorum = QuorumMachine::<(), ()>::new(vec![node(1), node(2), node(1)], 2).unwrap();
-    assert_eq!(quorum.targets(), [node(1), node(2)]);
-    let refused = QuorumMachine::<(), ()>::new(vec![node(1), node(1), node(1)], 2);
+    let quorum = FanoutMachine::<(), ()>::quorum(vec![node(1), node(2), node(1)], 2).unwrap();
+    assert_eq!(quorum.targets, [node(1), node(2)]);
+    let refused = FanoutMachine::<(), ()>::quorum(vec![node(1), node(1), node(1)], 2);
     assert!(matches!(refused.unwrap_err(), QuorumError::Unreachable { workers: 1, required: 2 }));
 }
 
@@ -127,7 +112,7 @@ fn quorum_is_reached_when_all_live_nodes_are_needed_and_succeed() {
     assert_eq!(quorum.on_reply(2, Ok(2), MS, true), None);
     assert_eq!(quorum.on_reply(0, Ok(0), MS, true), None);
     assert_eq!(quorum.on_reply(1, Ok(1), MS, true), Some(FanoutDecision::Reached));
-    let votes = quorum.finish(MS, no_log).unwrap();
+    let votes = quorum.into_votes(MS, no_log).unwrap();
     assert_eq!(votes.successes().iter().map(|reply| reply.value).collect::<Vec<_>>(), [2, 0, 1]);
 }
 
@@ -138,13 +123,13 @@ fn quorum_error_is_deadline_when_nodes_report_it_before_the_caller_does() {
     let mut quorum = machine(3, 2);
     assert_eq!(quorum.on_reply(0, late(), MS, false), None);
     assert_eq!(quorum.on_reply(1, late(), MS, false), Some(FanoutDecision::CannotReach));
-    assert!(matches!(quorum.finish(MS, no_log), Err(QuorumError::Deadline(_))));
+    assert!(matches!(quorum.into_votes(MS, no_log), Err(QuorumError::Deadline(_))));
 
     let denied = || Err(CallError::Denied(AttemptLog::default()));
     let mut quorum = machine(3, 2);
     assert_eq!(quorum.on_reply(0, denied(), MS, false), None);
     assert_eq!(quorum.on_reply(1, denied(), MS, false), Some(FanoutDecision::CannotReach));
-    assert!(matches!(quorum.finish(MS, no_log), Err(QuorumError::NotReached(_))));
+    assert!(matches!(quorum.into_votes(MS, no_log), Err(QuorumError::NotReached(_))));
 }
 
 #[test]
@@ -152,7 +137,7 @@ fn quorum_ignores_results_after_the_deadline() {
     let mut quorum = machine(1, 1);
     quorum.on_deadline();
     assert_eq!(quorum.on_reply(0, Ok(0), MS, true), None);
-    assert!(matches!(quorum.finish(MS, no_log), Err(QuorumError::Deadline(_))));
+    assert!(matches!(quorum.into_votes(MS, no_log), Err(QuorumError::Deadline(_))));
 }
 
 proptest! {

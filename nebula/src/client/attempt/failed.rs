@@ -1,0 +1,299 @@
+//! What follows from the failure of an attempt: what the log shows, whether the call goes on, and
+//! what its caller gets. [`FailedAttempt::new`] has a row for each cause.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::rpc::{self, DeadlineBudget, RpcError};
+
+use crate::client::error::CallError;
+use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
+use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::candidate_report::CandidateReport;
+use crate::client::method::CalledMethod;
+use crate::client::reply::NodeRef;
+use crate::client::strategy::retry::FailedAttemptRetryInfo as Retry;
+use crate::service::failure::Failure;
+use crate::service::plugin::Refusal;
+use crate::service::signature_key::SignatureKey;
+use crate::status::Status;
+
+/// An attempt that ended without a reply of the method.
+pub(crate) struct FailedAttempt {
+    pub(crate) attempt: Attempt,
+    /// The time that is left to the call for another attempt.
+    pub(crate) term: DeadlineBudget,
+    /// What the retry rule needs to know. `None` if the call ends even if other nodes are left.
+    pub(crate) retry: Option<Retry>,
+    error: MakeError,
+}
+
+/// Creates the error of a call from the log of all its attempts.
+type MakeError = Box<dyn FnOnce(AttemptLog, &CalledMethod) -> CallError + Send>;
+
+/// The circumstances of an attempt that has failed.
+pub(crate) struct Asked {
+    pub(crate) node: NodeRef,
+    pub(crate) path: Path,
+    pub(crate) elapsed: Duration,
+    pub(crate) term: DeadlineBudget,
+    /// The key of the method that was requested.
+    pub(crate) key: [u8; 8],
+    /// The call waits until a node takes it.
+    pub(crate) waits: bool,
+    /// Whether the method ran, if that is known whatever the failure is.
+    pub(crate) executed: Option<Executed>,
+}
+
+impl FailedAttempt {
+    #[cold]
+    pub(crate) fn new(failure: Failure, asked: &Asked) -> Box<Self> {
+        let (phase, executed) = failure.progress();
+        let executed = asked.executed.unwrap_or(executed_of(executed));
+        let phase = match failure {
+            Failure::Unwritable(_) => Phase::Resolve,
+            _ => phase_of(phase),
+        };
+        let (outcome, retry, error) = consequences(failure, executed, asked);
+        let attempt =
+            Attempt::ended(&asked.node, asked.path, asked.elapsed, (phase, outcome, executed));
+        Box::new(Self { attempt, term: asked.term, retry, error })
+    }
+
+    /// Returns the error of a call that ends with this attempt, after the attempts in `log`.
+    pub(crate) fn into_call_error(self, method: &CalledMethod, mut log: AttemptLog) -> CallError {
+        log.push(self.attempt);
+        (self.error)(log, method)
+    }
+}
+
+fn consequences(
+    failure: Failure,
+    executed: Executed,
+    asked: &Asked,
+) -> (Outcome, Option<Retry>, MakeError) {
+    use CallError::{Cancelled, Deadline, Denied, Disconnected, Protocol};
+    use Failure::Rpc;
+
+    let waits = asked.waits;
+    let other_node =
+        Retry { executed, again: false, busy: None, refused: false, waits, lost: false };
+    let any_node = Retry { again: true, ..other_node };
+    // What the service of this process has decided holds for the call.
+    let unless_here = |retry| (asked.path != Path::Local).then_some(retry);
+    let (plain, refused) =
+        (unless_here(other_node), unless_here(Retry { refused: true, ..other_node }));
+    let busy = |after| Some(Retry { busy: Some(after), ..other_node });
+    let incompatible = |theirs| {
+        let (ours, theirs) =
+            (SignatureKey::from_bytes(asked.key), SignatureKey::from_bytes(theirs));
+        with(move |log| CallError::Incompatible { ours, theirs, log })
+    };
+    let too_large = |limit| with(move |log| CallError::TooLarge { limit, log });
+    let overloaded = |retry_after| with(move |log| CallError::Overloaded { retry_after, log });
+    let no_provider = |reason: &str| no_provider(Arc::clone(&asked.node.name), reason.to_owned());
+    match failure {
+        Rpc(RpcError::Unreachable(why)) => {
+            (Outcome::Unreachable(why.into()), Some(any_node), with(Disconnected))
+        }
+        Rpc(parted @ RpcError::Parted { .. }) => {
+            (Outcome::Unreachable(parted.to_string().into()), Some(any_node), with(Disconnected))
+        }
+        Rpc(lost @ (RpcError::Disconnected | RpcError::Silent)) => {
+            let retry = Retry { lost: executed != Executed::No, ..any_node };
+            (Outcome::Reset(lost.to_string().into()), Some(retry), with(Disconnected))
+        }
+        // Like a call whose node died. The node does nothing for it any more, so a call that waits
+        // for a provider goes on waiting.
+        Rpc(RpcError::Aborted) => {
+            let retry = Retry { executed: Executed::Unknown, refused: waits, ..any_node };
+            (Outcome::Stopped, Some(retry), with(Disconnected))
+        }
+
+        Rpc(RpcError::UnknownMethod) => {
+            let retry = Retry { refused: true, ..any_node };
+            (Outcome::NotServed, Some(retry), no_provider("no longer serves it"))
+        }
+        Rpc(RpcError::Draining) => {
+            let retry = Retry { refused: true, ..any_node };
+            (Outcome::Draining, Some(retry), no_provider("takes no calls now"))
+        }
+        Failure::Refused { refusal: Refusal::Unavailable(reason), executed: false } => {
+            let retry = Retry { again: waits, refused: true, ..other_node };
+            (Outcome::Draining, Some(retry), no_provider(&reason))
+        }
+        Failure::Refused { refusal: Refusal::Denied(status), executed: false } => {
+            (Outcome::Denied(Some(status)), None, with(Denied))
+        }
+        Failure::Refused { refusal, executed: ran } => {
+            consequences(Rpc(refusal.into_rpc_error(ran)), executed, asked)
+        }
+        Rpc(RpcError::Denied(why)) => {
+            (Outcome::Denied(Status::from_bytes(&why).ok()), plain, with(Denied))
+        }
+        Rpc(RpcError::Overloaded { retry_after }) => {
+            (Outcome::Overloaded, busy(retry_after), overloaded(retry_after))
+        }
+        Failure::TooManyStreams { retry_after } => {
+            (Outcome::TooManyStreams, busy(retry_after), overloaded(retry_after))
+        }
+
+        Rpc(RpcError::Deadline { .. }) | Failure::Late(..) => {
+            (Outcome::TimedOut, Some(other_node), with(Deadline))
+        }
+        Rpc(RpcError::Overran) => (Outcome::Overran, plain, with(Deadline)),
+        Rpc(RpcError::Idle) => (Outcome::Idle, plain, with(Deadline)),
+        Failure::Cancelled(..) => (Outcome::Cancelled, None, with(Cancelled)),
+        Rpc(RpcError::Panicked(message)) => {
+            let error = with(|log| CallError::Panicked { message: message.into(), log });
+            (Outcome::Panicked, plain, error)
+        }
+
+        Rpc(RpcError::Incompatible { theirs }) => {
+            (Outcome::Incompatible, refused, incompatible(theirs))
+        }
+        Failure::OtherArguments { theirs, why } => {
+            (Outcome::Unreadable(why.into()), refused, incompatible(theirs))
+        }
+        Failure::OtherReplies { theirs, why } => {
+            (Outcome::UnreadableReply(why.into()), refused, incompatible(theirs))
+        }
+        Failure::TooLarge { limit } => (Outcome::RequestTooLarge, None, too_large(limit)),
+        Rpc(RpcError::RequestTooLarge { limit }) => {
+            (Outcome::RequestTooLarge, refused, too_large(limit))
+        }
+        Rpc(RpcError::ReplyTooLarge { limit }) => (Outcome::ReplyTooLarge, plain, too_large(limit)),
+        Failure::Unwritable(why) => (Outcome::Unwritable(why.into()), plain, with(Protocol)),
+        Rpc(RpcError::Malformed(why)) => (Outcome::Unreadable(why.into()), plain, with(Protocol)),
+        Rpc(RpcError::Input(why)) => (Outcome::InputFailed(why.into()), plain, with(Protocol)),
+        Rpc(RpcError::ReplyUnwritable(why)) => {
+            (Outcome::ReplyUnwritable(why.into()), plain, with(Protocol))
+        }
+        // The method finished, and its reply is lost like that of a node which died.
+        Failure::Undecodable(why) => {
+            let retry = Retry { executed: Executed::Unknown, ..other_node };
+            (Outcome::Malformed(why.into()), unless_here(retry), with(Protocol))
+        }
+        Rpc(other) => (Outcome::Reset(other.to_string().into()), plain, with(Disconnected)),
+    }
+}
+
+fn with(error: impl FnOnce(AttemptLog) -> CallError + Send + 'static) -> MakeError {
+    Box::new(|log, _| error(log))
+}
+
+/// The error for a node that does not take the call. It hides no earlier attempt that may have run.
+fn no_provider(node: Arc<str>, reason: String) -> MakeError {
+    Box::new(move |log, method| match log.executed() {
+        Executed::No => {
+            let (service, method) = method.names();
+            let why = CandidateReport::new(service, method).with_attempts(&log);
+            CallError::NoProvider(why.replace_reason(&node, &reason))
+        }
+        Executed::Yes | Executed::Unknown => CallError::Disconnected(log),
+    })
+}
+
+fn executed_of(executed: rpc::Executed) -> Executed {
+    match executed {
+        rpc::Executed::No => Executed::No,
+        rpc::Executed::Yes => Executed::Yes,
+        rpc::Executed::Unknown => Executed::Unknown,
+    }
+}
+
+fn phase_of(phase: rpc::Phase) -> Phase {
+    match phase {
+        rpc::Phase::Dial => Phase::Dial,
+        rpc::Phase::Queue => Phase::Queue,
+        rpc::Phase::Run => Phase::Run,
+        rpc::Phase::Reply => Phase::Reply,
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::any::TypeId;
+
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::client::error::attempt_log::tests::attempt as made;
+    use crate::client::reply::tests::node;
+    use crate::service::info::{MethodInfo, ServiceInfo};
+    use crate::service::method::ClientTypeDescriptor;
+
+    /// An attempt on this node that has failed so.
+    pub(crate) fn failed_on(node: NodeRef, failure: RpcError) -> Box<FailedAttempt> {
+        let asked = Asked {
+            node,
+            path: Path::Direct,
+            elapsed: Duration::ZERO,
+            term: DeadlineBudget::fixed(Instant::now()),
+            key: [1; 8],
+            waits: false,
+            executed: None,
+        };
+        FailedAttempt::new(Failure::Rpc(failure), &asked)
+    }
+
+    fn attempt_error(failure: RpcError) -> Box<FailedAttempt> {
+        failed_on(NodeRef { name: "db@h1".into(), ..node(1) }, failure)
+    }
+
+    fn error(failure: RpcError, before: AttemptLog) -> CallError {
+        const INFO: &MethodInfo = &MethodInfo::new("Users", "find", "()->u8");
+        const SERVICE: &ServiceInfo = &ServiceInfo::new("Users", &[INFO]);
+        const USERS: &ClientTypeDescriptor =
+            &ClientTypeDescriptor { service: SERVICE, client: TypeId::of::<()>() };
+        let method = CalledMethod::Typed(USERS, INFO);
+        attempt_error(failure).into_call_error(&method, before)
+    }
+
+    #[test]
+    fn call_may_be_repeated_when_the_node_held_the_caller_for_dead() {
+        let failure = RpcError::Parted { held_for_dead: true };
+        let error = error(failure.clone(), AttemptLog::default());
+        assert_eq!(error.executed(), Executed::No);
+        let text = format!("{error:#}");
+        assert!(text.contains("the node held this one for dead"), "{text}");
+        assert!(attempt_error(failure).retry.unwrap().again);
+    }
+
+    #[test]
+    fn denial_keeps_its_status() {
+        let status = Status::forbidden("not at night");
+        for (bytes, status, shown) in [
+            (status.to_bytes(), Some(status), "denied: forbidden (403): not at night"),
+            (vec![3, 0xff], None, "denied"),
+        ] {
+            let failure = RpcError::Denied(bytes.into());
+            assert!(
+                !attempt_error(failure.clone()).retry.unwrap().again,
+                "it is for the caller to know"
+            );
+            let error = error(failure, AttemptLog::default());
+            assert!(matches!(error, CallError::Denied(_)));
+            assert_eq!(error.executed(), Executed::No);
+            assert_eq!(error.denial(), status.as_ref());
+            assert_eq!(error.attempts()[0].outcome.to_string(), shown);
+        }
+    }
+
+    #[test]
+    fn error_is_no_provider_when_the_method_was_withdrawn_and_nothing_ran() {
+        let before = |executed| AttemptLog::from(made("db@h2", executed));
+        for (failure, reason) in [
+            (RpcError::UnknownMethod, "no longer serves it"),
+            (RpcError::Draining, "takes no calls now"),
+        ] {
+            let text = format!("{:#}", error(failure.clone(), before(Executed::No)));
+            assert!(text.contains(&format!("\n  db@h1: {reason}")), "{text}");
+            assert!(text.contains("\n  db@h2: unreachable"), "{text}");
+            // An earlier attempt may have run, and the error must show that.
+            let unknown = error(failure, before(Executed::Unknown));
+            assert!(matches!(unknown, CallError::Disconnected(_)));
+            assert_eq!(unknown.executed(), Executed::Unknown);
+        }
+    }
+}

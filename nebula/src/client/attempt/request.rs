@@ -1,0 +1,80 @@
+//! Sends the requests of an attempt on another node: the first one, and again if the types differ.
+
+use std::sync::Arc;
+use std::task::Waker;
+
+use macula::rpc::{DeadlineBudget, DeadlineExtension, Request, ResponseFuture, SentFlag};
+use tokio::time::Instant;
+
+use super::arguments::EncodedArgsCache;
+use super::encoding::NegotiatedEncoding;
+use crate::client::plan::ResolvedOptions;
+use crate::client::reply::NodeRef;
+use crate::client::runtime::CallingNodeState;
+use crate::client::streams::upload;
+use crate::service::codec::RUN_TIME_HEADER;
+use crate::service::payload::ArgsAndReply;
+
+/// What a node is asked, besides the arguments and the options of the call.
+pub(super) struct RemoteRequest {
+    pub(super) runtime: Arc<CallingNodeState>,
+    pub(super) target: NodeRef,
+    pub(super) term: DeadlineBudget,
+    /// The key of the method on that node, as the trait declares it.
+    pub(super) key: [u8; 8],
+    pub(super) encoding: NegotiatedEncoding,
+    pub(super) leaves_if_silent: bool,
+    /// The reply is to have the time that the method ran, if it did not wait.
+    pub(super) asks_for_run_time: bool,
+    /// Shares with other tasks by how much the deadline has moved.
+    pub(super) moved: Option<DeadlineExtension>,
+    /// For a call that can be cancelled.
+    pub(super) sent: Option<SentFlag>,
+}
+
+impl RemoteRequest {
+    /// Sends the request: at once if `now` has the time and the task, else at the first poll. All
+    /// requests are created here.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason as text if the arguments cannot be sent.
+    #[inline]
+    pub(super) fn send(
+        &mut self,
+        plan: &ResolvedOptions,
+        (args, payload): (&mut EncodedArgsCache, &mut dyn ArgsAndReply),
+        keeps_args: bool,
+        now: Option<(Instant, &Waker)>,
+    ) -> Result<ResponseFuture, String> {
+        let missing = plan.missing_args(self.key);
+        let (encoding, body) = self.encoding.encode((args, payload), missing, keeps_args)?;
+        self.encoding = encoding;
+        let mut request = Request {
+            method: plan.method.wire_id(),
+            key: encoding.key(self.key),
+            body,
+            headers: encoding.describe(&plan.headers)?,
+            leave_if_silent: self.leaves_if_silent,
+            term: self.term,
+            moved: self.moved.clone(),
+            sent: self.sent.clone(),
+        };
+        // A call whose headers are full does not ask.
+        self.asks_for_run_time =
+            self.asks_for_run_time && request.headers.insert(RUN_TIME_HEADER, "").is_ok();
+        let (mesh, node) = (&self.runtime.mesh, self.target.id);
+        Ok(match (plan.streams, now) {
+            (None, Some((now, task))) => mesh.call_now(node, request, now, task),
+            (None, None) => mesh.call_to(node, request),
+            (Some(options), _) => {
+                // Samples are requested without the input.
+                let input =
+                    payload.input().filter(|_| !matches!(encoding, NegotiatedEncoding::Samples(_)));
+                let start =
+                    |input| upload::start(input, encoding.codec(), options, &self.runtime.handle);
+                mesh.open_to(node, request, input.map(start))
+            }
+        })
+    }
+}

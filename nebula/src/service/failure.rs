@@ -1,0 +1,100 @@
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+//! The reason why a call has no reply, from the handler or the connection to the caller.
+
+use std::any::Any;
+use std::time::Duration;
+
+use macula::rpc::{Executed, HandlerError, Phase, RpcError, StopReason};
+
+use super::plugin::Refusal;
+use crate::util::panics::panic_message;
+
+/// The reason why one run of a method has no reply. Results have it in a box, so that they stay
+/// small.
+#[derive(Debug)]
+pub(crate) enum Failure {
+    /// In the words of the protocol, also for a service of this process.
+    Rpc(RpcError),
+    /// A plugin refused the call, or refused its reply if the call was `executed`.
+    Refused { refusal: Refusal, executed: bool },
+    /// The deadline of a call within this process has passed.
+    Late(Phase, Executed),
+    /// The caller no longer waits.
+    Cancelled(Phase, Executed),
+    /// The arguments exceed the limit of this node, so they cannot be sent to any node.
+    TooLarge { limit: usize },
+    /// This node has as many calls with streams to that one as it may.
+    TooManyStreams { retry_after: Duration },
+    /// The arguments cannot be encoded, for this reason.
+    Unwritable(String),
+    /// The node cannot read the arguments into its types, which have this key.
+    OtherArguments { theirs: [u8; 8], why: String },
+    /// This node could not read the replies of that one, whose types have this key.
+    OtherReplies { theirs: [u8; 8], why: String },
+    /// The reply cannot be decoded, for this reason.
+    Undecodable(String),
+}
+
+impl Failure {
+    pub(crate) fn refused(refusal: Refusal, executed: bool) -> Box<Self> {
+        Box::new(Self::Refused { refusal, executed })
+    }
+
+    pub(crate) fn panicked(panic: Box<dyn Any + Send>) -> Box<Self> {
+        RpcError::Panicked(panic_message(panic)).into()
+    }
+
+    /// How far the call had come, and whether the method ran.
+    pub(crate) fn progress(&self) -> (Phase, Executed) {
+        match self {
+            Self::Rpc(error) => (error.phase(), error.executed()),
+            Self::Late(phase, executed) | Self::Cancelled(phase, executed) => (*phase, *executed),
+            Self::Refused { executed: true, .. } => (Phase::Run, Executed::Yes),
+            Self::Refused { .. } | Self::OtherArguments { .. } | Self::OtherReplies { .. } => {
+                (Phase::Queue, Executed::No)
+            }
+            Self::TooLarge { .. } | Self::TooManyStreams { .. } | Self::Unwritable(_) => {
+                (Phase::Dial, Executed::No)
+            }
+            Self::Undecodable(_) => (Phase::Reply, Executed::Yes),
+        }
+    }
+
+    /// Converts the failure of a service for a caller on another node.
+    pub(crate) fn into_handler_error(self) -> HandlerError {
+        let error = match self {
+            Self::Rpc(error) => error,
+            Self::Refused { refusal, executed } => refusal.into_rpc_error(executed),
+            other => return HandlerError::Panicked(format!("{other:?}")),
+        };
+        match error {
+            RpcError::UnknownMethod => {
+                HandlerError::Malformed("the service does not have this method after all".into())
+            }
+            RpcError::Malformed(why) => HandlerError::Malformed(why),
+            RpcError::Panicked(why) => HandlerError::Panicked(why),
+            RpcError::Denied(why) => HandlerError::Denied(why),
+            RpcError::Overloaded { retry_after } => HandlerError::Overloaded { retry_after },
+            RpcError::Draining => HandlerError::Draining,
+            RpcError::Deadline { phase: Phase::Queue } => HandlerError::Expired,
+            // The method began and was stopped. Whoever stopped it may have set a `StopReason`.
+            _ => HandlerError::Overran,
+        }
+    }
+}
+
+impl From<RpcError> for Box<Failure> {
+    fn from(error: RpcError) -> Self {
+        Self::new(Failure::Rpc(error))
+    }
+}
+
+impl From<StopReason> for Box<Failure> {
+    fn from(reason: StopReason) -> Self {
+        Self::from(match reason {
+            StopReason::Input(why) => RpcError::Input(why),
+            StopReason::Idle => RpcError::Idle,
+            _ => RpcError::Aborted,
+        })
+    }
+}

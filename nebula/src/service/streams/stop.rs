@@ -1,0 +1,99 @@
+//! Decides when the handler of a call with streams is stopped, for callers here and on other nodes.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context as Task, Poll, ready};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use macula::rpc::StopReason;
+use tokio::time::{Sleep, sleep};
+
+use super::idle::IdleTimer;
+use super::input::InputSlot;
+use crate::service::served::ServedService;
+
+/// A stream that has sent nothing for this time ends when its service closes.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+
+/// The time for which a method that owes its reply may leave its input unread, unless its `idle`
+/// limit is longer.
+const MAX_UNREAD_TIME: Duration = Duration::from_secs(3600);
+
+/// Watches the input of a handler and its service.
+pub(crate) struct StopRule {
+    input: Option<Arc<dyn InputSlot>>,
+    unread: IdleTimer,
+    /// Resolves when the service is closed.
+    closed: BoxFuture<'static, ()>,
+    grace: Duration,
+    /// Runs once the service is closed.
+    last: Option<Pin<Box<Sleep>>>,
+    quiet: IdleTimer,
+}
+
+impl StopRule {
+    /// Creates the rule for a call of the method at this position.
+    pub(crate) fn new(
+        served: &Arc<ServedService>,
+        position: u16,
+        input: Option<Arc<dyn InputSlot>>,
+    ) -> Self {
+        let idle = served.info().at(position).and_then(|method| method.idle_timeout());
+        let (served, grace) = (Arc::clone(served), served.grace());
+        Self {
+            input,
+            unread: IdleTimer::new(idle.max(Some(MAX_UNREAD_TIME))),
+            closed: async move { served.closed().await }.boxed(),
+            grace,
+            last: None,
+            quiet: IdleTimer::new(Some(QUIET_TIME)),
+        }
+    }
+
+    /// Set if the input has failed. That is the end of the call even if the method has returned: it
+    /// may not know that its input is cut off.
+    pub(crate) fn input_failure(&self) -> Option<StopReason> {
+        let reason = self.input.as_ref()?.progress().failure()?;
+        Some(StopReason::Input(reason.to_owned()))
+    }
+
+    /// Resolves when the handler is to be stopped. `sent` is `None` until it has opened its stream,
+    /// and then changes while that moves.
+    pub(crate) fn poll(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<StopReason> {
+        let input = self.input.as_ref().map(|input| input.progress());
+        if let Some(input) = input {
+            input.wake_at_end(task);
+        }
+        if let Some(reason) = self.input_failure() {
+            return Poll::Ready(reason);
+        }
+        if sent.is_none() {
+            // A method that has no input left to read has a deadline, like any other.
+            let Some(input) = input.filter(|input| input.read_at().is_none()) else {
+                return Poll::Pending;
+            };
+            while input.items() > 0 && self.unread.poll(input.items(), task).is_ready() {
+                if !input.is_awaited() {
+                    return Poll::Ready(StopReason::Idle);
+                }
+                self.unread.reset();
+            }
+        }
+        self.poll_closing(sent, task).map(|()| StopReason::Closing)
+    }
+
+    /// Resolves when the stream would keep its service from closing. One that moves may end by itself
+    /// within nine tenths of the grace period. One that waits, for example for news, ends sooner.
+    fn poll_closing(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<()> {
+        if self.last.is_none() {
+            ready!(self.closed.poll_unpin(task));
+        }
+        let last = self.last.get_or_insert_with(|| Box::pin(sleep(self.grace * 9 / 10)));
+        match (last.as_mut().poll(task), sent) {
+            (Poll::Pending, Some(sent)) => self.quiet.poll(sent, task),
+            (last, _) => last,
+        }
+    }
+}
