@@ -18,6 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 mod ends;
 #[path = "streams/limits.rs"]
 mod limits;
+#[path = "streams/table.rs"]
+mod table;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -396,7 +398,7 @@ async fn dropped_stream_stops_its_handler() {
     for (place, files) in &world.clients {
         let mut items = files.stalls().await.unwrap();
         assert_eq!(items.next().await, Some(Ok(1)), "{place}");
-        assert!(timeout(1000 * SECOND, items.next()).await.is_err(), "{place}: it may be silent");
+        assert!(timeout(100 * SECOND, items.next()).await.is_err(), "{place}: it may be silent");
         assert_eq!(world.running.load(SeqCst), 1, "{place}");
         drop(items);
         world.idle().await;

@@ -72,16 +72,17 @@ fn calls_of_all_kinds_work_when_they_are_awaited_outside_of_tokio() {
     let clock = ClockClient::new(&client);
     let own = ClockClient::new(&server);
     block_on(async {
-        // A handler of the own node has a separate task there.
-        assert_eq!(own.spawned().await, Ok(8));
-        assert_eq!(clock.ticks(1).await, Ok(7));
-        assert_eq!(clock.ticks(1).hedge().await, Ok(7));
-        assert_eq!(clock.ticks(1).first().await.unwrap().value, 7);
-        assert_eq!(clock.ticks(1).all().await.unwrap().ok().collect::<Vec<_>>(), [&7]);
-        assert!(clock.ticks(1).quorum(at_least(1)).await.is_ok());
-        clock.ticks(1).cast().await.unwrap();
-        for clock in [&clock, &own] {
-            let mut strikes = clock.strikes(3).await.unwrap();
+        let alone = ClockClient::local(Wall);
+        for clock in [&clock, &own, &alone] {
+            assert_eq!(clock.spawned().await, Ok(8));
+            assert_eq!(clock.ticks(1).await, Ok(7));
+            assert_eq!(clock.ticks(1).hedge().await, Ok(7));
+            assert_eq!(clock.ticks(1).first().await.unwrap().value, 7);
+            assert_eq!(clock.ticks(1).all().await.unwrap().ok().collect::<Vec<_>>(), [&7]);
+            assert_eq!(clock.ticks(1).all().stream().next().await.unwrap().result, Ok(7));
+            assert!(clock.ticks(1).quorum(at_least(1)).await.is_ok());
+            clock.ticks(1).cast().await.unwrap();
+            let mut strikes = clock.strikes(3).idle(Duration::from_secs(60)).await.unwrap();
             while strikes.next().await.transpose().unwrap().is_some() {}
             assert_eq!(clock.count(stream::iter(0..12)).await, Ok(12));
         }

@@ -87,6 +87,82 @@ async fn open_streams_leave_the_places_of_other_methods_free() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stream_beyond_the_limit_between_two_nodes_says_what_is_counted() {
+    let world = world().await;
+    let [(_, files), ..] = &world.clients;
+    let mut open = Vec::new();
+    for _ in 0..512 {
+        open.push(files.stalls().await.unwrap());
+    }
+    let upload = files.sum(stream::iter([Even(2)])).await.unwrap_err();
+    for full in [upload, files.stalls().await.unwrap_err()] {
+        assert!(matches!(full, CallError::Overloaded { .. }), "{full:?}");
+        assert!(full.to_string().contains("512 calls with streams open to"), "{full}");
+        assert_eq!(full.executed(), Executed::No);
+    }
+    assert_eq!(files.size("name".into()).await, Ok(4));
+    open.pop();
+    open.push(files.stalls().await.unwrap());
+}
+
+#[service(global)]
+trait Slow {
+    /// Pauses for so many minutes after each item.
+    #[api]
+    async fn count(&self, minutes: Incoming<u32>) -> usize;
+    #[api(max_concurrent = 1)]
+    async fn sleep(&self, seconds: u32);
+}
+
+struct Sleeper;
+
+impl Slow for Sleeper {
+    async fn count(&self, minutes: Incoming<u32>) -> usize {
+        minutes.then(|minutes| sleep(minutes * 60 * SECOND)).count().await
+    }
+
+    async fn sleep(&self, seconds: u32) {
+        sleep(seconds * SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn upload_ends_when_its_handler_leaves_it_unread_for_an_hour() {
+    let slow = SlowClient::local(Sleeper);
+    assert_eq!(slow.count(stream::iter([59, 59, 0])).await, Ok(3));
+    // The handler may wait for its caller for any time.
+    let rare = stream::iter([0, 3, 0]).then(async |hours| sleep(hours * 3600 * SECOND).await);
+    assert_eq!(slow.count(rare.map(|()| 0)).await, Ok(3));
+    let began = Instant::now();
+    let error = slow.count(stream::iter([0, 600, 0])).await.unwrap_err();
+    assert!(matches!(error, CallError::Deadline(_)), "{error}");
+    assert_eq!((began.elapsed().as_secs(), error.executed()), (3600, Executed::Yes));
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_call_of_another_node_says_that_it_has_not_run() {
+    for (delay, timeout) in [(0, 20), (1, 300), (40, 1000), (150, 5000)] {
+        let [delay, timeout] = [delay, timeout].map(Duration::from_millis);
+        let mut cluster = Cluster::new(9);
+        cluster.everywhere().delay(delay);
+        let server = cluster.node("server").serve(Sleeper).start().await;
+        let caller = cluster.node("caller").start().await;
+        cluster.settle().await;
+        let (own, other) = (SlowClient::new(&server), SlowClient::new(&caller));
+        other.sleep(0).await.unwrap();
+        tokio::spawn(async move { own.sleep(60).timeout(100 * SECOND).await });
+        sleep(SECOND).await;
+        let began = Instant::now();
+        let error = other.sleep(0).timeout(timeout).await.unwrap_err();
+        assert!((timeout * 3 / 4..=timeout).contains(&began.elapsed()), "{:?}", began.elapsed());
+        assert_eq!(error.executed(), Executed::No, "{delay:?}: {error}");
+        assert!(error.to_string().contains("waited for a place on server"), "{error}");
+        let replies = other.sleep(0).timeout(timeout).all().await.unwrap();
+        assert_eq!(replies.failures().next().unwrap().1.executed(), Executed::No, "{delay:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn shutdown_ends_silent_streams_and_lets_others_finish() {
     let mut cluster = Cluster::new(6);
     let server = cluster.node("server").serve(Disk::default()).start().await;
