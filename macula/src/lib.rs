@@ -36,7 +36,10 @@ mod wire;
 
 pub use error::{ServeError, StartError};
 pub use io::Io;
-pub use join::{DEFAULT_PORT, Joining, LocalError, SeedError, Tried, local_realms};
+pub use join::{
+    AddrError, DEFAULT_PORT, Joining, LocalError, SeedError, Tried, local_realms, parse_advertise,
+    parse_listen,
+};
 pub use limits::Limits;
 pub use mesh::{HeldServices, Mesh, MeshBuilder, MethodCalls, PeerPath, Reach, RelayLimits};
 pub use news::{MemberEvent, PeerState, Refusal};

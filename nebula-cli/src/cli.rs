@@ -121,6 +121,7 @@ pub(crate) struct Call {
 pub(crate) struct Dashboard {
     /// The address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7070")]
+    #[arg(value_parser = macula::parse_listen)]
     pub(crate) listen: SocketAddr,
     /// The token that browsers need if they may be on other machines; a random one unless set
     #[arg(long, env = "NEBULA_TOKEN", hide_env_values = true, value_parser = token)]
@@ -131,6 +132,7 @@ pub(crate) struct Dashboard {
 pub(crate) struct Gateway {
     /// The address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
+    #[arg(value_parser = macula::parse_listen)]
     pub(crate) listen: SocketAddr,
     /// A method to offer, such as `Users.find`
     #[arg(long, value_name = "SERVICE.METHOD", value_parser = method)]
@@ -152,9 +154,10 @@ pub(crate) struct Gateway {
 pub(crate) struct Relay {
     /// The UDP address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:9443")]
+    #[arg(value_parser = macula::parse_listen)]
     pub(crate) listen: SocketAddr,
     /// The address at which all nodes reach it, if that is another one
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
     pub(crate) advertise: Option<SocketAddr>,
     /// The most bytes per second that it passes on for one node
     #[arg(long, value_name = "BYTES")]
@@ -223,5 +226,19 @@ mod tests {
         assert_eq!(method("shop.Users.find"), Ok(find("shop.Users")));
         assert!(token("a-B.7_~").is_ok() && token("a&b").is_err() && token("é").is_err());
         assert!(method("find").is_err() && method("Users.").is_err() && method(".find").is_err());
+    }
+
+    #[test]
+    fn address_is_refused_with_a_remedy_when_it_has_no_ip() {
+        for (command, flag, text, remedy) in [
+            ("relay", "--listen", ":7100", "`0.0.0.0:7100`"),
+            ("relay", "--advertise", "relay.example.net:7100", "names are not looked up"),
+            ("gateway", "--listen", "8000", "`127.0.0.1:8000`"),
+            ("dashboard", "--listen", "localhost:3000", "`127.0.0.1:3000`"),
+        ] {
+            let error = Cli::command().try_get_matches_from(["nebula", command, flag, text]);
+            let error = error.unwrap_err().to_string();
+            assert!(error.contains(remedy), "{error}");
+        }
     }
 }

@@ -48,6 +48,9 @@
 //! # drop(service);
 //! ```
 //!
+//! Defaults and [`Patch::of`] are merged as their `Serialize` writes them. A value that would be
+//! lost because its type leaves it out or masks it is refused: [`ConfigError::NotWritten`].
+//!
 //! # Variables
 //!
 //! With the prefix `USERS`, the variable `USERS__RATE_LIMIT__PER_SECOND` sets the key

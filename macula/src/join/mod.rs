@@ -38,6 +38,7 @@ pub(crate) mod list;
 pub(crate) mod local;
 pub(crate) mod local_peers;
 mod lookups;
+mod own_addr;
 mod programs;
 mod progress;
 pub(crate) mod resolve;
@@ -49,6 +50,7 @@ mod table;
 mod tests;
 
 pub use local::{LocalError, local_realms};
+pub use own_addr::{AddrError, parse_advertise, parse_listen};
 pub use progress::{Joining, Tried};
 pub use seed::{DEFAULT_PORT, SeedError};
 

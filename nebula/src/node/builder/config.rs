@@ -14,7 +14,7 @@ use crate::Reach;
 use crate::cluster::Topology;
 use crate::error::Result;
 use crate::service::config::{
-    ConfigCell, ConfigChange, LayerValues, Schema, SectionDefinitions, SectionId, read_file,
+    ConfigCell, ConfigChange, Schema, SectionDefinitions, SectionId, read_layers,
 };
 
 /// The settings that a file or the environment may contain. Absent ones keep the value from the
@@ -25,9 +25,9 @@ struct NodeConfigOverrides {
     tags: Option<FlexibleStringList>,
     realm: Option<String>,
     identity: Option<PathBuf>,
-    #[serde(deserialize_with = "socket_addr")]
+    #[serde(deserialize_with = "listen_addr")]
     listen: Option<SocketAddr>,
-    #[serde(deserialize_with = "socket_addr")]
+    #[serde(deserialize_with = "advertised_addr")]
     advertise: Option<SocketAddr>,
     reach: Option<ReachName>,
     relay: Option<bool>,
@@ -100,16 +100,33 @@ impl<'de> de::Visitor<'de> for FlexibleStringListVisitor {
     }
 }
 
-/// Reads an address, with advice for what people write in its place: `:9443`, `9443` or `host:9443`.
-fn socket_addr<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
-    let Some(text) = Option::<String>::deserialize(from)? else { return Ok(None) };
-    text.parse().map(Some).map_err(|_| {
-        de::Error::custom(
-            "a socket address is an IP address and a port, like `192.0.2.7:9443` or \
-             `[2001:db8::7]:9443`, and names are not looked up; to listen on all addresses, write \
-             `0.0.0.0:9443`",
-        )
-    })
+fn listen_addr<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
+    let text = from.deserialize_str(AddrTextVisitor)?;
+    macula::parse_listen(&text).map(Some).map_err(de::Error::custom)
+}
+
+fn advertised_addr<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::Error> {
+    let text = from.deserialize_str(AddrTextVisitor)?;
+    macula::parse_advertise(&text).map(Some).map_err(de::Error::custom)
+}
+
+/// Takes a number too, so that a port alone gets its advice.
+struct AddrTextVisitor;
+
+impl de::Visitor<'_> for AddrTextVisitor {
+    type Value = String;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string with an IP address and a port")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<String, E> {
+        Ok(text.to_owned())
+    }
+
+    fn visit_i64<E: de::Error>(self, port: i64) -> Result<String, E> {
+        Ok(port.to_string())
+    }
 }
 
 /// A duration, written as in attributes: `500ms`, `2s`, `5m`, `1h`.
@@ -198,12 +215,8 @@ impl NodeSettings {
         let schema = Schema::new(NodeConfigOverrides::default()).section(&SectionId::Service)?;
         let mut changes =
             vec![ConfigChange::Sections(SectionDefinitions::from([(SectionId::Service, schema)]))];
-        if let Some(path) = &self.config_file {
-            changes.push(ConfigChange::Layer(read_file(path)?));
-        }
-        if let Some(prefix) = &self.config_env {
-            changes.push(ConfigChange::Layer(LayerValues::environment(prefix, variables)?));
-        }
+        let (file, prefix) = (self.config_file.as_deref(), self.config_env.as_deref());
+        changes.extend(read_layers(file, prefix, variables)?);
         if let Some(config) =
             ConfigCell::new(changes)?.get::<NodeConfigOverrides>(&SectionId::Service)
         {
@@ -324,7 +337,13 @@ mod tests {
             (refused("name = 'x'", &[]), ["`name`", "line 1", "said in the code"]),
             (
                 refused("", &[("NODE__LISTEN", "9443")]),
-                ["`listen`", "NODE__LISTEN", "socket address"],
+                ["`listen`", "NODE__LISTEN", "`0.0.0.0:9443`"],
+            ),
+            (refused("listen = 7100", &[]), ["`listen`", "line 1", "`0.0.0.0:7100`"]),
+            (refused("advertise = ':7100'", &[]), ["`advertise`", "others reach", ":7100`"]),
+            (
+                refused("", &[("NODE__ADVERTISE", "db-1.internal:7100")]),
+                ["NODE__ADVERTISE", "names are not looked up", "others reach"],
             ),
             (refused("topology = 'none'", &[]), ["none", "", ""]),
         ] {

@@ -139,7 +139,7 @@ fn too_deep(node: &ValueWithOrigin, key: &KeyPath<'_>, depth: usize) -> Option<(
         return Some((key.to_string(), node.origin.clone()));
     }
     match &node.kind {
-        ValueContent::Scalar(_) => None,
+        ValueContent::Scalar(_) | ValueContent::None => None,
         ValueContent::Array(nodes) => nodes
             .iter()
             .enumerate()

@@ -174,6 +174,19 @@ pub enum ConfigError {
         /// The message of the encoder.
         reason: String,
     },
+    /// A value from code would be lost, because its `Serialize` leaves it out or writes a mask in
+    /// its place.
+    #[error(
+        "`{key}` {origin} would be lost, since its type leaves it out or masks it when it is \
+         written: {}",
+        not_written(origin)
+    )]
+    NotWritten {
+        /// The path of the key.
+        key: String,
+        /// The layer of the defaults or of the [`Patch`](super::Patch).
+        origin: Box<Origin>,
+    },
     /// The custom merge of a plugin refused an update.
     #[error("{part} does not take what is {origin}: {reason}")]
     Merge {
@@ -220,6 +233,7 @@ impl ConfigError {
             | Self::Unknown { key, .. }
             | Self::Reserved { key, .. }
             | Self::TooDeep { key, .. }
+            | Self::NotWritten { key, .. }
             | Self::Twice { key, .. } => Some(key),
             _ => None,
         }
@@ -236,6 +250,7 @@ impl ConfigError {
             | Self::Syntax { origin, .. }
             | Self::TooLong { origin }
             | Self::TooDeep { origin, .. }
+            | Self::NotWritten { origin, .. }
             | Self::Merge { origin, .. } => Some(origin),
             _ => None,
         }
@@ -320,6 +335,13 @@ fn hint(close: &Option<String>, what: &str, known: &[String]) -> String {
     match list.is_empty() {
         true => close,
         false => format!("{close} ({what}: {})", list.join(", ")),
+    }
+}
+
+fn not_written(origin: &Origin) -> &'static str {
+    match origin.layer() {
+        Layer::Code => "give it in the file or the environment, or let the type write it",
+        _ => "write the change as text or as a table",
     }
 }
 

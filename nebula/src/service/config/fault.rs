@@ -37,6 +37,8 @@ enum DeserializeErrorKind {
         known: &'static [&'static str],
     },
     Missing(&'static str),
+    /// A field is given by two of its names.
+    Duplicate(&'static str),
     Other(String),
 }
 
@@ -67,6 +69,10 @@ impl DeserializeError {
         Self(Box::new(DeserializeErrorInner { what, location: None }))
     }
 
+    pub(super) fn is_duplicate(&self) -> bool {
+        matches!(self.0.what, DeserializeErrorKind::Duplicate(_))
+    }
+
     /// Sets the location, unless an inner value has already set it.
     pub(super) fn at(mut self, key: &KeyPath<'_>, node: &ValueWithOrigin) -> Self {
         self.0.location.get_or_insert_with(|| ErrorLocation::of(key, node));
@@ -89,7 +95,11 @@ impl DeserializeError {
                 let reason = format!("there is {found} in it where {expected} is expected");
                 ConfigError::Invalid { key, origin, value: shown, reason }
             }
-            DeserializeErrorKind::Expected { expected, .. } => {
+            DeserializeErrorKind::Expected { mut expected, found } => {
+                let is_array = expected == "an array" || expected.starts_with("an array of length");
+                if is_array && !found.starts_with("an array") && origin.variable().is_some() {
+                    expected.push_str(r#", in brackets: `["a", "b"]` or `[1, 2]`"#);
+                }
                 ConfigError::Value { key, origin, value: shown, expected }
             }
             DeserializeErrorKind::Unknown { known } => {
@@ -101,6 +111,10 @@ impl DeserializeError {
             DeserializeErrorKind::Missing(field) => {
                 let key = if key.is_empty() { field.to_owned() } else { format!("{key}.{field}") };
                 ConfigError::Missing { key, reason: None }
+            }
+            DeserializeErrorKind::Duplicate(field) => {
+                let reason = format!("`{field}` is given by two of its names");
+                ConfigError::Invalid { key, origin, value: shown, reason }
             }
             DeserializeErrorKind::Other(_) if secret => {
                 let expected = "another value".to_owned();
@@ -119,6 +133,7 @@ impl fmt::Display for DeserializeError {
             DeserializeErrorKind::Expected { expected, .. } => write!(f, "expected {expected}"),
             DeserializeErrorKind::Unknown { .. } => f.write_str("a key is not known"),
             DeserializeErrorKind::Missing(field) => write!(f, "`{field}` is missing"),
+            DeserializeErrorKind::Duplicate(field) => write!(f, "`{field}` is given twice"),
             DeserializeErrorKind::Other(reason) => f.write_str(reason),
         }
     }
@@ -165,6 +180,10 @@ impl de::Error for DeserializeError {
 
     fn missing_field(field: &'static str) -> Self {
         Self::new(DeserializeErrorKind::Missing(field))
+    }
+
+    fn duplicate_field(field: &'static str) -> Self {
+        Self::new(DeserializeErrorKind::Duplicate(field))
     }
 }
 

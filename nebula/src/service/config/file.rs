@@ -1,5 +1,6 @@
-//! Reads a configuration layer from a file.
+//! Reads the layers that come from outside the program, for nodes and for services.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, absolute};
@@ -8,14 +9,30 @@ use macula::text::decode;
 
 use super::error::ConfigError;
 use super::given::LayerValues;
+use super::state::ConfigChange;
 use super::text::MAX_TEXT;
+
+/// Reads the file and the variables with the prefix, if there are any. This blocks the thread.
+///
+/// # Errors
+///
+/// Those of [`read_file`] and [`LayerValues::environment`].
+pub(crate) fn read_layers(
+    file: Option<&Path>,
+    prefix: Option<&str>,
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<Vec<ConfigChange>, ConfigError> {
+    let file = file.map(read_file).transpose()?;
+    let variables = prefix.map(|prefix| LayerValues::environment(prefix, variables)).transpose()?;
+    Ok(file.into_iter().chain(variables).map(ConfigChange::Layer).collect())
+}
 
 /// Reads a file. This blocks the thread.
 ///
 /// # Errors
 ///
 /// Errors of the file system, text that is not UTF-8, and the errors of [`LayerValues::file`].
-pub(crate) fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
+fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
     let text = || -> io::Result<String> {
         let mut bytes = Vec::new();
         // One more byte than allowed, to detect files that are too long.

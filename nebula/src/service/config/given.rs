@@ -15,6 +15,7 @@ use super::node::{ValueContent, ValueWithOrigin};
 use super::patch::Patch;
 use super::shown::shown;
 use super::text;
+use super::written::Written;
 
 /// The top-level keys that are reserved for the identity of a service.
 pub(super) const RESERVED: [&str; 5] = ["class", "name", "paused", "silent", "version"];
@@ -29,6 +30,8 @@ pub(crate) struct LayerValues {
     /// Whether the values were given with an added plugin, and are removed with it.
     pub(super) added: bool,
     pub(super) parts: BTreeMap<SectionId, ValueWithOrigin>,
+    /// The sections as `Serialize` wrote them, if they come from [`Patch::of`].
+    pub(super) written: Vec<(SectionId, Written)>,
 }
 
 impl LayerValues {
@@ -62,7 +65,7 @@ impl LayerValues {
     ///
     /// As for [`file`](Self::file).
     pub(crate) fn start(patch: Patch) -> Result<Self, ConfigError> {
-        Self::split(Layer::Start, patch.into_node(Layer::Start)?)
+        Self::of_patch(Layer::Start, patch)
     }
 
     /// Converts an update at run time, which is applied after earlier ones.
@@ -71,7 +74,7 @@ impl LayerValues {
     ///
     /// As for [`file`](Self::file).
     pub(crate) fn runtime(patch: Patch) -> Result<Self, ConfigError> {
-        Self::split(Layer::Runtime, patch.into_node(Layer::Runtime)?)
+        Self::of_patch(Layer::Runtime, patch)
     }
 
     /// Converts the values that are given with an added plugin, without the enclosing tables.
@@ -80,10 +83,22 @@ impl LayerValues {
     ///
     /// As for [`file`](Self::file).
     pub(crate) fn plugin(name: &Arc<str>, patch: Patch) -> Result<Self, ConfigError> {
-        let layer = Layer::Start;
-        let node = patch.into_node(layer)?;
-        let parts = BTreeMap::from([(SectionId::Plugin(name.clone()), node)]);
-        Ok(Self { layer, added: true, parts })
+        let (layer, part) = (Layer::Start, SectionId::Plugin(name.clone()));
+        let written = Vec::from_iter(patch.written().map(|all| (part.clone(), all.clone())));
+        let parts = BTreeMap::from([(part, patch.into_node(layer)?)]);
+        Ok(Self { layer, added: true, parts, written })
+    }
+
+    fn of_patch(layer: Layer, patch: Patch) -> Result<Self, ConfigError> {
+        let mut written = Vec::new();
+        if let Some(all) = patch.written() {
+            written.push((SectionId::Service, all.clone()));
+            if let Some(Written::Table { entries, .. }) = all.get(PLUGINS) {
+                let part = |name: &str| SectionId::Plugin(name.into());
+                written.extend(entries.iter().map(|(name, it)| (part(name), it.clone())));
+            }
+        }
+        Ok(Self { written, ..Self::split(layer, patch.into_node(layer)?)? })
     }
 
     /// Returns the plugins that the program itself sets values for, with the origins. Files and the
@@ -123,7 +138,7 @@ impl LayerValues {
                 parts.insert(SectionId::Service, node);
             }
         }
-        Ok(Self { layer, added: false, parts })
+        Ok(Self { layer, added: false, parts, written: Vec::new() })
     }
 }
 

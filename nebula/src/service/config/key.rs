@@ -18,7 +18,34 @@ pub(super) enum KeyPath<'a> {
     Index(&'a KeyPath<'a>, usize),
 }
 
+/// One part of a path that is stored.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Step {
+    Field(String),
+    Index(usize),
+}
+
 impl KeyPath<'_> {
+    pub(super) fn steps(&self) -> Vec<Step> {
+        let (parent, step) = match *self {
+            Self::Top => return Vec::new(),
+            Self::Field(parent, name) => (parent, Step::Field(name.to_owned())),
+            Self::Index(parent, index) => (parent, Step::Index(index)),
+        };
+        let mut steps = parent.steps();
+        steps.push(step);
+        steps
+    }
+
+    /// Returns this path with more steps, as text.
+    pub(super) fn join(&self, steps: &[Step]) -> String {
+        match steps {
+            [] => self.to_string(),
+            [Step::Field(name), rest @ ..] => self.field(name).join(rest),
+            [Step::Index(index), rest @ ..] => self.index(*index).join(rest),
+        }
+    }
+
     pub(super) fn field<'a>(&'a self, name: &'a str) -> KeyPath<'a> {
         KeyPath::Field(self, name)
     }

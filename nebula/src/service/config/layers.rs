@@ -68,7 +68,7 @@ impl OverrideLayers {
         given: LayerValues,
         sections: &SectionDefinitions,
     ) -> Result<(), ConfigError> {
-        let LayerValues { layer, added, parts } = given;
+        let LayerValues { layer, added, parts, .. } = given;
         if layer != Layer::Runtime && !added {
             self.given.insert(layer, parts);
             return Ok(());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use toml::{Table, Value};
 
-use super::key::KeyPath;
+use super::key::{KeyPath, Step};
 use super::layer::Origin;
 
 /// The maximum nesting depth of tables and arrays.
@@ -35,6 +35,8 @@ pub(super) enum ValueContent {
     Scalar(Value),
     Array(Vec<ValueWithOrigin>),
     Table(BTreeMap<String, ValueWithOrigin>),
+    /// An `Option` without a value. No layer has it: it is only put in for the reader.
+    None,
 }
 
 /// A limit that a configuration exceeds.
@@ -64,7 +66,7 @@ impl ValueWithOrigin {
         match &self.kind {
             ValueContent::Scalar(value) => value.clone(),
             ValueContent::Array(nodes) => Value::Array(nodes.iter().map(Self::to_value).collect()),
-            ValueContent::Table(_) => Value::Table(self.to_table()),
+            ValueContent::Table(_) | ValueContent::None => Value::Table(self.to_table()),
         }
     }
 
@@ -81,7 +83,7 @@ impl ValueWithOrigin {
     /// Returns the number of values, including this one.
     pub(super) fn count(&self) -> usize {
         1 + match &self.kind {
-            ValueContent::Scalar(_) => 0,
+            ValueContent::Scalar(_) | ValueContent::None => 0,
             ValueContent::Array(nodes) => nodes.iter().map(Self::count).sum(),
             ValueContent::Table(nodes) => nodes.values().map(Self::count).sum(),
         }
@@ -107,6 +109,26 @@ impl ValueWithOrigin {
                 _ => None,
             })
         })
+    }
+
+    /// Sets the value at a path. Does nothing if there is no table or element for it.
+    pub(super) fn put(&mut self, path: &[Step], kind: ValueContent) {
+        let Some((step, rest)) = path.split_first() else {
+            *self = Self::new(kind, self.origin.clone());
+            return;
+        };
+        let next = match (step, &mut self.kind) {
+            (Step::Field(name), ValueContent::Table(nodes)) if rest.is_empty() => {
+                nodes.insert(name.clone(), Self::new(kind, self.origin.clone()));
+                return;
+            }
+            (Step::Field(name), ValueContent::Table(nodes)) => nodes.get_mut(name),
+            (Step::Index(index), ValueContent::Array(nodes)) => nodes.get_mut(*index),
+            _ => None,
+        };
+        if let Some(next) = next {
+            next.put(rest, kind);
+        }
     }
 
     /// Returns whether both values are equal for readers. Origins are ignored.
@@ -172,6 +194,12 @@ impl ValueWithOrigin {
                 let of = |known: Option<&'a Self>| known.and_then(|known| known.get(name));
                 node.attribute(of(current), of(update));
             }
+        }
+        if let (ValueContent::Array(nodes), Some(ValueContent::Array(known))) =
+            (&mut self.kind, current.map(|current| &current.kind))
+        {
+            let kept = nodes.iter_mut().zip(known).filter(|(node, known)| node.same_kind(known));
+            kept.for_each(|(node, known)| node.clone_from(known));
         }
     }
 }

@@ -11,7 +11,8 @@ use super::error::ConfigError;
 use super::layer::{Layer, Origin};
 use super::node::ValueWithOrigin;
 use super::text;
-use super::to_table::to_table;
+use super::to_table::serialize;
+use super::written::Written;
 
 /// Values that override a part of a configuration: a TOML text, a [`Table`], or any value that
 /// serde can serialize as a table.
@@ -44,26 +45,39 @@ pub struct Patch(PatchContent);
 enum PatchContent {
     Text(String),
     Table(Table),
+    Written(Written),
 }
 
 impl Patch {
     /// Creates a patch from a struct or a map. Fields that are `None` are omitted.
+    ///
+    /// If the type of the configuration leaves out another value or masks it, as with
+    /// `skip_serializing`, the change is refused with the name of that field.
     ///
     /// # Errors
     ///
     /// Values without a representation in TOML: anything except a table with string keys, integers
     /// over `i64::MAX`, and `None` in an array.
     pub fn of(value: &impl Serialize) -> Result<Self, ConfigError> {
-        let table = to_table(value).map_err(|error| ConfigError::Unwritable {
+        let written = serialize(value).map_err(|error| ConfigError::Unwritable {
             what: "the patch of a configuration".to_owned(),
             reason: error.to_string(),
         })?;
-        Ok(Self(PatchContent::Table(table)))
+        Ok(Self(PatchContent::Written(written)))
+    }
+
+    /// Returns what `Serialize` wrote, if the patch was made that way.
+    pub(super) fn written(&self) -> Option<&Written> {
+        match &self.0 {
+            PatchContent::Written(written) => Some(written),
+            _ => None,
+        }
     }
 
     pub(super) fn into_node(self, layer: Layer) -> Result<ValueWithOrigin, ConfigError> {
         match self.0 {
             PatchContent::Text(text) => text::parse(&text, &|line| Origin::in_text(layer, line)),
+            PatchContent::Written(written) => Self::from(written.to_table()).into_node(layer),
             PatchContent::Table(table) => {
                 let origin = Origin::whole(layer);
                 ValueWithOrigin::from_value(table.into(), &origin)

@@ -9,8 +9,11 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::any::type_name;
 use std::cell::RefCell;
-use std::collections::btree_map;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::fmt::Debug;
+use std::mem::discriminant;
 
 use serde::de::value::{MapDeserializer, StrDeserializer};
 use serde::de::{
@@ -22,7 +25,7 @@ use toml::Value;
 
 use super::error::ConfigError;
 use super::fault::DeserializeError;
-use super::key::KeyPath;
+use super::key::{KeyPath, Step};
 use super::node::{ValueContent, ValueWithOrigin};
 use super::unused::{UnusedKey, UnusedKeyCollector};
 
@@ -31,17 +34,43 @@ pub(super) fn read<C: DeserializeOwned>(
     node: &ValueWithOrigin,
     key: &KeyPath<'_>,
 ) -> Result<(C, Vec<UnusedKey>), ConfigError> {
-    let unused = RefCell::new(UnusedKeyCollector::default());
-    let reader = ValueDeserializer { node, key, unused: &unused, siblings: &[] };
-    let value = C::deserialize(reader).map_err(|fault| fault.into_error(key, node))?;
-    Ok((value, unused.into_inner().into_keys()))
+    let (value, notes) = read_with_notes(node, key);
+    Ok((value.map_err(|fault| fault.into_error(key, node))?, notes.unused.into_keys()))
+}
+
+pub(super) fn read_with_notes<C: DeserializeOwned>(
+    node: &ValueWithOrigin,
+    key: &KeyPath<'_>,
+) -> (Result<C, DeserializeError>, ReadNotes) {
+    let notes = RefCell::default();
+    let value = C::deserialize(ValueDeserializer { node, key, notes: &notes, siblings: &[] });
+    (value, notes.into_inner())
+}
+
+/// What a type has asked for while it was read, by path.
+#[derive(Default)]
+pub(super) struct ReadNotes {
+    unused: UnusedKeyCollector,
+    pub(super) structs: BTreeMap<Vec<Step>, ReadStruct>,
+    /// The numbers of fields of tuple structs and tuple variants.
+    pub(super) tuples: BTreeMap<Vec<Step>, usize>,
+    pub(super) options: BTreeSet<Vec<Step>>,
+    /// Equal for the keys that stand for one field of a struct.
+    pub(super) field_ids: BTreeMap<Vec<Step>, String>,
+}
+
+/// A struct or a struct variant that was read.
+pub(super) struct ReadStruct {
+    pub(super) type_name: &'static str,
+    /// The names and aliases of its fields.
+    pub(super) fields: &'static [&'static str],
 }
 
 #[derive(Clone, Copy)]
 struct ValueDeserializer<'a> {
     node: &'a ValueWithOrigin,
     key: &'a KeyPath<'a>,
-    unused: &'a RefCell<UnusedKeyCollector>,
+    notes: &'a RefCell<ReadNotes>,
     /// The fields of the enclosing struct.
     siblings: &'static [&'static str],
 }
@@ -54,6 +83,23 @@ impl ValueDeserializer<'_> {
             (ValueContent::Scalar(Value::String(text)), None) => Some(text),
             _ => None,
         }
+    }
+
+    // These functions are not generic, so that they are compiled once.
+    fn note_struct(&self, type_name: &'static str, fields: &'static [&'static str]) {
+        self.notes.borrow_mut().structs.insert(self.key.steps(), ReadStruct { type_name, fields });
+    }
+
+    fn note_tuple(&self, length: usize) {
+        self.notes.borrow_mut().tuples.insert(self.key.steps(), length);
+    }
+
+    fn note_option(&self) {
+        self.notes.borrow_mut().options.insert(self.key.steps());
+    }
+
+    fn note_field(&self, name: &str, id: &dyn Debug) {
+        self.notes.borrow_mut().field_ids.insert(self.key.field(name).steps(), format!("{id:?}"));
     }
 
     fn table<'de, V: Visitor<'de>>(
@@ -97,6 +143,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
                 })
             }
             ValueContent::Table(_) => self.table(&[], visitor),
+            ValueContent::None => visitor.visit_none(),
         };
         visited.map_err(|fault| fault.at(key, node))
     }
@@ -118,9 +165,23 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         self.deserialize_str(visitor)
     }
 
-    /// TOML has no null, so an existing value is always `Some`.
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
-        visitor.visit_some(self).map_err(|fault| fault.at(self.key, self.node))
+        self.note_option();
+        let visited = match self.node.kind {
+            ValueContent::None => visitor.visit_none(),
+            _ => visitor.visit_some(self),
+        };
+        visited.map_err(|fault| fault.at(self.key, self.node))
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, DeserializeError> {
+        self.note_tuple(length);
+        self.deserialize_any(visitor)
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -137,6 +198,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DeserializeError> {
+        self.note_struct(type_name::<V::Value>(), fields);
         let visited = match &self.node.kind {
             // The date and time types of the crate `toml` expect a struct with one field.
             ValueContent::Scalar(Value::Datetime(time)) => {
@@ -174,13 +236,13 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         self,
         visitor: V,
     ) -> Result<V::Value, DeserializeError> {
-        self.unused.borrow_mut().note(self.key, self.node, self.siblings);
+        self.notes.borrow_mut().unused.note(self.key, self.node, self.siblings);
         visitor.visit_unit()
     }
 
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 bytes byte_buf unit unit_struct seq
-        tuple tuple_struct map identifier
+        tuple map identifier
     }
 }
 
@@ -226,8 +288,13 @@ impl<'de> MapAccess<'de> for TableMapAccess<'_> {
         let Some((name, node)) = self.rest.next() else { return Ok(None) };
         self.value = Some((name, node));
         let text: StrDeserializer<'_, DeserializeError> = name.as_str().into_deserializer();
-        let read = seed.deserialize(text).map(Some);
-        read.map_err(|fault| fault.at(&self.of.key.field(name), node))
+        let read = seed.deserialize(text);
+        let read = read.map_err(|fault| fault.at(&self.of.key.field(name), node))?;
+        if !self.fields.is_empty() {
+            // The derive reads a key as an enum with a variant for each field.
+            self.of.note_field(name, &discriminant(&read));
+        }
+        Ok(Some(read))
     }
 
     fn next_value_seed<T: DeserializeSeed<'de>>(
@@ -294,10 +361,10 @@ impl<'de> VariantAccess<'de> for Variant<'_> {
 
     fn tuple_variant<V: Visitor<'de>>(
         self,
-        _: usize,
+        length: usize,
         visitor: V,
     ) -> Result<V::Value, DeserializeError> {
-        self.inside(|reader| reader.deserialize_any(visitor))
+        self.inside(|reader| reader.deserialize_tuple_struct("", length, visitor))
     }
 
     fn struct_variant<V: Visitor<'de>>(

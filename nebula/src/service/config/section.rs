@@ -14,14 +14,16 @@ use toml::Table;
 use super::error::{ConfigError, SectionId};
 use super::given::{PLUGINS, RESERVED};
 use super::invalid::Invalid;
-use super::key::{KeyPath, is_secret_path};
+use super::key::{KeyPath, Step, is_secret_path};
 use super::layer::{Layer, Origin};
+use super::losses::{LossCheck, RoundTripFn, round_trip};
 use super::node::ValueWithOrigin;
 use super::reader::read;
 use super::shown::shown;
-use super::to_table::to_table;
+use super::to_table::serialize;
 use super::unused::UnusedKey;
-use crate::util::panics::{catch_panic, panic_message};
+use super::written::Written;
+use crate::util::panics::panic_message;
 
 /// A configuration value of any type.
 pub(crate) type AnyConfig = Arc<dyn Any + Send + Sync>;
@@ -46,6 +48,7 @@ type DeserializeAndValidateFn = dyn Fn(&ValueWithOrigin, &KeyPath<'_>, &SectionI
 pub(crate) struct SectionDefinition {
     code: ValueWithOrigin,
     check: Arc<DeserializeAndValidateFn>,
+    round_trip: RoundTripFn,
     merge: Option<CustomMergeFn>,
 }
 
@@ -68,8 +71,9 @@ impl SectionDefinition {
             what: format!("the configuration of {part} in the code"),
             reason,
         };
-        let table = guarded(part, "writes", || to_table(&value))?;
-        let table = table.map_err(|error| unwritable(error.to_string()))?;
+        let written = guarded(part, "writes", || serialize(&value))?;
+        let written = written.map_err(|error| unwritable(error.to_string()))?;
+        let table = written.to_table();
         let origin = Origin::whole(Layer::Code);
         let mut reserved = RESERVED.into_iter().chain([PLUGINS]);
         if *part == SectionId::Service
@@ -80,20 +84,16 @@ impl SectionDefinition {
         }
         let code = ValueWithOrigin::from_value(table.into(), &origin)
             .map_err(|bound| ConfigError::of_bound(bound, origin))?;
-        let unwritten = unwritten_keys::<C>(&code);
-        let (written, value) = (code.clone(), Arc::new(value));
+        let (defaults, value) = (code.clone(), Arc::new(value));
         let check = move |node: &ValueWithOrigin, key: &KeyPath<'_>, part: &SectionId| {
             // The type may not write all that it has, so the value itself counts as long as it can.
-            let (value, unused) = match node.same(&written) {
+            let (value, unused) = match node.same(&defaults) {
                 true => (Arc::clone(&value), Vec::new()),
                 false => {
-                    if let Some(left_out) = unwritten.iter().find(|path| node.find(path).is_none())
-                    {
-                        let reason = "its type does not write the value that it has in the code";
-                        let key = key.field(left_out).to_string();
-                        return Err(ConfigError::Missing { key, reason: Some(reason.to_owned()) });
-                    }
-                    let (value, unused) = guarded(part, "reads", || read::<C>(node, key))??;
+                    let node = LossCheck::new(&written, Layer::Code, node, round_trip::<C>)
+                        .of_defaults(&defaults)
+                        .map_err(|path| not_written(key, &path, Layer::Code))?;
+                    let (value, unused) = guarded(part, "reads", || read::<C>(&node, key))??;
                     (Arc::new(value), unused)
                 }
             };
@@ -103,7 +103,7 @@ impl SectionDefinition {
             }
             Ok((value as AnyConfig, unused))
         };
-        Ok(Self { code, check: Arc::new(check), merge: None })
+        Ok(Self { code, check: Arc::new(check), round_trip: round_trip::<C>, merge: None })
     }
 
     /// Sets a custom merge.
@@ -169,39 +169,34 @@ impl SectionDefinition {
         part: &SectionId,
         node: &ValueWithOrigin,
     ) -> Result<ConfigWithUnusedKeys, ConfigError> {
-        let plugins = KeyPath::Top.field(PLUGINS);
-        match part {
-            SectionId::Service => (self.check)(node, &KeyPath::Top, part),
-            SectionId::Plugin(name) => (self.check)(node, &plugins.field(name), part),
+        with_key(part, |key| (self.check)(node, key, part))
+    }
+
+    /// Checks that the merged table has all values of a patch in this layer.
+    pub(super) fn check_patch(
+        &self,
+        part: &SectionId,
+        patch: &Written,
+        layer: Layer,
+        node: &ValueWithOrigin,
+    ) -> Result<(), ConfigError> {
+        match LossCheck::new(patch, layer, node, self.round_trip).of_patch() {
+            Some(path) => Err(with_key(part, |key| not_written(key, &path, layer))),
+            None => Ok(()),
         }
     }
 }
 
-/// The paths that this type does not write, by `skip_serializing_if`, and reads as other values than it has.
-fn unwritten_keys<C: DeserializeOwned + Serialize>(written: &ValueWithOrigin) -> Vec<String> {
-    let again = catch_panic(|| {
-        let (value, _) = read::<C>(written, &KeyPath::Top).map_err(|error| error.to_string())?;
-        to_table(&value).map_err(|error| error.to_string())
-    });
-    let mut keys = Vec::new();
-    if let Ok(again) = again {
-        find_missing(&again, written, "", &mut keys);
+/// Calls `run` with the path of a section.
+fn with_key<T>(part: &SectionId, run: impl FnOnce(&KeyPath<'_>) -> T) -> T {
+    match part {
+        SectionId::Service => run(&KeyPath::Top),
+        SectionId::Plugin(name) => run(&KeyPath::Top.field(PLUGINS).field(name)),
     }
-    keys
 }
 
-/// Finds the paths in `table` that `written` does not have.
-fn find_missing(table: &Table, written: &ValueWithOrigin, parent: &str, paths: &mut Vec<String>) {
-    for (key, value) in table {
-        let path = format!("{parent}{key}");
-        match (value, written.get(key)) {
-            (_, None) => paths.push(path),
-            (toml::Value::Table(inner), Some(written)) => {
-                find_missing(inner, written, &format!("{path}."), paths);
-            }
-            _ => {}
-        }
-    }
+fn not_written(section: &KeyPath<'_>, path: &[Step], layer: Layer) -> ConfigError {
+    ConfigError::NotWritten { key: section.join(path), origin: Box::new(Origin::whole(layer)) }
 }
 
 /// Converts an error of `validate`.

@@ -15,6 +15,7 @@ const SHOWN: usize = 64;
 pub(super) fn shown(node: &ValueWithOrigin, secret: bool) -> String {
     let scalar = match &node.kind {
         ValueContent::Array(nodes) => return format!("an array of length {}", nodes.len()),
+        ValueContent::None => return "`None`".to_owned(),
         ValueContent::Table(_) => return "a table".to_owned(),
         ValueContent::Scalar(scalar) if secret || has_credentials(scalar) => {
             return format!("a hidden {}", scalar.type_str());

@@ -78,10 +78,11 @@ impl ConfigSnapshot {
     /// The first error in the new state.
     pub(super) fn plan(&self, changes: Vec<ConfigChange>) -> Result<ChangePlanResult, ConfigError> {
         let (mut layers, mut sections) = (self.layers.clone(), self.sections.clone());
-        let mut addressed = Vec::new();
+        let (mut addressed, mut patches) = (Vec::new(), Vec::new());
         for change in changes {
             match change {
-                ConfigChange::Layer(given) => {
+                ConfigChange::Layer(mut given) => {
+                    patches.push((given.layer, std::mem::take(&mut given.written)));
                     addressed.extend(given.for_plugins());
                     layers.set(given, &sections)?;
                 }
@@ -112,7 +113,12 @@ impl ConfigSnapshot {
         let mut folded = BTreeMap::new();
         let mut changed = Vec::new();
         for (part, section) in &sections {
-            let (now, differs) = self.refold(part, section, &layers)?;
+            let node = layers.fold(part, section)?;
+            for (layer, parts) in &patches {
+                let mut written = parts.iter().filter(|(of, _)| of == part);
+                written.try_for_each(|(_, it)| section.check_patch(part, it, *layer, &node))?;
+            }
+            let (now, differs) = self.refold(part, section, node)?;
             if differs {
                 changed.push(part.clone());
             }
@@ -131,9 +137,8 @@ impl ConfigSnapshot {
         &self,
         part: &SectionId,
         section: &SectionDefinition,
-        layers: &OverrideLayers,
+        node: ValueWithOrigin,
     ) -> Result<(MergedSection, bool), ConfigError> {
-        let node = layers.fold(part, section)?;
         let before = self.folded.get(part).zip(self.sections.get(part));
         let is_same = before.is_some_and(|(folded, _)| folded.node.same(&node));
         match before {

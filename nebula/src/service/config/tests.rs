@@ -2,6 +2,7 @@
 
 mod cases;
 mod laws;
+mod losses;
 mod types;
 
 use std::collections::BTreeMap;

@@ -1,18 +1,21 @@
 //! Serializes Rust values to TOML tables.
 //!
-//! Only `None` in a struct or a map is omitted: the key is then absent. Values without a
-//! representation in TOML are refused with their keys.
+//! Values without a representation in TOML are refused with their keys. `None` in a struct or a map
+//! is an absent key.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod compound;
 
+use std::any::type_name;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use macula::text::Safe;
 use serde::ser::{self, Serialize, Serializer};
-use toml::{Table, Value};
+use toml::Value;
 
+use super::written::Written;
 use compound::{TomlArraySerializer, TomlTableSerializer, of_variant};
 
 /// The maximum nesting depth of values. The limit of a configuration is lower.
@@ -21,10 +24,10 @@ const MAX_DEPTH: usize = 128;
 const DATE: &str = "$__toml_private_Datetime";
 
 /// Serializes `value` to a table.
-pub(super) fn to_table(value: &impl Serialize) -> Result<Table, TomlSerializeError> {
+pub(super) fn serialize<T: Serialize>(value: &T) -> TomlSerializeResult {
     let place = ValuePath { parent: None, step: PathStep::Root, depth: 0 };
-    match value.serialize(TomlValueSerializer { place: &place })? {
-        Some(Value::Table(table)) => Ok(table),
+    match value.serialize(TomlValueSerializer::of(value, &place))? {
+        table @ Written::Table { .. } => Ok(table),
         _ => Err(TomlSerializeError("it is no struct and no map".to_owned())),
     }
 }
@@ -101,16 +104,32 @@ impl fmt::Display for ValuePath<'_> {
 #[derive(Clone, Copy)]
 struct TomlValueSerializer<'a> {
     place: &'a ValuePath<'a>,
+    /// The name and the size of the type that writes.
+    type_name: &'static str,
+    size: usize,
 }
 
-/// The TOML value, or `None` if the Rust value is `None`.
-type TomlSerializeResult = Result<Option<Value>, TomlSerializeError>;
+type TomlSerializeResult = Result<Written, TomlSerializeError>;
 
 impl<'a> TomlValueSerializer<'a> {
+    fn of<T: ?Sized>(value: &T, place: &'a ValuePath<'a>) -> Self {
+        Self { place, type_name: type_name::<T>(), size: size_of_val(value) }
+    }
+
+    /// Whether a text may stand for another one. Types of `std` write what they have, and one byte
+    /// has no room for a text.
+    fn may_mask(&self) -> bool {
+        let mut names = self.type_name.split(['<', '>', ',', ' ', '&']);
+        let is_std =
+            |name: &str| ["std::", "alloc::", "core::"].iter().any(|it| name.starts_with(it));
+        self.type_name.ends_with("str")
+            || self.size > 1 && !names.all(|name| name.is_empty() || is_std(name))
+    }
+
     fn number(self, number: impl TryInto<i64>) -> TomlSerializeResult {
         // The number is not shown, because it may be a secret.
         let refuse = |_| self.place.refuse(format_args!("is over {}{OVER}", i64::MAX));
-        number.try_into().map(|number| Some(Value::Integer(number))).map_err(refuse)
+        number.try_into().map(|number| Written::Scalar(Value::Integer(number))).map_err(refuse)
     }
 
     fn below<T: Serialize + ?Sized>(self, step: PathStep<'_>, value: &T) -> TomlSerializeResult {
@@ -118,7 +137,7 @@ impl<'a> TomlValueSerializer<'a> {
         if place.depth > MAX_DEPTH {
             return Err(TomlSerializeError(format!("it nests more than {MAX_DEPTH} levels deep")));
         }
-        value.serialize(TomlValueSerializer { place: &place })
+        value.serialize(TomlValueSerializer::of(value, &place))
     }
 
     fn items(
@@ -134,16 +153,17 @@ impl<'a> TomlValueSerializer<'a> {
     ) -> Result<TomlTableSerializer<'a>, TomlSerializeError> {
         Ok(TomlTableSerializer {
             to: self,
-            entries: Table::new(),
+            entries: BTreeMap::new(),
             key: None,
             variant,
+            struct_type: Some(self.type_name),
             is_date: false,
         })
     }
 }
 
 impl<'a> Serializer for TomlValueSerializer<'a> {
-    type Ok = Option<Value>;
+    type Ok = Written;
     type Error = TomlSerializeError;
     type SerializeSeq = TomlArraySerializer<'a>;
     type SerializeTuple = TomlArraySerializer<'a>;
@@ -154,7 +174,7 @@ impl<'a> Serializer for TomlValueSerializer<'a> {
     type SerializeStructVariant = TomlTableSerializer<'a>;
 
     fn serialize_bool(self, value: bool) -> TomlSerializeResult {
-        Ok(Some(Value::Boolean(value)))
+        Ok(Written::Scalar(Value::Boolean(value)))
     }
     fn serialize_i8(self, value: i8) -> TomlSerializeResult {
         self.number(value)
@@ -193,22 +213,25 @@ impl<'a> Serializer for TomlValueSerializer<'a> {
         self.serialize_f64(value.into())
     }
     fn serialize_f64(self, value: f64) -> TomlSerializeResult {
-        Ok(Some(Value::Float(value)))
+        Ok(Written::Scalar(Value::Float(value)))
     }
     fn serialize_char(self, value: char) -> TomlSerializeResult {
-        self.serialize_str(value.encode_utf8(&mut [0; 4]))
+        Ok(Written::Scalar(Value::String(value.into())))
     }
     fn serialize_str(self, value: &str) -> TomlSerializeResult {
-        Ok(Some(Value::String(value.to_owned())))
+        Ok(match self.may_mask() {
+            true => Written::OwnText(value.to_owned()),
+            false => Written::Scalar(Value::String(value.to_owned())),
+        })
     }
     fn serialize_bytes(self, value: &[u8]) -> TomlSerializeResult {
         value.serialize(self)
     }
     fn serialize_none(self) -> TomlSerializeResult {
-        Ok(None)
+        Ok(Written::None)
     }
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> TomlSerializeResult {
-        value.serialize(self)
+        value.serialize(Self::of(value, self.place))
     }
     fn serialize_unit(self) -> TomlSerializeResult {
         Err(self.place.refuse("has no value, for which TOML has no form: leave it out"))
@@ -222,14 +245,14 @@ impl<'a> Serializer for TomlValueSerializer<'a> {
         _: u32,
         variant: &'static str,
     ) -> TomlSerializeResult {
-        self.serialize_str(variant)
+        Ok(Written::Scalar(Value::String(variant.to_owned())))
     }
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
         self,
         _: &str,
         value: &T,
     ) -> TomlSerializeResult {
-        value.serialize(self)
+        value.serialize(Self::of(value, self.place))
     }
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
@@ -238,9 +261,10 @@ impl<'a> Serializer for TomlValueSerializer<'a> {
         variant: &'static str,
         value: &T,
     ) -> TomlSerializeResult {
-        let value = self.below(PathStep::Key(variant), value)?;
-        let value = value.ok_or_else(|| self.place.refuse(ABSENT))?;
-        Ok(of_variant(Some(variant), value))
+        match self.below(PathStep::Key(variant), value)? {
+            Written::None => Err(self.place.refuse(ABSENT)),
+            value => Ok(of_variant(Some(variant), value)),
+        }
     }
     fn serialize_seq(
         self,
@@ -271,7 +295,7 @@ impl<'a> Serializer for TomlValueSerializer<'a> {
         self,
         _: Option<usize>,
     ) -> Result<TomlTableSerializer<'a>, TomlSerializeError> {
-        self.entries(None)
+        Ok(TomlTableSerializer { struct_type: None, ..self.entries(None)? })
     }
     fn serialize_struct(
         self,
@@ -297,13 +321,17 @@ const ABSENT: &str =
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::net::IpAddr;
     use std::time::Duration;
 
     use serde::{Deserialize, Serialize};
+    use toml::Table;
 
     use super::*;
+
+    fn to_table(value: &impl Serialize) -> Result<Table, TomlSerializeError> {
+        serialize(value).map(|written| written.to_table())
+    }
 
     #[derive(Deserialize, PartialEq, Serialize)]
     enum Kind {

@@ -333,6 +333,22 @@ fn environment_variables_are_parsed_as_the_expected_type() {
 }
 
 #[test]
+fn list_in_a_variable_is_refused_with_its_form_when_it_has_no_brackets() {
+    #[derive(Debug, Default, Deserialize)]
+    #[serde(default)]
+    #[allow(dead_code, reason = "only read")]
+    struct Lists {
+        zones: std::collections::BTreeSet<String>,
+        range: Option<(u16, u16)>,
+    }
+    for variable in [("U__ZONES", "eu us"), ("U__ZONES", "[eu, us]"), ("U__RANGE", "80")] {
+        let told = read_variables::<Lists>(&[variable]).unwrap_err();
+        assert!(told.ends_with(r#", in brackets: `["a", "b"]` or `[1, 2]`"#), "{told}");
+    }
+    assert!(read::<Lists>("zones = 'eu'").unwrap_err().ends_with("expected an array"));
+}
+
+#[test]
 fn invalid_or_conflicting_environment_variables_are_refused() {
     let error_of =
         |variables: &[(&str, &str)]| read_variables::<toml::Table>(variables).unwrap_err();
@@ -412,48 +428,4 @@ fn runtime_updates_together_have_at_most_10000_values() {
         "there are too many values in an update at run time: it may have 10000"
     );
     change(&cell, vec![ConfigChange::Reset, update("d")]).unwrap();
-}
-
-#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-struct Database {
-    url: String,
-    #[serde(default, skip_serializing)]
-    password: String,
-    #[serde(default = "yes", skip_serializing_if = "is_false")]
-    verify: bool,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    allow: Vec<String>,
-}
-
-fn yes() -> bool {
-    true
-}
-
-fn is_false(value: &bool) -> bool {
-    !value
-}
-
-#[test]
-fn value_in_the_code_is_kept_although_its_type_does_not_write_all_of_it() {
-    let code = |verify| Database {
-        url: "db".into(),
-        password: "hunter2".into(),
-        verify,
-        allow: Vec::new(),
-    };
-    let cell = |verify, mut layers: Vec<ConfigChange>| {
-        let section = super::section(&SectionId::Service, code(verify));
-        layers.insert(0, ConfigChange::Sections([(SectionId::Service, section)].into()));
-        ConfigCell::new(layers)
-    };
-    let value =
-        |cell: ConfigCell| Database::clone(&cell.get::<Database>(&SectionId::Service).unwrap());
-    assert_eq!(value(cell(false, vec![]).unwrap()), code(false));
-    // Other layers are merged with what the type writes.
-    let error = cell(false, vec![file("url = 'db-2'")]).unwrap_err().to_string();
-    assert!(error.contains("`verify` is in no layer"), "{error}");
-    let merged = value(cell(false, vec![file("url = 'db-2'\nverify = false")]).unwrap());
-    assert_eq!((merged.url.as_str(), merged.verify), ("db-2", false));
-    assert_eq!(merged.password, "", "nobody can know it");
-    assert!(value(cell(true, vec![file("allow = ['ada']")]).unwrap()).verify);
 }

@@ -2,22 +2,27 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::collections::BTreeMap;
+
 use serde::ser::{self, Serialize};
-use toml::{Table, Value};
+use toml::Value;
 
 use super::{ABSENT, PathStep, TomlSerializeError, TomlSerializeResult, TomlValueSerializer};
+use crate::service::config::written::Written;
 
 /// Puts the content of an enum variant into a table with the name of the variant.
-pub(super) fn of_variant(variant: Option<&'static str>, value: Value) -> Option<Value> {
-    Some(match variant {
-        Some(name) => Value::Table(Table::from_iter([(name.to_owned(), value)])),
+pub(super) fn of_variant(variant: Option<&'static str>, value: Written) -> Written {
+    match variant {
+        Some(name) => {
+            Written::Table { entries: [(name.to_owned(), value)].into(), struct_type: None }
+        }
         None => value,
-    })
+    }
 }
 
 pub(super) struct TomlArraySerializer<'a> {
     pub(super) to: TomlValueSerializer<'a>,
-    pub(super) items: Vec<Value>,
+    pub(super) items: Vec<Written>,
     pub(super) variant: Option<&'static str>,
 }
 
@@ -25,21 +30,24 @@ impl TomlArraySerializer<'_> {
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), TomlSerializeError> {
         let (outer, step) =
             (self.to.place.of_variant(self.variant), PathStep::Item(self.items.len()));
-        let value = TomlValueSerializer { place: &outer }.below(step, value)?;
-        self.items.push(value.ok_or_else(|| outer.below(step).refuse(ABSENT))?);
+        match (TomlValueSerializer { place: &outer, ..self.to }).below(step, value)? {
+            Written::None => return Err(outer.below(step).refuse(ABSENT)),
+            value => self.items.push(value),
+        }
         Ok(())
     }
 
     fn whole(self) -> TomlSerializeResult {
-        Ok(of_variant(self.variant, Value::Array(self.items)))
+        Ok(of_variant(self.variant, Written::Array(self.items)))
     }
 }
 
 pub(super) struct TomlTableSerializer<'a> {
     pub(super) to: TomlValueSerializer<'a>,
-    pub(super) entries: Table,
+    pub(super) entries: BTreeMap<String, Written>,
     pub(super) key: Option<String>,
     pub(super) variant: Option<&'static str>,
+    pub(super) struct_type: Option<&'static str>,
     pub(super) is_date: bool,
 }
 
@@ -50,24 +58,18 @@ impl TomlTableSerializer<'_> {
         value: &T,
     ) -> Result<(), TomlSerializeError> {
         let outer = self.to.place.of_variant(self.variant);
-        if let Some(value) =
-            (TomlValueSerializer { place: &outer }).below(PathStep::Key(key), value)?
-        {
-            self.entries.insert(key.to_owned(), value);
-        }
+        let to = TomlValueSerializer { place: &outer, ..self.to };
+        self.entries.insert(key.to_owned(), to.below(PathStep::Key(key), value)?);
         Ok(())
     }
 
     fn whole(self) -> TomlSerializeResult {
-        if self.is_date
-            && let Some((_, Value::String(text))) = self.entries.iter().next()
-        {
-            return text
-                .parse()
-                .map(|date| Some(Value::Datetime(date)))
-                .map_err(ser::Error::custom);
+        let Self { entries, variant, struct_type, is_date, .. } = self;
+        if is_date && let Some(text) = entries.values().find_map(Written::text) {
+            let date = text.parse().map_err(ser::Error::custom)?;
+            return Ok(Written::Scalar(Value::Datetime(date)));
         }
-        Ok(of_variant(self.variant, Value::Table(self.entries)))
+        Ok(of_variant(variant, Written::Table { entries, struct_type }))
     }
 }
 
@@ -75,7 +77,7 @@ impl TomlTableSerializer<'_> {
 macro_rules! collects {
     ($($kind:ident, $add:ident;)*) => {$(
         impl ser::$kind for TomlArraySerializer<'_> {
-            type Ok = Option<Value>;
+            type Ok = Written;
             type Error = TomlSerializeError;
             fn $add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), TomlSerializeError> {
                 self.add(value)
@@ -87,7 +89,7 @@ macro_rules! collects {
     )*};
     (fields $($kind:ident)*) => {$(
         impl ser::$kind for TomlTableSerializer<'_> {
-            type Ok = Option<Value>;
+            type Ok = Written;
             type Error = TomlSerializeError;
             fn serialize_field<T: Serialize + ?Sized>(
                 &mut self,
@@ -95,6 +97,10 @@ macro_rules! collects {
                 value: &T,
             ) -> Result<(), TomlSerializeError> {
                 self.add(key, value)
+            }
+            fn skip_field(&mut self, key: &'static str) -> Result<(), TomlSerializeError> {
+                self.entries.insert(key.to_owned(), Written::Skipped);
+                Ok(())
             }
             fn end(self) -> TomlSerializeResult {
                 self.whole()
@@ -112,13 +118,13 @@ collects! {
 collects! { fields SerializeStruct SerializeStructVariant }
 
 impl ser::SerializeMap for TomlTableSerializer<'_> {
-    type Ok = Option<Value>;
+    type Ok = Written;
     type Error = TomlSerializeError;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), TomlSerializeError> {
         let reason = "has keys that are no strings, as those of TOML are: use a map with strings";
         match key.serialize(self.to) {
-            Ok(Some(Value::String(key))) => self.key = Some(key),
+            Ok(Written::Scalar(Value::String(key)) | Written::OwnText(key)) => self.key = Some(key),
             _ => return Err(self.to.place.refuse(reason)),
         }
         Ok(())

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use super::super::{Instance, PluginSet, ServiceError, ServiceHandle};
 use super::{ImplementationSource, Service};
 use crate::cluster::is_version;
-use crate::service::config::{ConfigCell, ConfigChange, LayerValues, SectionId, read_file};
+use crate::service::config::{ConfigCell, ConfigChange, LayerValues, SectionId, read_layers};
 use crate::service::events::ServiceEventSender;
 use crate::service::exported::{ExportOptions, export};
 use crate::service::instances::LocalServiceProfile;
@@ -81,13 +81,8 @@ impl Service {
             sections.insert(SectionId::Service, schema.section(&SectionId::Service)?);
         }
         let mut changes = vec![ConfigChange::Sections(sections)];
-        if let Some(path) = &self.file {
-            changes.push(ConfigChange::Layer(read_file(path)?));
-        }
-        if let Some(prefix) = &self.environment {
-            changes
-                .push(ConfigChange::Layer(LayerValues::environment(prefix, std::env::vars_os())?));
-        }
+        let (file, prefix) = (self.file.as_deref(), self.environment.as_deref());
+        changes.extend(read_layers(file, prefix, std::env::vars_os())?);
         if let Some(patch) = self.patch {
             changes.push(ConfigChange::Layer(LayerValues::start(patch)?));
         }
