@@ -61,23 +61,41 @@ impl From<CodecError> for Error {
     }
 }
 
-/// Encodes a value.
+/// Encodes a value, and checks that it can be decoded again.
 ///
 /// # Errors
 ///
-/// Its `Serialize` fails or panics, it nests deeper than 128 levels, or the format cannot represent
-/// it.
+/// Its `Serialize` fails or panics, it nests deeper than 128 levels, the format cannot represent
+/// it, or its `Deserialize` does not read what was written.
 pub fn encode<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
     wire::encode_to_bytes(|out| encode_into(value, format, out))
 }
 
-/// Encodes a value, and appends it to `out`, which has no marks between values. After an error, `out`
-/// may end with a part of the value.
+/// Like [`encode`], but appends the value to `out`, which has no marks between values. After an error,
+/// `out` may end with a part of the value.
 ///
 /// # Errors
 ///
 /// As for [`encode`].
 pub fn encode_into<T: Wire>(
+    value: &T,
+    format: Format,
+    out: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    let start = out.len();
+    encode_unchecked(value, format, out)?;
+    let checked = check(value, &out[start..], format);
+    checked.inspect_err(|_| out.truncate(start))
+}
+
+/// Like [`encode_into`], without the time that it takes to decode the value again. It is for types
+/// that are known to read what they write, and for bytes that are only compared.
+///
+/// # Errors
+///
+/// Its `Serialize` fails or panics, it nests deeper than 128 levels, or the format cannot represent
+/// it.
+pub fn encode_unchecked<T: Wire>(
     value: &T,
     format: Format,
     out: &mut Vec<u8>,
@@ -89,6 +107,44 @@ pub fn encode_into<T: Wire>(
     });
     let (needs_names, is_too_deep) = flags;
     encoded.map_err(|reason| CodecError { reason, needs_names, is_too_deep })
+}
+
+/// Checks that `bytes`, the encoding of `value`, can be read.
+fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecError> {
+    let unreadable = |error| format!("it could not be read again: {error}");
+    if format == Format::Cbor {
+        return decode::<T>(bytes, format).map(drop).map_err(|it| CodecError::of(unreadable(it)));
+    }
+    let by_position = comes_back::<T>(bytes, format);
+    if by_position == Ok(true) {
+        return Ok(());
+    }
+    let mut named = Vec::new();
+    let by_name = encode_unchecked(value, Format::Cbor, &mut named)
+        .and_then(|()| comes_back::<T>(&named, Format::Cbor));
+    let (reason, needs_names) = match (by_position, by_name) {
+        (Ok(_), Ok(true)) => ("without names it would be read as another value".to_owned(), true),
+        // The type changes what it reads in each format.
+        (Ok(_), _) => return Ok(()),
+        (Err(error), Ok(_)) => (unreadable(error), true),
+        // This error has the name of the field.
+        (Err(_), Err(error)) => (unreadable(error), false),
+    };
+    Err(CodecError { reason, needs_names, is_too_deep: false })
+}
+
+/// Whether the value in `bytes` is encoded in the same bytes again. Their order does not count,
+/// since that of a `HashMap` changes.
+fn comes_back<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
+    let mut again = Vec::with_capacity(bytes.len());
+    encode_unchecked(&decode::<T>(bytes, format)?, format, &mut again)?;
+    Ok(again == bytes || count_bytes(&again) == count_bytes(bytes))
+}
+
+fn count_bytes(bytes: &[u8]) -> [usize; 256] {
+    let mut counts = [0; 256];
+    bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+    counts
 }
 
 /// Decodes a value, which must take up all of `bytes`. The bytes may come from anybody: a value
@@ -117,6 +173,10 @@ pub fn drop_nested<T: Send + 'static>(value: T) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
+    use serde::{Deserialize, Serialize};
+
     use super::*;
 
     #[test]
@@ -133,11 +193,75 @@ mod tests {
 
     #[test]
     fn codec_refuses_a_value_that_nests_too_deep() {
-        #[derive(serde::Deserialize, serde::Serialize)]
+        #[derive(Deserialize, Serialize)]
         struct Deep(Option<Box<Deep>>);
         let value = (0..100_000).fold(Deep(None), |inner, _| Deep(Some(Box::new(inner))));
         let error = encode(&value, Format::Postcard).unwrap_err();
         assert!(error.is_too_deep() && !error.needs_field_names(), "{error}");
         drop_nested(value);
+    }
+
+    #[test]
+    fn encode_asks_for_names_when_a_value_cannot_be_read_without_them() {
+        #[derive(Deserialize, Serialize)]
+        #[serde(untagged)]
+        enum Id {
+            Number(u32),
+        }
+        #[derive(Deserialize, Serialize)]
+        #[expect(dead_code, reason = "the second field is only read by serde")]
+        struct Shorter(u8, #[serde(default, skip_serializing)] u8);
+        #[derive(Deserialize, Serialize)]
+        enum Shifted {
+            #[serde(skip)]
+            _Local,
+            First,
+            Second,
+        }
+        fn assert_needs_names<T: Wire>(value: T) {
+            let mut out = vec![7];
+            let error = encode_into(&value, Format::Postcard, &mut out).unwrap_err();
+            assert!(error.needs_field_names() && out == [7], "{error}");
+            decode::<T>(&encode(&value, Format::Cbor).unwrap(), Format::Cbor).unwrap();
+        }
+        assert_needs_names(vec![Id::Number(1)]);
+        assert_needs_names(serde_json::json!({ "a": [1] }));
+        assert_needs_names(Shorter(1, 2));
+        assert_needs_names(Shifted::First);
+        assert_needs_names(Shifted::Second);
+    }
+
+    #[test]
+    fn encode_names_the_field_when_a_value_cannot_be_read_in_any_format() {
+        #[derive(Deserialize, Serialize)]
+        struct Card {
+            number: u64,
+            #[serde(skip_serializing)]
+            _check: u16,
+        }
+        for format in [Format::Postcard, Format::Cbor] {
+            let error = encode(&Some(Card { number: 1, _check: 2 }), format).unwrap_err();
+            assert!(
+                error.to_string().contains("`_check`") && !error.needs_field_names(),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn encode_takes_a_value_when_it_comes_back_in_another_order_or_form() {
+        #[derive(Deserialize, Serialize)]
+        #[serde(from = "String")]
+        struct Lower(String);
+        impl From<String> for Lower {
+            fn from(text: String) -> Self {
+                Self(text.to_lowercase())
+            }
+        }
+        let map: HashMap<_, _> = (0..500_u32).map(|key| (key, key.to_string())).collect();
+        for format in [Format::Postcard, Format::Cbor] {
+            encode(&map, format).unwrap();
+            encode(&Lower("Ada".into()), format).unwrap();
+        }
     }
 }

@@ -15,14 +15,18 @@ const ATTEMPTS: usize = 64;
 /// Appends the bytes of a key: it in postcard, with `0.0` for each `-0.0`.
 pub(super) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = out.len();
-    codec::encode_into(key, Format::Postcard, out)?;
+    codec::encode_unchecked(key, Format::Postcard, out)?;
     // The last bytes of `-0.0` in postcard. Other values may have them too.
     let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
     if !cfg!(mutant = "negative_zero_is_another_key") && out.get(start..).is_some_and(begins) {
-        let mut named = codec::encode(key, Format::Cbor)?.to_vec();
+        let mut named = with_names(key)?;
         if visit_items(&mut named, clear_negative_zero) {
             out.truncate(start);
-            codec::encode_into(&codec::decode::<K>(&named, Format::Cbor)?, Format::Postcard, out)?;
+            codec::encode_unchecked(
+                &codec::decode::<K>(&named, Format::Cbor)?,
+                Format::Postcard,
+                out,
+            )?;
         }
     }
     Ok(())
@@ -30,16 +34,21 @@ pub(super) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
 
 /// Whether a key is encoded in the same way each time. A `HashSet` with several elements is not.
 pub(super) fn has_fixed_order<K: Wire>(key: &K) -> bool {
-    let Ok(first) = codec::encode(key, Format::Cbor) else { return true };
+    let Ok(first) = with_names(key) else { return true };
     let has_parts = |item: Item<'_>| matches!(item.kind, ARRAY | MAP) && item.length != [0; 8];
-    if !visit_items(&mut first.to_vec(), has_parts) {
+    if !visit_items(&mut first.clone(), has_parts) {
         return true;
     }
     let is_same = |_| match codec::decode::<K>(&first, Format::Cbor) {
-        Ok(key) => codec::encode(&key, Format::Cbor).is_ok_and(|again| again == first),
+        Ok(key) => with_names(&key).is_ok_and(|again| again == first),
         Err(_) => true,
     };
     (0..ATTEMPTS).all(is_same)
+}
+
+fn with_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
+    let mut named = Vec::new();
+    codec::encode_unchecked(key, Format::Cbor, &mut named).map(|()| named)
 }
 
 const BYTES: u8 = 2;

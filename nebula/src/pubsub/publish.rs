@@ -347,7 +347,7 @@ fn encode<E: Event>(
         time = topic.time_of_next(&bytes);
     }
     let encode = |format| {
-        let body = |out: &mut Vec<u8>| codec::encode_into(event, format, out);
+        let body = |out: &mut Vec<u8>| codec::encode_unchecked(event, format, out);
         EncodedEvent::encode(format, trace, time, key, body)
     };
     let needs_compact = needed.compact || topic.has_subscribers() || cfg!(debug_assertions);

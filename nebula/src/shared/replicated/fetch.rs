@@ -252,7 +252,11 @@ pub(super) async fn first_piece(hub: &ReplicatedHub, to: NodeId, since: &Seen) -
     let (is_synced, delta) = hub.with(|state| (state.has_everything(), state.replica.delta(since)));
     let Some(delta) = delta else { return FirstPiece { is_synced, ..FirstPiece::default() } };
     // It may be long.
-    let encoded = spawn_blocking(move || codec::encode(&delta, Format::Cbor)).await;
+    let encoded = spawn_blocking(move || {
+        let mut bytes = Vec::new();
+        codec::encode_unchecked(&delta, Format::Cbor, &mut bytes).map(|()| Bytes::from(bytes))
+    })
+    .await;
     let Ok(Ok(bytes)) = encoded else {
         tracing::error!("shared state cannot be encoded");
         return FirstPiece::default();

@@ -108,7 +108,9 @@ impl StoredFile {
             if versions.is_empty() {
                 values.remove(&*key)?;
             } else {
-                values.insert(&*key, &*codec::encode(versions, Format::Cbor)?)?;
+                let mut bytes = Vec::new();
+                codec::encode_unchecked(versions, Format::Cbor, &mut bytes)?;
+                values.insert(&*key, &*bytes)?;
             }
         }
         drop(values);
