@@ -2,6 +2,8 @@
 
 #[expect(dead_code, reason = "other tests use the rest")]
 mod common;
+#[path = "reach/filtered.rs"]
+mod filtered;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -56,7 +58,15 @@ impl World {
     }
 
     async fn with_limits(relays: u8, mappings: &[NatMapping], limits: RelayLimits) -> Self {
-        let network = MemoryNetwork::new(1);
+        Self::on(MemoryNetwork::new(1), relays, mappings, limits).await
+    }
+
+    async fn on(
+        network: MemoryNetwork,
+        relays: u8,
+        mappings: &[NatMapping],
+        limits: RelayLimits,
+    ) -> Self {
         network.delay(DELAY);
         for (number, mapping) in mappings.iter().enumerate() {
             let outside = format!("203.0.113.{number}").parse().unwrap();

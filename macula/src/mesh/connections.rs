@@ -170,7 +170,7 @@ impl MeshInner {
             match pool.route(&peer, addr, Instant::now()) {
                 PeerConnectionState::Connected(channel) => return Ok(channel),
                 PeerConnectionState::Dialling(dial) => dial,
-                PeerConnectionState::Backoff { wait } => return Err(DialError::Backoff(wait)),
+                PeerConnectionState::Backoff => return Err(DialError::Backoff),
                 PeerConnectionState::None => self.begin_dial(&mut pool, peer, addr),
             }
         };
@@ -187,7 +187,7 @@ impl MeshInner {
     ) -> DialResultWatch {
         let (done, dial) = watch::channel(None);
         pool.begin_dial(peer, addr, dial.clone());
-        let inner = self.clone();
+        let (inner, own) = (self.clone(), dial.clone());
         self.spawn(async move {
             let outcome = inner.dial(addr, Some(peer)).await;
             // The peer may have dialled this node in the meantime, whatever the result of this dial.
@@ -196,9 +196,9 @@ impl MeshInner {
                 Err(error) if other.as_ref().is_none_or(|other| other.is_silent()) => {
                     tracing::debug!(%peer, %addr, %error, "a dial failed");
                     let jitter = rand::rng().random_range(0.0..1.0);
-                    inner.pool().dial_failed(peer, addr, Instant::now(), jitter);
+                    inner.pool().dial_failed(peer, &own, Instant::now(), jitter);
                 }
-                _ => inner.pool().dial_done(peer),
+                _ => inner.pool().dial_done(peer, &own),
             }
             let outcome = outcome.or_else(|error| other.ok_or(error));
             done.send_replace(Some(outcome));

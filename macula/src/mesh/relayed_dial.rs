@@ -1,15 +1,18 @@
 //! Dials nodes through relays, and others that do not answer directly.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::MeshInner;
 use super::own_relays::spread;
-use super::reach::relays_of;
+use super::reach::{is_relay, relays_of};
 use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
@@ -19,12 +22,14 @@ use crate::transport::relay::node_addr::NodeIdPrefix;
 const TRIED_RELAYS: usize = 3;
 /// The number of addresses in its own network at which a node is dialled.
 const OWN_ADDRS: usize = 2;
-/// The time after which a node is dialled through its relays too. A firewall may keep packets from it.
-const RELAY_DELAY: Duration = Duration::from_millis(500);
+/// The time after which a node is dialled through relays too. A firewall may keep packets from it.
+const RELAY_DELAY: Duration = Duration::from_millis(200);
+/// The first pause before the relays are tried again. It doubles each time.
+const RELAY_PAUSE: Duration = Duration::from_millis(50);
 
 impl MeshInner {
     /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only that node is accepted,
-    /// and it is also dialled through its relays if it has some.
+    /// and it is also dialled through relays if it does not answer at once.
     pub(crate) async fn dial(
         self: &Arc<Self>,
         addr: SocketAddr,
@@ -36,23 +41,60 @@ impl MeshInner {
         if let Some(node) = NodeIdPrefix::at(&addr) {
             return self.dial_through_relays(node, expected).await;
         }
-        let relayed = expected.filter(|node| self.has_relays(node));
-        let Some(node) = relayed else { return self.connect(addr, expected).await };
-        let failed = OnceLock::new();
-        let direct = async {
-            let dialled = self.connect(addr, expected).await;
-            dialled.inspect_err(|error| drop(failed.set(error.clone())))
+        let Some(node) = expected.filter(|_| self.endpoint.relays.is_some()) else {
+            return self.connect(addr, expected).await;
         };
-        let through_relays = async {
-            sleep(RELAY_DELAY).await;
-            self.dial_through_relays(NodeIdPrefix::of(&node), expected).await
-        };
+        let inner = Arc::clone(self);
+        let mut direct = async move { inner.connect(addr, expected).await }.boxed();
+        let direct_failed = CancellationToken::new();
+        let mut through_relays = pin!(self.keep_dialling_through_relays(node, &direct_failed));
         tokio::select! {
             biased;
-            Ok(dialled) = direct => Ok(dialled),
-            Ok(dialled) = through_relays => Ok(dialled),
-            else => Err(failed.get().cloned().unwrap_or(DialError::Closed)),
+            dialled = &mut direct => match dialled {
+                Err(error) if self.has_relays(&node) => {
+                    direct_failed.cancel();
+                    through_relays.await.ok_or(error)
+                }
+                dialled => dialled,
+            },
+            Some(channel) = &mut through_relays => {
+                // The direct way may only be slow, and the peer may have chosen it already.
+                self.spawn(direct.map(drop));
+                Ok(channel)
+            }
         }
+    }
+
+    /// Dials a node through relays again and again. The attempt that ends after `last` is the last one.
+    ///
+    /// It does not wait until the record of the node names its relays. Right after a start, that news takes seconds, and
+    /// the node may not be connected to a relay yet.
+    async fn keep_dialling_through_relays(
+        self: &Arc<Self>,
+        node: NodeId,
+        last: &CancellationToken,
+    ) -> Option<Arc<Channel>> {
+        let _ = timeout(RELAY_DELAY, last.cancelled()).await;
+        let mut pause = RELAY_PAUSE;
+        loop {
+            if self.may_use_relays(&node)
+                && let Ok(channel) =
+                    self.dial_through_relays(NodeIdPrefix::of(&node), Some(node)).await
+            {
+                return Some(channel);
+            }
+            if last.is_cancelled() {
+                return None;
+            }
+            let _ = timeout(pause, last.cancelled()).await;
+            pause *= 2;
+        }
+    }
+
+    /// Whether this node is known to be no relay. A relay is of use only with a direct connection.
+    fn may_use_relays(&self, node: &NodeId) -> bool {
+        let view = self.view.load();
+        view.node(node).and_then(|node| node.record.as_deref()).is_some_and(|it| !is_relay(it))
     }
 
     /// Whether the record of this node names relays.
@@ -134,6 +176,11 @@ impl MeshInner {
         let mut relays: Vec<_> = self.known_relays().into_iter().collect();
         relays.sort_by_cached_key(|(relay, _)| rank(relay));
         relays.truncate(TRIED_RELAYS);
+        // A connected relay says at once if it lacks the node, while the way to another one may be filtered too.
+        relays.sort_by_cached_key(|(relay, _)| {
+            let (is_last, _, is_unconnected, _) = rank(relay);
+            (is_last, is_unconnected)
+        });
         (relays, in_own_network.take(OWN_ADDRS).collect())
     }
 }

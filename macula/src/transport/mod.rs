@@ -39,8 +39,8 @@ pub(crate) enum DialError {
     Refused(#[from] AdmissionError),
     #[error("the address cannot be dialled: {0}")]
     Address(String),
-    #[error("earlier dials failed, the next is due in {0:?}")]
-    Backoff(Duration),
+    #[error("earlier dials failed, and the next one is not due yet")]
+    Backoff,
     #[error("no relay is known that could reach it")]
     NoRelay,
     #[error("its relay has no connection to it")]

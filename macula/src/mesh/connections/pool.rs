@@ -51,9 +51,7 @@ pub(crate) enum PeerConnectionState {
     /// A dial is in progress.
     Dialling(DialResultWatch),
     /// The last dials failed, and the next one must wait.
-    Backoff {
-        wait: Duration,
-    },
+    Backoff,
     /// There is neither a connection nor a dial.
     None,
 }
@@ -86,8 +84,8 @@ impl PeerConnectionPool {
         if let Some(dial) = peer.dial.as_ref().filter(live) {
             return PeerConnectionState::Dialling(dial.clone());
         }
-        match peer.not_before.and_then(|at| at.checked_duration_since(now)) {
-            Some(wait) if !wait.is_zero() => PeerConnectionState::Backoff { wait },
+        match peer.not_before {
+            Some(at) if at > now => PeerConnectionState::Backoff,
             _ => PeerConnectionState::None,
         }
     }
@@ -220,23 +218,30 @@ impl PeerConnectionPool {
     pub(crate) fn dial_failed(
         &mut self,
         peer: NodeId,
-        addr: SocketAddr,
+        dial: &DialResultWatch,
         now: Instant,
         jitter: f64,
     ) {
-        let peer = self.peers.get_mut(&peer).filter(|peer| peer.dialled == Some(addr));
-        let Some(peer) = peer else { return };
-        peer.dial = None;
+        let Some(peer) = self.end_dial(peer, dial) else { return };
         let pause = BACKOFF.0.saturating_mul(1 << peer.failures.min(16)).min(BACKOFF.1);
         peer.failures = peer.failures.saturating_add(1);
         peer.not_before = Some(now + pause.mul_f64(0.5 + jitter.clamp(0.0, 1.0) / 2.0));
     }
 
     /// Records a successful dial.
-    pub(crate) fn dial_done(&mut self, peer: NodeId) {
-        if let Some(peer) = self.peers.get_mut(&peer) {
-            peer.dial = None;
-        }
+    pub(crate) fn dial_done(&mut self, peer: NodeId, dial: &DialResultWatch) {
+        self.end_dial(peer, dial);
+    }
+
+    /// Forgets a dial and returns the entry of its peer, unless a newer dial has replaced it.
+    fn end_dial(
+        &mut self,
+        peer: NodeId,
+        dial: &DialResultWatch,
+    ) -> Option<&mut PeerConnectionEntry> {
+        let peer = self.peers.get_mut(&peer)?;
+        peer.dial.take_if(|current| current.same_channel(dial))?;
+        Some(peer)
     }
 
     /// Adds a new channel, and returns the one that must not be used from now on.
@@ -312,5 +317,33 @@ impl PeerConnectionPool {
             }
         }
         channels
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    #[expect(clippy::disallowed_methods, reason = "the test needs any time")]
+    async fn newer_dial_goes_on_when_an_older_one_ends() {
+        let (id, now) = (NodeId::from_bytes([2; 32]), Instant::now());
+        let addr = |port| SocketAddr::from(([10, 0, 0, 2], port));
+        for (new_port, has_failed) in [(1, false), (1, true), (2, false), (2, true)] {
+            let mut pool = PeerConnectionPool::new(NodeId::from_bytes([1; 32]));
+            let ((_old, old), (_new, new)) = (watch::channel(None), watch::channel(None));
+            pool.begin_dial(id, addr(1), old.clone());
+            // The peer is restarted, at the same address or at another one.
+            pool.forget(&Member { id, addr: addr(1), generation: 1 });
+            pool.begin_dial(id, addr(new_port), new.clone());
+            match has_failed {
+                true => pool.dial_failed(id, &old, now, 0.5),
+                false => pool.dial_done(id, &old),
+            }
+            let route = pool.route(&id, addr(new_port), now);
+            assert!(matches!(route, PeerConnectionState::Dialling(_)), "{route:?}");
+            pool.dial_failed(id, &new, now, 0.5);
+            assert!(matches!(pool.route(&id, addr(new_port), now), PeerConnectionState::Backoff));
+        }
     }
 }
