@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::directory::{NodeRecord, NodeStatus, View};
+use macula::directory::{NodeRecord, NodeStatus, NodeView, View};
 use macula::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
@@ -112,19 +112,14 @@ impl Node {
         loop {
             changes.mark_seen();
             let view = self.mesh().view();
-            let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-            let mut names: Vec<_> = records.map(|record| &*record.name).collect();
-            if names.len() >= count && view.is_complete() {
+            if view.nodes().len() >= count && view.is_complete() {
                 return Ok(());
             }
             if self.has_stopped() || !self.has_changes(&mut changes, over).await {
-                names.sort_unstable();
-                return Err(Error::msg(format!(
-                    "only {} of {count} nodes are known ({}): check that the others run and have \
-                     joined this cluster, or wait longer",
-                    names.len(),
-                    Safe(&names.join(", ")),
-                )));
+                return Err(Error::msg(match self.has_stopped() {
+                    true => format!("this node was shut down before it knew {count} nodes"),
+                    false => lacking_nodes(&view, count),
+                }));
             }
         }
     }
@@ -243,4 +238,84 @@ impl Node {
 
 fn taking_calls(record: &NodeRecord) -> Option<&NodeRecord> {
     (record.status == NodeStatus::Serving).then_some(record)
+}
+
+/// Says why a view does not have `count` nodes with their services.
+fn lacking_nodes(view: &View, count: usize) -> String {
+    /// The most nodes that are listed.
+    const LISTED: usize = 20;
+    let list = |mut names: Vec<String>| {
+        names.sort_unstable();
+        let more = names.split_off(names.len().min(LISTED)).len();
+        names.extend((more > 0).then(|| format!("{more} more")));
+        Safe(&names.join(", ")).to_string()
+    };
+    let (nodes, name) = (view.nodes(), |node: &NodeView| Some(node.record.as_ref()?.name.clone()));
+    if nodes.len() < count {
+        let names = nodes.iter().map(|node| name(node).unwrap_or_else(|| node.addr.to_string()));
+        return format!(
+            "only {} of {count} nodes are known ({}): check that the others run and have joined \
+             this cluster, or wait longer",
+            nodes.len(),
+            list(names.collect()),
+        );
+    }
+    let silent = nodes.iter().filter(|node| node.record.is_none());
+    format!(
+        "{} nodes have joined, but the services of those at {} are not known yet: wait longer",
+        nodes.len(),
+        list(silent.map(|node| node.addr.to_string()).collect()),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use macula::identity::NodeId;
+
+    use super::*;
+
+    /// A view of nodes with records, and of nodes without.
+    fn view(known: u8, unknown: u8) -> View {
+        View::of((0..known + unknown).map(|number| {
+            let id = NodeId::from_bytes([number; 32]);
+            let record = NodeRecord {
+                node: id,
+                incarnation: 1,
+                version: 1,
+                name: format!("n{number:02}"),
+                tags: [].into(),
+                addrs: Vec::new(),
+                status: NodeStatus::Serving,
+                services: Vec::new(),
+                topology: None,
+            };
+            let record = (number < known).then(|| record.into());
+            NodeView { id, addr: ([10, 0, 0, number], 1).into(), record }
+        }))
+    }
+
+    #[test]
+    fn wait_for_nodes_names_those_without_a_record_when_there_are_enough() {
+        for (known, count) in [(4, 2), (4, 4), (4, 5)] {
+            assert_eq!(
+                lacking_nodes(&view(known, 1), count),
+                "5 nodes have joined, but the services of those at 10.0.0.4:1 are not known yet: \
+                 wait longer"
+            );
+        }
+        let few = lacking_nodes(&view(1, 1), 3);
+        assert!(few.starts_with("only 2 of 3 nodes are known (10.0.0.1:1, n00): "), "{few}");
+        let many = lacking_nodes(&view(50, 0), 60);
+        assert!(many.contains("n19, 30 more): "), "{many}");
+    }
+
+    #[test]
+    fn wait_for_nodes_says_so_when_its_node_was_shut_down() {
+        crate::testing::run(1, async |mut cluster| {
+            let node = cluster.node("a").start().await;
+            cluster.shutdown(&node).await.unwrap();
+            let error = node.wait_for_nodes(2, Duration::from_secs(9)).await.unwrap_err();
+            assert_eq!(error.to_string(), "this node was shut down before it knew 2 nodes");
+        });
+    }
 }

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -26,7 +26,9 @@ use super::topic::Topic;
 /// What a subscribing node knows of a publishing one.
 #[derive(Debug, Default)]
 pub(super) struct PublisherLink {
-    sequence: Mutex<Sequence>,
+    /// Locked while events are decoded and delivered, so that they stay in order. That runs code of the
+    /// application, for which no other thread must block.
+    sequence: tokio::sync::Mutex<Sequence>,
     /// What the publisher knows of the interests of this node. Locked while it is announced.
     pub(super) announced: tokio::sync::Mutex<Option<AnnouncedInterests>>,
     /// How many sessions the publisher has opened. It forgets the interests with each.
@@ -69,7 +71,7 @@ impl EventReceiver for EventReceiverService {
         loop {
             let mut changed = pin!(self.topic.changed.notified());
             changed.as_mut().enable();
-            match self.topic.receive(&publisher, &link, &batch) {
+            match self.topic.receive(&publisher, &link, &batch).await {
                 Some(taken) => return taken,
                 None => changed.await,
             }
@@ -86,13 +88,13 @@ impl Topic {
 
     /// Delivers a batch, and those that waited for it. `None` if a subscription that holds publishers
     /// back has no room: nothing has changed then.
-    fn receive(
+    async fn receive(
         &self,
         publisher: &Arc<NodeRef>,
         link: &PublisherLink,
         batch: &EventBatch,
     ) -> Option<BatchReply> {
-        let mut sequence = link.sequence.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sequence = link.sequence.lock().await;
         if sequence.is_next(batch) && self.subscribers().is_blocked(publisher.id) {
             return None;
         }
@@ -264,5 +266,66 @@ impl Plugin for CloseSubscriptionsOnStop {
             self.0.close_subscriptions();
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Barrier, mpsc};
+    use std::thread;
+    use std::time::Duration;
+
+    use nebula::codec::Format;
+    use nebula::event;
+    use serde::{Deserialize, Deserializer, Serialize};
+
+    use super::*;
+    use crate::pubsub::frames::tests::encoded;
+
+    /// Passed when the decoding of the event 0 begins, and again before it ends.
+    static DECODING: Barrier = Barrier::new(2);
+
+    #[event]
+    #[derive(Clone, Debug, Deserialize, Serialize)]
+    struct Slow {
+        #[serde(deserialize_with = "block")]
+        is_first: bool,
+    }
+
+    fn block<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+        let is_first = bool::deserialize(from)?;
+        if is_first && thread::current().name() == Some("first batch") {
+            DECODING.wait();
+            DECODING.wait();
+        }
+        Ok(is_first)
+    }
+
+    #[test]
+    fn batch_waits_without_its_thread_when_an_earlier_one_is_being_decoded() {
+        let topic = crate::testing::run(1, async |mut cluster| {
+            Topic::new::<Slow>(&*cluster.node("a").start().await)
+        });
+        let link = PublisherLink::default();
+        let batch = |first: u64| {
+            let event = encoded(Format::Postcard, None, &[], &[u8::from(first == 0)]);
+            let opened = (first == 0).then_some(0);
+            let head =
+                BatchHeader { run: 1, type_key: None, first, end: first + 1, lost: 0, opened };
+            EventBatch { head, events: frames::write_all(&[(first, event)], true).into() }
+        };
+        let receive = |first| topic.receive(&topic.this_node, &link, &batch(first)).now_or_never();
+        let (polled, result) = mpsc::channel();
+        let second = thread::scope(|scope| {
+            let first = thread::Builder::new().name("first batch".into());
+            first.spawn_scoped(scope, || receive(0).is_some()).unwrap();
+            DECODING.wait();
+            scope.spawn(|| polled.send(receive(1).is_some()));
+            let second = result.recv_timeout(Duration::from_secs(30));
+            DECODING.wait();
+            second
+        });
+        assert_eq!(second, Ok(false), "it is pending");
+        assert!(matches!(receive(1), Some(Some(BatchReply::Next(2)))));
     }
 }

@@ -13,7 +13,8 @@ pub(crate) const MAX_KEPT: usize = 64;
 /// The attempts behind a failed call, oldest first; empty when nothing was sent.
 ///
 /// One pointer wide, no allocation while empty, at most 64 attempts. `Display` writes one line per
-/// attempt, each preceded by a line break and an indent.
+/// attempt, each preceded by a line break and an indent. Attempts that differ only in their duration
+/// share the line of the first one.
 ///
 /// Two logs are equal if their attempts are equal.
 #[derive(Clone, Default)]
@@ -131,7 +132,15 @@ impl fmt::Display for AttemptLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(kept) = &self.0 else { return Ok(()) };
         for (index, attempt) in kept.attempts.iter().enumerate() {
+            let is_alike =
+                |other: &&Attempt| **other == Attempt { elapsed: other.elapsed, ..attempt.clone() };
+            if kept.attempts.iter().take(index).any(|earlier| is_alike(&earlier)) {
+                continue;
+            }
             write!(f, "\n  {}. {attempt}", index + 1)?;
+            if let times @ 2.. = kept.attempts.iter().filter(is_alike).count() {
+                write!(f, " ({times} times)")?;
+            }
         }
         match kept.left_out {
             0 => Ok(()),
@@ -241,5 +250,24 @@ pub(crate) mod tests {
         assert_eq!(empty, log);
         log.prepend(AttemptLog::default());
         assert_eq!(empty, log);
+    }
+
+    #[test]
+    fn log_prints_attempts_once_when_they_differ_only_in_duration() {
+        let mut log = AttemptLog::default();
+        for (millis, name) in (1..).zip(["a", "b", "a", "a", "b"]) {
+            let elapsed = Duration::from_millis(millis);
+            log.push(Attempt { elapsed, ..attempt(name, Executed::No) });
+        }
+        log.push(attempt("a", Executed::Unknown));
+        assert_eq!(
+            log.to_string(),
+            "\n  1. a (direct), dial phase, after 1.0ms: unreachable: no route to host; did not run \
+             (3 times)\
+             \n  2. b (direct), dial phase, after 2.0ms: unreachable: no route to host; did not run \
+             (2 times)\
+             \n  6. a (direct), run phase, after 12.0ms: timed out; may have run"
+        );
+        assert_eq!(log.attempts().len(), 6);
     }
 }
