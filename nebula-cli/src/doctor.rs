@@ -5,6 +5,7 @@ use std::net::UdpSocket;
 use std::time::{Duration, SystemTime};
 
 use nebula::Node;
+use nebula::diagnostics::ContractConflict;
 use serde::Serialize;
 use serde_json::json;
 
@@ -54,6 +55,7 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
             findings.push(check_clocks(&answers));
             findings.extend(check_refusals(&answers));
             findings.extend(check_problems(&answers));
+            findings.extend(check_contracts(&answers));
             findings.push(check_topology(&node));
             let _ = node.shutdown().await;
         }
@@ -264,6 +266,31 @@ fn check_problems(answers: &[NodeAnswer]) -> Vec<Finding> {
         })
     });
     problems.collect()
+}
+
+/// Traits that have one name. Many nodes may report each pair.
+fn check_contracts(answers: &[NodeAnswer]) -> Vec<Finding> {
+    let mut pairs = BTreeMap::<_, (&str, &ContractConflict)>::new();
+    for answer in answers {
+        for conflict in answer.report.iter().flat_map(|report| &report.contract_conflicts) {
+            let modules = BTreeSet::from([&conflict.module, &conflict.other_module]);
+            let shown =
+                pairs.entry((&conflict.service, modules)).or_insert((&answer.name, conflict));
+            if conflict.is_served && !shown.1.is_served {
+                *shown = (&answer.name, conflict);
+            }
+        }
+    }
+    if pairs.is_empty() {
+        return vec![fine("contracts", "no two contracts have the same name")];
+    }
+    let findings = pairs.into_values().map(|(node, conflict)| {
+        let text = format!("{node}: {conflict}");
+        // A client may have a newer copy of the trait.
+        let finding = notice("contracts", text, ContractConflict::REMEDY);
+        Finding { is_problem: conflict.is_served, ..finding }
+    });
+    findings.collect()
 }
 
 fn check_topology(node: &Node) -> Finding {

@@ -81,6 +81,37 @@ async fn commands_show_the_cluster_and_call_its_services() {
     assert!(text(&doctor.stdout).contains("start a node on this machine"), "{doctor:?}");
 }
 
+mod forum {
+    #[nebula::service(global)]
+    pub(crate) trait Users {
+        #[nebula::api]
+        async fn ban(&self, id: u64);
+    }
+
+    pub(crate) struct Forum;
+
+    impl Users for Forum {
+        async fn ban(&self, _: u64) {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_both_places_once_when_two_contracts_have_one_name() {
+    let cluster = TestCluster::start(&format!("cli-contracts-{}", std::process::id())).await;
+    let other = cluster.join("forum-1").await;
+    other.serve(forum::Forum).await.unwrap();
+    assert!(other.refresh(std::time::Duration::from_secs(30)).await.is_empty());
+    let doctor = run(&cluster, &["doctor", "--table"]).await;
+    let lines = text(&doctor.stdout).lines().filter(|line| line.contains("contracts: "));
+    let [line] = lines.collect::<Vec<_>>()[..] else { panic!("{doctor:?}") };
+    for part in ["✗", "`Users`", "`cli::forum`", "`cli::common`", "forum-1", "db-1"] {
+        assert!(line.contains(part), "{part} is not in {line}");
+    }
+    assert_eq!(doctor.status.code(), Some(1));
+    other.shutdown().await.unwrap();
+    cluster.node.shutdown().await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn hidden_node_takes_locks_and_publishes_nothing() {
     let cluster = TestCluster::start(&format!("cli-hidden-{}", std::process::id())).await;

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::extend_error::ExtendError;
+use crate::service::info::ServiceInfo;
 use crate::trace::{TraceContext, propagation};
 pub use caller::Caller;
 use extras::ContextExtras;
@@ -267,6 +268,7 @@ struct ThreadLocalCallState {
     given_up: bool,
     /// The trace headers that calls inherit.
     handed: Headers,
+    service: Option<&'static ServiceInfo>,
 }
 
 impl ThreadLocalCallState {
@@ -294,6 +296,11 @@ thread_local! {
 #[inline(always)]
 fn with_ambient<R>(look: impl FnOnce(&mut ThreadLocalCallState) -> R) -> Option<R> {
     AMBIENT.try_with(|cell| cell.borrow_mut().as_mut().map(look)).ok().flatten()
+}
+
+/// The name of the service whose handler is polled on this thread.
+pub(crate) fn current_service() -> Option<&'static str> {
+    with_ambient(|ambient| ambient.service).flatten().map(ServiceInfo::service_name)
 }
 
 /// The state that a call inherits if it starts on this thread now.
@@ -327,7 +334,15 @@ impl HandlerScope {
     /// The scope of the handler of a call. Calls made inside it inherit these trace headers.
     #[inline]
     pub(crate) fn new(term: DeadlineBudget, lease: Option<CallControl>, handed: Headers) -> Self {
-        Self(Some(ThreadLocalCallState { term, lease, given_up: false, handed }))
+        Self(Some(ThreadLocalCallState { term, lease, given_up: false, handed, service: None }))
+    }
+
+    /// Sets the service that the handler belongs to.
+    #[inline]
+    pub(crate) fn set_service(&mut self, service: &'static ServiceInfo) {
+        if let Some(state) = &mut self.0 {
+            state.service = Some(service);
+        }
     }
 
     /// The lease of the call, which is made if there is none. `None` while the scope is entered.

@@ -100,6 +100,7 @@ pub(super) fn service_info(service: &Service) -> TokenStream {
     });
     let args = &service.args;
     let mut chain = quote!(__nebula::ServiceInfo::new(#name, &[#(#methods),*]));
+    chain.extend(args.global.then(|| quote!(.declared_in(::core::module_path!()))));
     let docs = Some(docs(&service.item.attrs)).filter(|docs| !docs.is_empty());
     chain.extend(docs.map(|docs| quote!(.documented(#docs))));
     chain.extend(args.global.then(|| quote!(.global())));

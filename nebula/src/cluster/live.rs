@@ -13,12 +13,15 @@ use macula::text::Safe;
 
 use super::callers::{CallerDirectory, caller};
 use super::conflict::{LoggedTopologyConflicts, conflicts};
+use super::contract_conflict::ContractConflicts;
 use super::outliers::OutlierDetector;
 use super::sample::ResourceUsageSampler;
 use super::served_calls::{CallFigureSampler, ServedCallHistory};
 use super::{NodeFacts, NodeInfo, Nodes, Runtime, Selector};
 use crate::client::error::attempt::{Path, path_to};
 use crate::context::Caller;
+use crate::diagnostics::ContractConflict;
+use crate::service::contracts::ContractRegistry;
 
 /// The interval in which the node samples its machine and refreshes the snapshot.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -45,6 +48,7 @@ pub(crate) struct ClusterStateCache {
     shared_names: Mutex<BTreeSet<String>>,
     /// Nodes with another topology for which a warning was logged.
     conflicts: Mutex<LoggedTopologyConflicts>,
+    contract_conflicts: Mutex<ContractConflicts>,
 }
 
 /// The latest node of a name, which has served methods and has not left gracefully.
@@ -76,6 +80,7 @@ impl ClusterStateCache {
             seen: Mutex::default(),
             shared_names: Mutex::default(),
             conflicts: Mutex::default(),
+            contract_conflicts: Mutex::default(),
         }
     }
 
@@ -192,6 +197,23 @@ impl ClusterStateCache {
         }
     }
 
+    /// Returns the names for which other nodes serve another contract than this node has, and logs
+    /// those that are new.
+    pub(crate) fn check_contracts(
+        &self,
+        mesh: &Mesh,
+        contracts: &ContractRegistry,
+    ) -> Vec<ContractConflict> {
+        let mut known = self.contract_conflicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = known.update(mesh.view(), &mesh.id(), contracts.with_roles());
+        let current = known.current().to_vec();
+        drop(known);
+        for conflict in new {
+            tracing::warn!(node = %Safe(mesh.name()), "{conflict}; {}", ContractConflict::REMEDY);
+        }
+        current
+    }
+
     fn remember(&self, mesh: &Mesh, view: &View) {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         for record in view.nodes().iter().filter_map(|node| node.record.as_ref()) {
@@ -246,6 +268,7 @@ pub(crate) async fn follow(
     live: Arc<ClusterStateCache>,
     mesh: Mesh,
     callers: CallerDirectory,
+    contracts: Arc<ContractRegistry>,
     mut queued: impl FnMut(&Mesh) -> usize,
 ) {
     let mut changed = mesh.watch_view();
@@ -270,6 +293,7 @@ pub(crate) async fn follow(
             }
         }
         live.refresh(&mesh, &callers);
+        live.check_contracts(&mesh, &contracts);
         // A refresh takes a while in a large cluster, so changes in quick succession are handled
         // together.
         let pause = PAUSE_PER_NODE * u32::try_from(mesh.view().nodes().len()).unwrap_or(u32::MAX);

@@ -8,6 +8,7 @@ mod balance;
 pub(crate) mod callers;
 pub(crate) mod choices;
 pub(crate) mod conflict;
+pub(crate) mod contract_conflict;
 mod cpu_quota;
 pub(crate) mod info;
 pub(crate) mod known;

@@ -1,9 +1,11 @@
 //! The service through which a node answers operators, and its answers.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use macula::text::Safe;
 use nebula::{Stream, api, service};
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +51,47 @@ pub struct NodeReport {
     /// What must be mended there, such as a full disk. Older releases do not tell it.
     #[serde(default)]
     pub problems: Vec<String>,
+    /// The names for which other nodes serve another contract than it has: at most 64. Older releases do not tell them.
+    #[serde(default)]
+    pub contract_conflicts: Vec<ContractConflict>,
+}
+
+/// Two traits that have one name in the cluster, so that calls for one may go to the other. `Display` is one sentence with
+/// both places.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ContractConflict {
+    /// The name of the service.
+    pub service: String,
+    /// The module with the trait of the node that reports it, such as `billing::api`.
+    pub module: String,
+    /// Whether that node serves it. Otherwise it only has a client.
+    pub is_served: bool,
+    /// The module with the other trait.
+    pub other_module: String,
+    /// The name of a node that serves the other trait.
+    pub other_node: String,
+}
+
+impl ContractConflict {
+    /// What to do about it.
+    pub const REMEDY: &str = "give one of them another name with `#[service(name = \"…\")]`, or share one trait if they \
+                              are the same contract";
+}
+
+impl fmt::Display for ContractConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "two contracts are called `{}`, so calls may go to the wrong one: this node {} the one in `{}`, and `{}` \
+             serves the one in `{}`",
+            Safe(&self.service),
+            if self.is_served { "serves" } else { "calls" },
+            Safe(&self.module),
+            Safe(&self.other_node),
+            Safe(&self.other_module),
+        )
+    }
 }
 
 /// The calls of other nodes that a method has served.

@@ -27,7 +27,9 @@ mod failed_calls;
 mod json;
 mod service;
 
-pub use contract::{FailedCall, MethodReport, NodeReport, PublishedEvents, RefusedPeer};
+pub use contract::{
+    ContractConflict, FailedCall, MethodReport, NodeReport, PublishedEvents, RefusedPeer,
+};
 #[cfg(feature = "json")]
 pub use event_watch::{EventWatch, WatchedEvent};
 

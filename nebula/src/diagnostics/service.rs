@@ -88,6 +88,7 @@ impl NodeReport {
             refused_peers: Vec::new(),
             events: Vec::new(),
             problems: Vec::new(),
+            contract_conflicts: Vec::new(),
         }
     }
 }
@@ -123,6 +124,7 @@ pub(crate) fn report(node: &Node) -> NodeReport {
             })
             .collect(),
         problems: storage_error(node).into_iter().collect(),
+        contract_conflicts: node.live().check_contracts(node.mesh(), &node.calls().contracts),
         ..NodeReport::empty()
     }
 }

@@ -55,6 +55,14 @@ impl ContractRegistry {
         Some((info, methods.find(|known| known.method_name() == method)?))
     }
 
+    /// Returns the contracts of [`all`](Self::all), each with whether the node serves it.
+    pub(crate) fn with_roles(&self) -> Vec<(&'static ServiceInfo, bool)> {
+        let known = self.lock();
+        let called = known.called.iter().filter(|(name, _)| !known.served.contains_key(*name));
+        let served = known.served.values().map(|info| (*info, true));
+        served.chain(called.map(|(_, info)| (*info, false))).collect()
+    }
+
     /// Returns all contracts, sorted by name.
     pub(crate) fn all(&self) -> Vec<&'static ServiceInfo> {
         let known = self.lock();

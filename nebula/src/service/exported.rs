@@ -29,6 +29,7 @@ use super::types::{MethodTypesFingerprint, NO_KEY, OTHER_TYPES, TYPES_HEADER, ke
 use super::values::Format;
 use super::wire::encode as encode_value;
 use crate::cluster::callers::CallerDirectory;
+use crate::cluster::contract_conflict::add_module;
 use crate::context::Context;
 use crate::diagnostics::is_internal_service;
 use crate::trace::wanted;
@@ -97,6 +98,7 @@ pub(crate) fn export(
     let ExportOptions { version, class, metadata, started, advertised } = offer;
     let mut service = rpc::Service::new(info.service_name(), methods, Arc::new(handler));
     service.metadata.clone_from(metadata);
+    add_module(&mut service.metadata, info);
     service.version(version).class(class).started(started).advertised(advertised)
 }
 

@@ -20,6 +20,7 @@ use macula::directory::{NodeRecord, ServiceRecord};
 use macula::identity::NodeId;
 
 use crate::cluster::VersionRequirement;
+use crate::cluster::contract_conflict::MODULE_METADATA;
 use crate::service::info::ServiceInfo;
 use crate::service::lifecycle::{ServiceState, ServiceStatus};
 use crate::service::signature_key::SignatureKey;
@@ -86,7 +87,7 @@ impl ServiceInstance {
             name: name.clone(),
             key: SignatureKey::from_bytes(key),
         };
-        let pairs = service.metadata.iter();
+        let pairs = service.metadata.iter().filter(|(key, _)| *key != MODULE_METADATA);
         // A method with several keys has several records, of which the first has its own key.
         let mut seen = BTreeSet::new();
         let methods = service.methods.iter().filter(|known| seen.insert(known.id));

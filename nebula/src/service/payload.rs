@@ -38,6 +38,8 @@ use super::values::drop_deep;
 use super::wire::encode_json;
 use super::wire::{Malformed, Unencodable};
 use crate::context::Context;
+#[cfg(feature = "json")]
+use crate::status::withheld::for_service;
 
 /// The arguments and the reply of one call, for the side that makes the call.
 pub(crate) trait ArgsAndReply: Any + Send {
@@ -233,12 +235,14 @@ impl<M: Method> TypedArgsAndReply for CallValues<M> {
             #[cfg(feature = "json")]
             CallCodec::Json => M::Shape::encode_json(reply, out),
             #[cfg(feature = "json")]
-            CallCodec::PublicJson => match M::error_status(reply) {
-                Some(status) => {
-                    encode_json(&Err::<(), _>(BTreeMap::from([(STATUS_KEY, status)])), out)
+            CallCodec::PublicJson => {
+                match for_service(M::INFO.service_name(), || M::error_status(reply)) {
+                    Some(status) => {
+                        encode_json(&Err::<(), _>(BTreeMap::from([(STATUS_KEY, status)])), out)
+                    }
+                    None => M::Shape::encode_json(reply, out),
                 }
-                None => M::Shape::encode_json(reply, out),
-            },
+            }
             _ => M::Shape::encode(reply, codec.format(), out),
         })
     }

@@ -65,6 +65,7 @@ pub(crate) fn poll_in_place(
     values: &mut dyn TypedArgsAndReply,
     task: &mut Task<'_>,
 ) -> Result<Headers, FirstPollWithoutReply> {
+    scope.set_service(served.info());
     if !served.chain().has_no_call_hooks() {
         cold_path();
         return poll_with_plugins((served, position, local), cx, scope, values, task);
@@ -185,7 +186,8 @@ impl RunningCall {
         local: bool,
     ) -> Self {
         let span = ServerSpan::new(&served, position, &mut cx);
-        let scope = cx.scope();
+        let mut scope = cx.scope();
+        scope.set_service(served.info());
         let start = Some(FirstPollInput { served, position, cx, local });
         Self { start, execution: None, scope, span, is_registered: false }
     }

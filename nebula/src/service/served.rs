@@ -31,8 +31,8 @@ pub(crate) struct ServedService {
     /// A weak reference: a call may keep this value long after the service has ended.
     dispatch: Arc<dyn Dispatch>,
     contract: TypeId,
-    /// The renamed contract, if the service does not have the name of its contract.
-    renamed: Option<&'static ServiceInfo>,
+    /// The contract, under the name of this service.
+    info: &'static ServiceInfo,
     gates: Arc<PluginIndependentState>,
     /// The plugins that process the calls.
     chain: PluginChain,
@@ -68,15 +68,14 @@ impl ServedService {
     /// Like `new`, with the name of this renamed contract.
     pub(crate) fn named(service: Arc<dyn Dispatch>, info: &'static ServiceInfo) -> Arc<Self> {
         let (contract, dispatch) = (service.contract(), service.lent());
-        let renamed = (info.service_name() != service.info().service_name()).then_some(info);
         let gates = Arc::new(PluginIndependentState::new(service));
-        Arc::new(Self { dispatch, contract, renamed, gates, chain: PluginChain::default() })
+        Arc::new(Self { dispatch, contract, info, gates, chain: PluginChain::default() })
     }
 
     /// Returns the same service with other plugins.
     pub(crate) fn with(&self, chain: PluginChain) -> Arc<Self> {
         let (dispatch, gates) = (Arc::clone(&self.dispatch), Arc::clone(&self.gates));
-        Arc::new(Self { dispatch, contract: self.contract, renamed: self.renamed, gates, chain })
+        Arc::new(Self { dispatch, contract: self.contract, info: self.info, gates, chain })
     }
 
     /// Whether both values are the same service, even if their plugins differ.
@@ -103,7 +102,7 @@ impl ServedService {
 
     /// Its names and methods.
     pub(crate) fn info(&self) -> &'static ServiceInfo {
-        self.renamed.unwrap_or_else(|| self.dispatch.info())
+        self.info
     }
 
     /// The type of the generated client.

@@ -59,8 +59,8 @@ pub trait IntoStatus {
     }
 
     /// Like [`public_as`](Self::public_as), with a new random reference. Withheld details are
-    /// logged with it as a warning, in one line with the type of the error, which identifies the
-    /// service.
+    /// logged with it as a warning, in one line with the type of the error, and with the name of the
+    /// service if this runs in one of its handlers or plugins.
     fn public(&self) -> Status {
         self.shown().unwrap_or_else(|| withheld::withhold(&self.status(), type_name::<Self>()))
     }

@@ -29,7 +29,7 @@ mod table;
 mod tests;
 mod text;
 mod value;
-mod withheld;
+pub(crate) mod withheld;
 
 pub use bytes::{MAX_BYTES, MalformedStatus};
 pub use into::IntoStatus;

@@ -130,6 +130,7 @@ impl NodeBuilder {
                 live.clone(),
                 mesh.clone(),
                 callers.clone(),
+                Arc::clone(&contracts),
                 queued_calls(&settings.name, Arc::clone(&slots)),
             );
             let follower = tokio::spawn(following.boxed());

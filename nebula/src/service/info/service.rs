@@ -12,6 +12,7 @@ use crate::cluster::{Policy, Selector};
 pub struct ServiceInfo {
     name: &'static str,
     docs: &'static str,
+    module: &'static str,
     methods: &'static [&'static MethodInfo],
     global: bool,
     singleton: bool,
@@ -43,6 +44,7 @@ impl ServiceInfo {
         Self {
             name,
             docs: "",
+            module: "",
             methods,
             global: false,
             singleton: false,
@@ -62,6 +64,12 @@ impl ServiceInfo {
     /// Sets the documentation.
     pub const fn documented(mut self, docs: &'static str) -> Self {
         self.docs = docs;
+        self
+    }
+
+    /// Sets the path of the module that has the trait.
+    pub const fn declared_in(mut self, module: &'static str) -> Self {
+        self.module = module;
         self
     }
 
@@ -155,6 +163,11 @@ impl ServiceInfo {
     /// Its documentation.
     pub const fn docs(&self) -> &'static str {
         self.docs
+    }
+
+    /// The path of the module that has the trait; empty if it is unknown.
+    pub(crate) const fn module(&self) -> &'static str {
+        self.module
     }
 
     /// Its wire name.
