@@ -83,7 +83,9 @@ impl<'a> LossCheck<'a> {
     ) -> Self {
         let mut check =
             Self { merged, remaining: BTreeMap::new(), round_trip, again: round_trip(merged) };
-        check.add_remaining(source, merged, layer, Path::new());
+        if !cfg!(mutant = "unwritten_settings_are_lost") {
+            check.add_remaining(source, merged, layer, Path::new());
+        }
         check
     }
 
