@@ -100,10 +100,9 @@ pub(super) fn service_info(service: &Service) -> TokenStream {
     });
     let args = &service.args;
     let mut chain = quote!(__nebula::ServiceInfo::new(#name, &[#(#methods),*]));
-    chain.extend(args.global.then(|| quote!(.declared_in(::core::module_path!()))));
     let docs = Some(docs(&service.item.attrs)).filter(|docs| !docs.is_empty());
     chain.extend(docs.map(|docs| quote!(.documented(#docs))));
-    chain.extend(args.global.then(|| quote!(.global())));
+    chain.extend(args.global.then(|| quote!(.global_in(::core::module_path!()))));
     chain.extend(args.singleton.then(|| quote!(.singleton())));
     chain.extend(args.version.as_ref().map(|version| quote!(.version(#version))));
     chain.extend(args.on.as_ref().map(|selector| quote!(.on(#selector))));

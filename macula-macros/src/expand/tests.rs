@@ -239,7 +239,7 @@ fn all_faults_come_at_once_and_the_rest_is_expanded() {
     assert_eq!(found.len(), 7, "{found:?}");
     let text = expanded(quote!(bogus, global), item);
     for kept in
-        ["pub struct UsersClient", "pub fn find", ".global()", "fn bad(&mut self", "const N"]
+        ["pub struct UsersClient", "pub fn find", ".global_in(", "fn bad(&mut self", "const N"]
     {
         assert!(text.contains(kept), "{kept} is not in {text}");
     }

@@ -133,10 +133,10 @@ mod tests {
     const LIST: MethodInfo = MethodInfo::new("Jobs", "list", "()->u8");
     const STOP: MethodInfo = MethodInfo::new("Jobs", "stop", "()->u8").index(1);
     const LIST_2: MethodInfo = MethodInfo::new("Jobs", "list", "(u8)->String").version(2);
-    static PRINT: ServiceInfo = ServiceInfo::new("Jobs", &[&LIST]).declared_in("print::api");
+    static PRINT: ServiceInfo = ServiceInfo::new("Jobs", &[&LIST]).global_in("print::api");
     static PRINT_2: ServiceInfo =
-        ServiceInfo::new("Jobs", &[&LIST_2, &STOP]).declared_in("print::api");
-    static HIRE: ServiceInfo = ServiceInfo::new("Jobs", &[&LIST]).declared_in("hire");
+        ServiceInfo::new("Jobs", &[&LIST_2, &STOP]).global_in("print::api");
+    static HIRE: ServiceInfo = ServiceInfo::new("Jobs", &[&LIST]).global_in("hire");
     /// As a node of an older release announces it.
     static NOWHERE: ServiceInfo = ServiceInfo::new("Jobs", &[&STOP]);
 

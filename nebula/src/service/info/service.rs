@@ -67,16 +67,16 @@ impl ServiceInfo {
         self
     }
 
-    /// Sets the path of the module that has the trait.
-    pub const fn declared_in(mut self, module: &'static str) -> Self {
-        self.module = module;
-        self
-    }
-
     /// Advertises the service to the cluster.
     pub const fn global(mut self) -> Self {
         self.global = true;
         self
+    }
+
+    /// Like [`global`](Self::global), with the path of the module that has the trait.
+    pub const fn global_in(mut self, module: &'static str) -> Self {
+        self.module = module;
+        self.global()
     }
 
     /// Runs the service on one node of the cluster at a time.
