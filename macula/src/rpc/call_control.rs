@@ -44,7 +44,7 @@ pub enum StopReason {
     Closing,
     /// An item of its input cannot be read, for this reason.
     Input(String),
-    /// Its caller has not read its items for too long.
+    /// Its caller has not read its items, or it has not read its input, for too long.
     Idle,
 }
 

@@ -30,6 +30,7 @@ use crate::service::slot::ServedServiceRef;
 use crate::service::topology_cell::TopologyWithHash;
 
 /// The future of a [`Call`](crate::Call). Nothing happens before its first poll; dropping it cancels the call.
+/// It panics if it is polled after its end.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Unicast<'a, M: Method> {
     state: UnicastCallState<'a>,

@@ -17,7 +17,7 @@ pub(crate) enum Failure {
     Rpc(RpcError),
     /// A plugin refused the call, or refused its reply if the call was `executed`.
     Refused { refusal: Refusal, executed: bool },
-    /// The deadline of a call within this process has passed.
+    /// The time of the call is over, or so nearly that no other node is to be asked.
     Late(Phase, Executed),
     /// The caller no longer waits.
     Cancelled(Phase, Executed),
@@ -65,6 +65,7 @@ impl Failure {
         let error = match self {
             Self::Rpc(error) => error,
             Self::Refused { refusal, executed } => refusal.into_rpc_error(executed),
+            // The others arise where a call is made.
             other => return HandlerError::Panicked(format!("{other:?}")),
         };
         match error {
@@ -73,6 +74,7 @@ impl Failure {
             }
             RpcError::Malformed(why) => HandlerError::Malformed(why),
             RpcError::Panicked(why) => HandlerError::Panicked(why),
+            RpcError::ReplyUnwritable(why) => HandlerError::Unwritable(why),
             RpcError::Denied(why) => HandlerError::Denied(why),
             RpcError::Overloaded { retry_after } => HandlerError::Overloaded { retry_after },
             RpcError::Draining => HandlerError::Draining,

@@ -112,6 +112,12 @@ trait Slow {
     async fn count(&self, minutes: Incoming<u32>) -> usize;
     #[api(max_concurrent = 1)]
     async fn sleep(&self, seconds: u32);
+    /// Gives up waiting for the second item, and never ends.
+    #[api]
+    async fn hang(&self, items: Incoming<u32>);
+    /// Returns pieces of 100 kB, while a task waits for input.
+    #[api(spawn)]
+    async fn pieces(&self, input: Incoming<u32>, pieces: usize) -> impl Stream<Item = Bytes>;
 }
 
 struct Sleeper;
@@ -123,6 +129,29 @@ impl Slow for Sleeper {
 
     async fn sleep(&self, seconds: u32) {
         sleep(seconds * SECOND).await;
+    }
+
+    async fn hang(&self, mut items: Incoming<u32>) {
+        while timeout(SECOND, items.next()).await.is_ok() {}
+        std::future::pending().await
+    }
+
+    async fn pieces(&self, mut input: Incoming<u32>, pieces: usize) -> impl Stream<Item = Bytes> {
+        tokio::spawn(async move { input.try_next().await });
+        stream::iter(vec![Bytes::from(vec![7; 100_000]); pieces])
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_caller_gets_the_whole_stream_when_a_reader_of_its_input_outlives_the_handler() {
+    let mut cluster = Cluster::new(10);
+    let server = cluster.node("server").serve(Sleeper).start().await;
+    let caller = cluster.node("caller").start().await;
+    cluster.settle().await;
+    for (node, count) in [(&server, 1), (&server, 3), (&caller, 1), (&caller, 3)] {
+        let pieces = SlowClient::new(node).pieces(stream::pending::<u32>(), count).await.unwrap();
+        sleep(SECOND).await;
+        assert_eq!(all(pieces).await.map(|pieces| pieces.len()), Ok(count), "{}", node.name());
     }
 }
 
@@ -137,6 +166,9 @@ async fn upload_ends_when_its_handler_leaves_it_unread_for_an_hour() {
     let error = slow.count(stream::iter([0, 600, 0])).await.unwrap_err();
     assert!(matches!(error, CallError::Deadline(_)), "{error}");
     assert_eq!((began.elapsed().as_secs(), error.executed()), (3600, Executed::Yes));
+    let hangs = slow.hang(stream::iter([0]).chain(stream::pending()));
+    let error = timeout(3 * 3600 * SECOND, hangs).await.unwrap().unwrap_err();
+    assert!(matches!(error, CallError::Deadline(_)), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -146,17 +178,21 @@ async fn queued_call_of_another_node_says_that_it_has_not_run() {
         let mut cluster = Cluster::new(9);
         cluster.everywhere().delay(delay);
         let server = cluster.node("server").serve(Sleeper).start().await;
+        let second = cluster.node("server-2").serve(Sleeper).start().await;
         let caller = cluster.node("caller").start().await;
         cluster.settle().await;
-        let (own, other) = (SlowClient::new(&server), SlowClient::new(&caller));
-        other.sleep(0).await.unwrap();
-        tokio::spawn(async move { own.sleep(60).timeout(100 * SECOND).await });
+        let other = SlowClient::new(&caller);
+        other.sleep(0).all().await.unwrap();
+        for own in [&server, &second].map(|node| SlowClient::new(node)) {
+            tokio::spawn(async move { own.sleep(60).timeout(100 * SECOND).await });
+        }
         sleep(SECOND).await;
         let began = Instant::now();
         let error = other.sleep(0).timeout(timeout).await.unwrap_err();
         assert!((timeout * 3 / 4..=timeout).contains(&began.elapsed()), "{:?}", began.elapsed());
-        assert_eq!(error.executed(), Executed::No, "{delay:?}: {error}");
-        assert!(error.to_string().contains("waited for a place on server"), "{error}");
+        // The rest of the time would only be enough to begin the method on the other node.
+        assert_eq!((error.executed(), error.attempts().len()), (Executed::No, 1), "{error:#}");
+        assert!(error.to_string().contains("while the call waited on server"), "{error}");
         let replies = other.sleep(0).timeout(timeout).all().await.unwrap();
         assert_eq!(replies.failures().next().unwrap().1.executed(), Executed::No, "{delay:?}");
     }

@@ -4,6 +4,8 @@
 #[path = "table/parts.rs"]
 mod parts;
 
+use std::ops::Range;
+
 use futures_util::FutureExt as _;
 use nebula::call::Path;
 use tokio::sync::watch;
@@ -37,7 +39,7 @@ enum Phase {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum End {
+enum Cause {
     Completes,
     /// Nothing happens any more.
     Silence,
@@ -56,12 +58,12 @@ enum End {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Place {
-    OtherNode,
-    OwnNode,
-    NoNode,
+    Remote,
+    Own,
+    Alone,
 }
 
-impl End {
+impl Cause {
     /// The time within which each part has ended.
     fn limit(self) -> Duration {
         match self {
@@ -92,7 +94,7 @@ impl End {
 type Ended = Result<u64, CallError<String>>;
 
 /// Brings calls of all kinds to all phases, ends them, and returns what is wrong.
-async fn faults(place: Place, end: End) -> Vec<String> {
+async fn faults(place: Place, end: Cause) -> Vec<String> {
     let (due, go) = watch::channel(false);
     let mut cases = Vec::new();
     for kind in [Kind::Download, Kind::Upload, Kind::Conversation] {
@@ -121,9 +123,9 @@ async fn faults(place: Place, end: End) -> Vec<String> {
     let server = server.serve_as::<FullClient>(served.clone()).start().await;
     let caller = cluster.node("caller").start().await;
     cluster.settle().await;
-    let node = if place == Place::OtherNode { &caller } else { &server };
+    let node = if place == Place::Remote { &caller } else { &server };
     let (plain, spawned, full) = match place {
-        Place::NoNode => (
+        Place::Alone => (
             PlainClient::local(served.clone()),
             SpawnedClient::local(served.clone()),
             FullClient::local(served),
@@ -134,6 +136,7 @@ async fn faults(place: Place, end: End) -> Vec<String> {
     let occupier = full.clone();
     tokio::spawn(async move { occupier.occupy().timeout(2 * PATIENCE).await });
     sleep(SECOND / 10).await;
+    let began = Instant::now();
     let calls = Vec::from_iter(cases.iter().cloned().enumerate().map(|(index, case)| {
         let (plain, spawned, full) = (plain.clone(), spawned.clone(), full.clone());
         tokio::spawn(async move {
@@ -151,13 +154,13 @@ async fn faults(place: Place, end: End) -> Vec<String> {
     let last = Instant::now() + end.limit();
     due.send(true).unwrap();
     match end {
-        End::CallerDrops => calls.iter().for_each(|call| call.abort()),
+        Cause::CallerDrops => calls.iter().for_each(|call| call.abort()),
         // Handlers that never end make it fail.
-        End::ServerStops => drop(cluster.shutdown(&server).await),
-        End::CallerStops => drop(cluster.shutdown(&caller).await),
-        End::ServerKilled => cluster.kill(&server),
-        End::CallerKilled => cluster.kill(&caller),
-        End::Partition => cluster.partition(&[&server], &[&caller]),
+        Cause::ServerStops => drop(cluster.shutdown(&server).await),
+        Cause::CallerStops => drop(cluster.shutdown(&caller).await),
+        Cause::ServerKilled => cluster.kill(&server),
+        Cause::CallerKilled => cluster.kill(&caller),
+        Cause::Partition => cluster.partition(&[&server], &[&caller]),
         _ => {}
     }
     tokio::time::sleep_until(last).await;
@@ -167,6 +170,9 @@ async fn faults(place: Place, end: End) -> Vec<String> {
             None => Err("the caller still waits".to_owned()),
             Some(Err(error)) if error.is_cancelled() => check(case, None, last),
             Some(ended) => match ended.unwrap() {
+                (_, at) if end == Cause::Silence && !silence(case).contains(&(at - began)) => {
+                    Err(format!("the wrong limit has ended it, after {:?}", at - began))
+                }
                 (ended, at) if at <= last => check(case, Some(ended), last),
                 _ => Err("the caller has waited too long".to_owned()),
             },
@@ -178,13 +184,23 @@ async fn faults(place: Place, end: End) -> Vec<String> {
     faults
 }
 
+/// The time after which a call ends in which nothing happens any more.
+fn silence(case: &Case) -> Range<Duration> {
+    let limit = match (case.kind, case.phase) {
+        (_, Phase::Queued | Phase::Begun) | (Kind::Download, Phase::Opening) => TIMEOUT,
+        (Kind::Upload, Phase::Finishing) => TIMEOUT,
+        _ => return IDLE..2 * IDLE + SECOND / 2,
+    };
+    limit * 9 / 10..limit * 11 / 10
+}
+
 /// Compares what the caller was told with what has happened.
 fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String> {
     let parts = case.parts.lock().unwrap();
     if let Some((part, _)) = parts.iter().find(|(_, at)| at.is_none_or(|at| at > last)) {
         return Err(format!("the {part} has not ended in time; the caller got {ended:?}"));
     }
-    let is_sent_whole = case.end == End::Completes || case.phase == Phase::Finishing;
+    let is_sent_whole = case.end == Cause::Completes || case.phase == Phase::Finishing;
     if case.is_read_whole.lock().unwrap().is_some_and(|is_whole| is_whole != is_sent_whole) {
         return Err("the reader is wrong about its end".to_owned());
     }
@@ -193,23 +209,25 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
         case.kind != Kind::Upload && matches!(case.phase, Phase::Flowing | Phase::Finishing);
     let says = |text| ended.as_ref().is_err_and(|error| error.to_string().contains(text));
     let is_expected = match (case.end, &ended) {
-        (End::Completes, ended) => *ended == Ok(ITEMS),
-        (End::HandlerReturns | End::ReaderDrops, Ok(_)) => is_open,
-        (End::HandlerReturns | End::ReaderDrops, Err(CallError::App(_))) => !is_open,
-        (End::HandlerPanics, Err(CallError::Panicked { .. })) => says("the handler is broken"),
-        (End::SourceFails | End::SourcePanics, Err(CallError::Protocol(_))) => {
+        (Cause::Completes, ended) => *ended == Ok(ITEMS),
+        (Cause::HandlerReturns | Cause::ReaderDrops, Ok(_)) => is_open,
+        (Cause::HandlerReturns | Cause::ReaderDrops, Err(CallError::App(_))) => !is_open,
+        (Cause::HandlerPanics, Err(CallError::Panicked { .. })) => says("the handler is broken"),
+        (Cause::SourceFails | Cause::SourcePanics, Err(CallError::Protocol(_))) => {
             says("the source is broken")
         }
-        (End::Silence, Err(CallError::Deadline(_))) => has_run || says("waited for a place"),
-        (End::ServerStops, ended) if !has_run => matches!(ended, Err(CallError::NoProvider(_))),
+        (Cause::Silence, Err(CallError::Deadline(_))) => has_run || says("while the call waited"),
+        (Cause::ServerStops, ended) if !has_run => matches!(ended, Err(CallError::NoProvider(_))),
         // A call within the process needs no node, and has its time.
-        (End::ServerStops, Err(CallError::Deadline(log))) => log.attempts()[0].path == Path::Local,
+        (Cause::ServerStops, Err(CallError::Deadline(log))) => {
+            log.attempts()[0].path == Path::Local
+        }
         (
-            End::ServerStops
-            | End::ServerKilled
-            | End::CallerStops
-            | End::CallerKilled
-            | End::Partition,
+            Cause::ServerStops
+            | Cause::ServerKilled
+            | Cause::CallerStops
+            | Cause::CallerKilled
+            | Cause::Partition,
             Err(CallError::Disconnected(_)),
         ) => true,
         _ => false,
@@ -220,7 +238,7 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
         // Only if no answer can have come, and no item has.
         Executed::Unknown => {
             let is_unanswered =
-                case.end.limit() > 10 * SECOND || (case.end == End::Silence && has_run);
+                case.end.limit() > 10 * SECOND || (case.end == Cause::Silence && has_run);
             is_unanswered && !is_open
         }
     };
@@ -230,7 +248,7 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
     }
 }
 
-async fn assert_table(places: &[Place], ends: &[End]) {
+async fn assert_table(places: &[Place], ends: &[Cause]) {
     let mut all = Vec::new();
     for (place, end) in places.iter().flat_map(|place| ends.iter().map(move |end| (place, end))) {
         all.extend(faults(*place, *end).await);
@@ -240,7 +258,7 @@ async fn assert_table(places: &[Place], ends: &[End]) {
 
 #[tokio::test(start_paused = true)]
 async fn each_part_of_a_call_ends_when_one_of_them_does() {
-    use End::*;
+    use Cause::*;
     let ends = [
         Completes,
         Silence,
@@ -251,16 +269,16 @@ async fn each_part_of_a_call_ends_when_one_of_them_does() {
         SourcePanics,
         ReaderDrops,
     ];
-    assert_table(&[Place::OtherNode, Place::OwnNode, Place::NoNode], &ends).await;
+    assert_table(&[Place::Remote, Place::Own, Place::Alone], &ends).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_part_of_a_call_ends_when_its_server_stops() {
-    assert_table(&[Place::OtherNode, Place::OwnNode], &[End::ServerStops]).await;
+    assert_table(&[Place::Remote, Place::Own], &[Cause::ServerStops]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_part_of_a_call_ends_when_the_other_node_is_lost() {
-    let ends = [End::ServerKilled, End::CallerStops, End::CallerKilled, End::Partition];
-    assert_table(&[Place::OtherNode], &ends).await;
+    let ends = [Cause::ServerKilled, Cause::CallerStops, Cause::CallerKilled, Cause::Partition];
+    assert_table(&[Place::Remote], &ends).await;
 }

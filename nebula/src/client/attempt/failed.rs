@@ -1,5 +1,5 @@
 //! What follows from the failure of an attempt: what the log shows, whether the call goes on, and
-//! what its caller gets. [`FailedAttempt::new`] has a row for each cause.
+//! what its caller gets. [`consequences`] has a row for each cause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(crate) struct FailedAttempt {
 type MakeError = Box<dyn FnOnce(AttemptLog, &CalledMethod) -> CallError + Send>;
 
 /// The circumstances of an attempt that has failed.
-pub(crate) struct Asked {
+pub(crate) struct AttemptFacts {
     pub(crate) node: NodeRef,
     pub(crate) path: Path,
     pub(crate) elapsed: Duration,
@@ -47,7 +47,7 @@ pub(crate) struct Asked {
 
 impl FailedAttempt {
     #[cold]
-    pub(crate) fn new(failure: Failure, asked: &Asked) -> Box<Self> {
+    pub(crate) fn new(failure: Failure, asked: &AttemptFacts) -> Box<Self> {
         let (phase, executed) = failure.progress();
         let executed = asked.executed.unwrap_or(executed_of(executed));
         let phase = match failure {
@@ -70,18 +70,19 @@ impl FailedAttempt {
 fn consequences(
     failure: Failure,
     executed: Executed,
-    asked: &Asked,
+    asked: &AttemptFacts,
 ) -> (Outcome, Option<Retry>, MakeError) {
     use CallError::{Cancelled, Deadline, Denied, Disconnected, Protocol};
     use Failure::Rpc;
 
     let waits = asked.waits;
+    // If the method may run again, the call goes on: with another node, or also with this one.
     let other_node =
         Retry { executed, again: false, busy: None, refused: false, waits, lost: false };
     let any_node = Retry { again: true, ..other_node };
     // What the service of this process has decided holds for the call.
     let unless_here = |retry| (asked.path != Path::Local).then_some(retry);
-    let (plain, refused) =
+    let (if_remote, refused) =
         (unless_here(other_node), unless_here(Retry { refused: true, ..other_node }));
     let busy = |after| Some(Retry { busy: Some(after), ..other_node });
     let incompatible = |theirs| {
@@ -129,7 +130,7 @@ fn consequences(
             consequences(Rpc(refusal.into_rpc_error(ran)), executed, asked)
         }
         Rpc(RpcError::Denied(why)) => {
-            (Outcome::Denied(Status::from_bytes(&why).ok()), plain, with(Denied))
+            (Outcome::Denied(Status::from_bytes(&why).ok()), if_remote, with(Denied))
         }
         Rpc(RpcError::Overloaded { retry_after }) => {
             (Outcome::Overloaded, busy(retry_after), overloaded(retry_after))
@@ -138,15 +139,19 @@ fn consequences(
             (Outcome::TooManyStreams, busy(retry_after), overloaded(retry_after))
         }
 
-        Rpc(RpcError::Deadline { .. }) | Failure::Late(..) => {
-            (Outcome::TimedOut, Some(other_node), with(Deadline))
-        }
-        Rpc(RpcError::Overran) => (Outcome::Overran, plain, with(Deadline)),
-        Rpc(RpcError::Idle) => (Outcome::Idle, plain, with(Deadline)),
+        Rpc(RpcError::Deadline { .. }) => (Outcome::TimedOut, Some(other_node), with(Deadline)),
+        // As after a run, no attempt follows, and a hedged one may still reply.
+        Failure::Late(..) => (
+            Outcome::TimedOut,
+            Some(Retry { executed: Executed::Yes, ..other_node }),
+            with(Deadline),
+        ),
+        Rpc(RpcError::Overran) => (Outcome::Overran, if_remote, with(Deadline)),
+        Rpc(RpcError::Idle) => (Outcome::Idle, if_remote, with(Deadline)),
         Failure::Cancelled(..) => (Outcome::Cancelled, None, with(Cancelled)),
         Rpc(RpcError::Panicked(message)) => {
             let error = with(|log| CallError::Panicked { message: message.into(), log });
-            (Outcome::Panicked, plain, error)
+            (Outcome::Panicked, if_remote, error)
         }
 
         Rpc(RpcError::Incompatible { theirs }) => {
@@ -162,19 +167,23 @@ fn consequences(
         Rpc(RpcError::RequestTooLarge { limit }) => {
             (Outcome::RequestTooLarge, refused, too_large(limit))
         }
-        Rpc(RpcError::ReplyTooLarge { limit }) => (Outcome::ReplyTooLarge, plain, too_large(limit)),
-        Failure::Unwritable(why) => (Outcome::Unwritable(why.into()), plain, with(Protocol)),
-        Rpc(RpcError::Malformed(why)) => (Outcome::Unreadable(why.into()), plain, with(Protocol)),
-        Rpc(RpcError::Input(why)) => (Outcome::InputFailed(why.into()), plain, with(Protocol)),
+        Rpc(RpcError::ReplyTooLarge { limit }) => {
+            (Outcome::ReplyTooLarge, if_remote, too_large(limit))
+        }
+        Failure::Unwritable(why) => (Outcome::Unwritable(why.into()), if_remote, with(Protocol)),
+        Rpc(RpcError::Malformed(why)) => {
+            (Outcome::Unreadable(why.into()), if_remote, with(Protocol))
+        }
+        Rpc(RpcError::Input(why)) => (Outcome::InputFailed(why.into()), if_remote, with(Protocol)),
         Rpc(RpcError::ReplyUnwritable(why)) => {
-            (Outcome::ReplyUnwritable(why.into()), plain, with(Protocol))
+            (Outcome::ReplyUnwritable(why.into()), if_remote, with(Protocol))
         }
         // The method finished, and its reply is lost like that of a node which died.
         Failure::Undecodable(why) => {
             let retry = Retry { executed: Executed::Unknown, ..other_node };
             (Outcome::Malformed(why.into()), unless_here(retry), with(Protocol))
         }
-        Rpc(other) => (Outcome::Reset(other.to_string().into()), plain, with(Disconnected)),
+        Rpc(other) => (Outcome::Reset(other.to_string().into()), if_remote, with(Disconnected)),
     }
 }
 
@@ -225,7 +234,7 @@ pub(crate) mod tests {
 
     /// An attempt on this node that has failed so.
     pub(crate) fn failed_on(node: NodeRef, failure: RpcError) -> Box<FailedAttempt> {
-        let asked = Asked {
+        let asked = AttemptFacts {
             node,
             path: Path::Direct,
             elapsed: Duration::ZERO,

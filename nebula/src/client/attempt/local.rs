@@ -1,12 +1,11 @@
-//! An attempt on a service of this process that was not over at its first poll. It passes the same
-//! admission gates as calls from other nodes, and needs no task unless the method asks for one.
+//! An attempt on a service of this process, unless [`in_place`](super::in_place) has ended the call. It
+//! passes the same gates as calls from other nodes, and needs no task unless the method asks for one.
 //!
 //! The attempt takes the values of the call, and gives them back with the reply, or with a refusal
 //! after which another node may be asked. At the deadline the handler is dropped at once, unless it
 //! has extended the call by then.
 
-use std::future::{pending, poll_fn, ready};
-use std::pin::pin;
+use std::future::{pending, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context as Task, Poll, ready};
@@ -15,17 +14,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::rpc::admission::{Entry, Permit};
-use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcError, run_blocking};
-use tokio::task::coop::unconstrained;
+use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcError};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::AbortOnDropHandle;
 
 use super::AttemptResult;
-use super::failed::{Asked, FailedAttempt};
+use super::failed::{AttemptFacts, FailedAttempt};
+use super::local_handler::{Cutoff, Handler, LocalEnd, Values};
 use super::local_streams::LocalStreams;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
-use crate::client::candidates::cancelled;
 use crate::client::error::attempt::Path;
 use crate::client::method::CalledMethod;
 use crate::client::outside::enter;
@@ -33,16 +29,14 @@ use crate::client::plan::{ResolvedOptions, StreamOptions};
 use crate::client::reply::{IN_PROCESS, NodeRef};
 use crate::client::runtime::CallingNodeState;
 use crate::client::span::record_attempt;
-use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
+use crate::client::streams::source::{OpenedStream, StreamOrigin};
 use crate::context::Context;
 use crate::service::codec::{CallCodec, STREAM_HEADER};
 use crate::service::failure::Failure;
-use crate::service::payload::{ArgsAndReply, TypedArgsAndReply};
+use crate::service::payload::ArgsAndReply;
 use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, decode};
 use crate::service::served::ServedService;
-
-type Values = Box<dyn TypedArgsAndReply>;
 
 /// The point from which an attempt goes on.
 pub(crate) enum LocalStart {
@@ -51,15 +45,6 @@ pub(crate) enum LocalStart {
     /// The handler was polled once.
     Running(Box<RunningCall>, Permit),
     Failed(Box<Failure>),
-}
-
-/// How an attempt ends.
-pub(super) enum LocalEnd {
-    Replied(Values, Headers),
-    /// The handler has begun to send items, and goes on while they are read.
-    Opened(Box<OpenedItems>, Headers),
-    /// The values are gone if the handler was dropped.
-    Failed(Option<Values>, Box<Failure>),
 }
 
 pub(crate) struct LocalAttempt {
@@ -86,18 +71,18 @@ impl LocalAttempt {
             _ => None,
         };
         let control = control.unwrap_or_else(|| CallControl::new(plan.term));
-        let limits = Limits { control: control.clone(), caller: plan.cancellation.clone() };
+        let cutoff = Cutoff { control: control.clone(), caller: plan.cancellation.clone() };
         let run = match (start, payload.values()) {
             (LocalStart::Running(call, _permit), Some(values)) => {
                 let handler = Handler { call, values: values.take(), _permit };
-                let executed = has_run(&served);
-                Ok(limits.watch(handler.run(), move || executed).boxed())
+                let executed = executed_while_pending(&served);
+                Ok(cutoff.watch(handler.run(), move || executed).boxed())
             }
             (LocalStart::Running(..), None) => Err(RpcError::UnknownMethod.into()),
             (LocalStart::Failed(failure), _) => Err(failure),
             (LocalStart::New(args), _) => {
                 let call = NewCall::new((runtime.clone(), Arc::clone(&served)), plan);
-                call.take_values(args, payload).map(|values| call.run(values, limits).boxed())
+                call.take_values(args, payload).map(|values| call.run(values, cutoff).boxed())
             }
         };
         let run = run.unwrap_or_else(|failure| ready(LocalEnd::Failed(None, failure)).boxed());
@@ -186,7 +171,7 @@ impl LocalAttempt {
             }
             failure => failure,
         };
-        let asked = Asked {
+        let asked = AttemptFacts {
             node: self.node(),
             path: Path::Local,
             elapsed: self.began.elapsed(),
@@ -200,77 +185,8 @@ impl LocalAttempt {
 }
 
 /// Whether the method has run if its call is pending: a plugin that wraps it may be what waits.
-fn has_run(served: &ServedService) -> Executed {
+fn executed_while_pending(served: &ServedService) -> Executed {
     if served.chain().has_around_hooks() { Executed::Unknown } else { Executed::Yes }
-}
-
-/// What ends a call before its handler does.
-struct Limits {
-    control: CallControl,
-    /// Cancelled when the caller of the handler that makes this call is gone.
-    caller: Option<CancellationToken>,
-}
-
-impl Limits {
-    /// Resolves when the deadline has passed or the call was cancelled.
-    async fn over(&self) -> fn(Phase, Executed) -> Failure {
-        tokio::select! {
-            biased;
-            () = cancelled(self.caller.as_ref()) => Failure::Cancelled,
-            () = self.control.expired() => Failure::Late,
-        }
-    }
-
-    /// Runs a handler until the call is over. A reply that comes at that moment counts.
-    async fn watch(
-        self,
-        handler: impl Future<Output = LocalEnd>,
-        executed: impl Fn() -> Executed + Send,
-    ) -> LocalEnd {
-        // A handler that uses up the budget of the task at every poll cannot hide the end. And it is
-        // polled whatever is left of that budget, which `select!` would not do: see `RunningCall`.
-        let (mut handler, mut over) = (pin!(handler), pin!(unconstrained(self.over())));
-        poll_fn(move |task| match handler.as_mut().poll(task) {
-            Poll::Pending => {
-                let failure = ready!(over.as_mut().poll(task));
-                Poll::Ready(LocalEnd::Failed(None, Box::new(failure(Phase::Run, executed()))))
-            }
-            ended => ended,
-        })
-        .await
-    }
-}
-
-/// A handler with its values. It is dropped before its permit.
-struct Handler {
-    call: Box<RunningCall>,
-    values: Values,
-    _permit: Permit,
-}
-
-impl Handler {
-    async fn run(mut self) -> LocalEnd {
-        match poll_fn(|task| self.call.poll(&mut *self.values, task)).await {
-            Ok(headers) => LocalEnd::Replied(self.values, headers),
-            Err(failure) => LocalEnd::Failed(Some(self.values), failure),
-        }
-    }
-
-    /// Runs in a task of its own: it may block its thread, and its caller must not wait for that
-    /// beyond the deadline. The permit is held until the handler has ended.
-    async fn spawn(self, control: CallControl, is_waiting: Arc<AtomicBool>) -> LocalEnd {
-        let run = async move {
-            is_waiting.store(false, Relaxed);
-            self.run().await
-        };
-        let mut task = AbortOnDropHandle::new(tokio::spawn(run_blocking(run).boxed()));
-        // A thread that blocks learns only from its context that the caller has gone.
-        let cancels = control.cancelled().clone().drop_guard();
-        let ended = (&mut task).await;
-        cancels.disarm();
-        // The runtime is shutting down.
-        ended.unwrap_or_else(|_| LocalEnd::Failed(None, RpcError::Aborted.into()))
-    }
 }
 
 /// A call that has not passed the gate of its method.
@@ -326,22 +242,23 @@ impl NewCall {
         decode(&self.served, self.position, codec, &args)
     }
 
-    async fn run(mut self, values: Values, limits: Limits) -> LocalEnd {
-        let _permit = match self.admit(&limits).await {
+    async fn run(mut self, values: Values, cutoff: Cutoff) -> LocalEnd {
+        let _permit = match self.admit(&cutoff).await {
             Ok(permit) => permit,
             Err(failure) => return LocalEnd::Failed(Some(values), failure),
         };
         let Self { runtime, served, position, term, headers, streams, .. } = self;
         record_attempt(runtime.as_ref().map_or(IN_PROCESS, |own| &own.name));
         let (caller, control) =
-            (runtime.map(|own| Arc::clone(&own.caller)), limits.control.clone());
+            (runtime.map(|own| Arc::clone(&own.caller)), cutoff.control.clone());
         let mut cx = Context::new(caller, term, Some(control.clone()), headers);
         let streams = streams.map(|options| {
             LocalStreams::new(options, (&served, position), &mut cx, values.input())
         });
         let is_spawned = served.info().at(position).is_some_and(|method| method.is_spawned());
         // A spawned handler may wait for a thread, and get it at any moment.
-        let (is_waiting, executed) = (Arc::new(AtomicBool::new(is_spawned)), has_run(&served));
+        let (is_waiting, executed) =
+            (Arc::new(AtomicBool::new(is_spawned)), executed_while_pending(&served));
         let call = Box::new(RunningCall::new(served, position, cx, true));
         let handler = Handler { call, values, _permit };
         let mut handler = match is_spawned {
@@ -352,7 +269,7 @@ impl NewCall {
             handler = streams.run(handler, control).boxed();
         }
         let executed = move || if is_waiting.load(Relaxed) { Executed::Unknown } else { executed };
-        limits.watch(handler, executed).await
+        cutoff.watch(handler, executed).await
     }
 
     /// Resolves when the node shuts down, so that the call would be refused at its turn.
@@ -364,14 +281,14 @@ impl NewCall {
     }
 
     /// Waits for a place among the running calls of the method.
-    async fn admit(&mut self, limits: &Limits) -> Result<Permit, Box<Failure>> {
+    async fn admit(&mut self, cutoff: &Cutoff) -> Result<Permit, Box<Failure>> {
         let left = || self.term.deadline().saturating_duration_since(Instant::now());
         let permit = match self.served.gate(self.position).enter_for(left) {
             Entry::Admitted(permit) => permit,
             Entry::Queued(turn) => tokio::select! {
                 // A permit that arrives together with the end of the call is too late.
                 biased;
-                failure = limits.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
+                failure = cutoff.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
                 () = self.until_shutdown() => return Err(RpcError::Draining.into()),
                 permit = turn => permit,
             },

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Sleep, sleep_until};
 
-use super::local::LocalEnd;
+use super::local_handler::LocalEnd;
 use crate::client::plan::StreamOptions;
 use crate::client::streams::source::OpenedItems;
 use crate::context::Context as CallContext;
@@ -114,6 +114,9 @@ fn poll_handler(
     stop: &StopRule,
     task: &mut Context<'_>,
 ) -> Poll<LocalEnd> {
-    let ended = ready!(handler.poll_unpin(task));
-    Poll::Ready(stop.input_failure().map_or(ended, |reason| LocalEnd::Failed(None, reason.into())))
+    let polled = handler.poll_unpin(task);
+    match stop.poll_input(task) {
+        Poll::Ready(reason) => Poll::Ready(LocalEnd::Failed(None, reason.into())),
+        Poll::Pending => polled,
+    }
 }

@@ -7,6 +7,7 @@ pub(crate) mod encoding;
 pub(crate) mod failed;
 pub(crate) mod in_place;
 pub(crate) mod local;
+mod local_handler;
 mod local_streams;
 pub(crate) mod remote;
 mod reply_check;

@@ -15,7 +15,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::AttemptResult;
 use super::arguments::EncodedArgsCache;
 use super::encoding::NegotiatedEncoding;
-use super::failed::{Asked, FailedAttempt};
+use super::failed::{AttemptFacts, FailedAttempt};
 use super::reply_check::check_replies;
 use super::request::RemoteRequest;
 use super::verdict::verdict;
@@ -253,6 +253,12 @@ impl RemoteAttempt {
             (RpcError::Overloaded { retry_after }, _) if !has_replied => {
                 Failure::TooManyStreams { retry_after }
             }
+            // A node gives up a queued call with at most half of its time left.
+            (RpcError::Deadline { phase: Phase::Queue }, _)
+                if self.began + 2 * self.began.elapsed() >= self.request.term.deadline() =>
+            {
+                Failure::Late(Phase::Queue, rpc::Executed::No)
+            }
             (RpcError::Malformed(why), NegotiatedEncoding::Names(theirs)) => {
                 Failure::OtherArguments { theirs: theirs.unwrap_or(NO_KEY), why }
             }
@@ -309,7 +315,7 @@ impl RemoteAttempt {
 
     #[cold]
     fn failed(&self, failure: Failure, plan: &ResolvedOptions) -> Box<FailedAttempt> {
-        let asked = Asked {
+        let asked = AttemptFacts {
             node: self.request.target.clone(),
             path: self.path(),
             elapsed: self.began.elapsed(),

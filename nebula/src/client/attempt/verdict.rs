@@ -1,7 +1,7 @@
 //! Judges nodes by the results of attempts.
 
 use bytes::Bytes;
-use macula::rpc::RpcError;
+use macula::rpc::{Phase, RpcError};
 
 use crate::cluster::outliers::AttemptVerdict;
 
@@ -17,6 +17,8 @@ pub(crate) fn verdict(result: &Result<Bytes, RpcError>) -> AttemptVerdict {
             | RpcError::ReplyTooLarge { .. }
             | RpcError::ReplyUnwritable(_),
         ) => AttemptVerdict::Answered,
+        // The node answers, and is only busy.
+        Err(RpcError::Deadline { phase: Phase::Queue }) => AttemptVerdict::Neither,
         Err(
             RpcError::Unreachable(_)
             | RpcError::Disconnected

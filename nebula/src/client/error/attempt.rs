@@ -63,7 +63,7 @@ impl Attempt {
         }
     }
 
-    /// Whether its time was over while it waited for a place.
+    /// Whether its time was over while it waited on the node.
     pub(crate) fn was_queued(&self) -> bool {
         (self.phase, &self.outcome, self.executed)
             == (Phase::Queue, &Outcome::TimedOut, Executed::No)

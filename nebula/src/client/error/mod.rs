@@ -250,15 +250,15 @@ impl<E> CallError<E> {
             Self::Deadline(log) if log.ends_with(&Outcome::Idle) => write!(
                 f,
                 "nothing has moved on the stream to or from {node} for as long as its `idle` limit \
-                 allows, so it has ended{}",
+                 or the default allows, so it has ended{}",
                 advice(ran)
             )?,
             Self::Deadline(log) if log.attempts().last().is_some_and(Attempt::was_queued) => {
                 write!(
                     f,
-                    "the call waited for a place on {node} until its time was over, and the method {ran}: \
-                 raise `max_concurrent` or add nodes, and see that the calls which have the places do \
-                 not wait for this one{}",
+                    "the time was over while the call waited on {node}, and the method {ran}: if all places \
+                 there are taken, perhaps by calls that wait for this one, raise `max_concurrent` or \
+                 add nodes{}",
                     advice(ran)
                 )?
             }

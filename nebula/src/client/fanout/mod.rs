@@ -201,7 +201,7 @@ impl FanoutCall {
     }
 }
 
-/// Converts the results into typed replies.
+/// Converts the results into typed replies, each with whether it counts as a success.
 fn votes<M: Method>(
     arrived: Vec<TimedTargetResult>,
     success: Option<&SuccessPredicate<'_, M>>,

@@ -1,10 +1,9 @@
 //! Notices when nothing moves on a stream.
 
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
-use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep};
 
 /// Measures for how long nothing has moved.
@@ -41,7 +40,6 @@ impl IdleTimer {
         {
             timer.as_mut().reset(end);
         }
-        // A stream that uses up the budget of its task at every poll cannot hide the end.
-        pin!(unconstrained(timer)).poll(task)
+        timer.as_mut().poll(task)
     }
 }

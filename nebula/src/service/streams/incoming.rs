@@ -241,7 +241,7 @@ impl<T: Send + 'static> Incoming<T> {
         let item = match self.poll_items(task) {
             Poll::Ready(item) => item,
             Poll::Pending => {
-                self.calls.iter().for_each(|call| call.progress.note_wait());
+                self.calls.iter().for_each(|call| call.progress.note_wait(task));
                 ready!(self.poll_over(task));
                 Some(Err("the call has ended before its stream".to_owned()))
             }
@@ -276,7 +276,9 @@ impl<T> Incoming<T> {
     }
 
     fn end(&mut self, ended: Result<(), String>) {
-        self.calls.iter().for_each(|call| call.progress.end(ended.clone()));
+        // What happens to the input later does not change how a call has ended.
+        let running = self.calls.iter().filter(|call| !call.control.over().is_cancelled());
+        running.for_each(|call| call.progress.end(ended.clone()));
         self.ended = Some(ended);
         let items = self.items.take();
         // If it panics, everything that it had has arrived.

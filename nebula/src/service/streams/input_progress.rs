@@ -13,6 +13,7 @@ pub struct InputProgress {
     ended: OnceLock<(Instant, Result<(), String>)>,
     items: AtomicU64,
     is_awaited: AtomicBool,
+    reader: AtomicWaker,
     call: AtomicWaker,
 }
 
@@ -37,12 +38,16 @@ impl InputProgress {
         self.ended.get()?.1.as_ref().err().map(String::as_str)
     }
 
-    /// Whether the reader has asked for an item that has not come.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.is_awaited.load(Relaxed)
+    /// Whether the reader has waited for an item since this was last asked. One that still waits is
+    /// woken, and says so again.
+    pub(crate) fn take_is_awaited(&self) -> bool {
+        let is_awaited = self.is_awaited.swap(false, Relaxed);
+        self.reader.wake();
+        is_awaited
     }
 
-    pub(super) fn note_wait(&self) {
+    pub(super) fn note_wait(&self, reader: &Task<'_>) {
+        self.reader.register(reader.waker());
         self.is_awaited.store(true, Relaxed);
     }
 

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
 use macula::rpc::{CallControl, HandlerError, Headers, ItemWriter, ItemsError, StopReason};
@@ -58,11 +58,11 @@ impl StreamingCall {
     }
 
     fn poll(&mut self, task: &mut Task<'_>) -> Poll<Result<Headers, HandlerError>> {
-        let ended = ready!(self.call.poll(&mut *self.values, task));
-        Poll::Ready(match self.stop.input_failure() {
-            Some(reason) => Err(self.stopped(reason)),
-            None => ended.map_err(|failure| failure.into_handler_error()),
-        })
+        let polled = self.call.poll(&mut *self.values, task);
+        match self.stop.poll_input(task) {
+            Poll::Ready(reason) => Poll::Ready(Err(self.stopped(reason))),
+            Poll::Pending => polled.map_err(|failure| failure.into_handler_error()),
+        }
     }
 
     fn poll_stop(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<HandlerError> {

@@ -18,7 +18,7 @@ use crate::service::served::ServedService;
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The time for which a method that owes its reply may leave its input unread, unless its `idle`
-/// limit is longer.
+/// limit is longer. It may take twice as long until that is noticed.
 const MAX_UNREAD_TIME: Duration = Duration::from_secs(3600);
 
 /// Watches the input of a handler and its service.
@@ -52,30 +52,29 @@ impl StopRule {
         }
     }
 
-    /// Set if the input has failed. That is the end of the call even if the method has returned: it
-    /// may not know that its input is cut off.
-    pub(crate) fn input_failure(&self) -> Option<StopReason> {
-        let reason = self.input.as_ref()?.progress().failure()?;
-        Some(StopReason::Input(reason.to_owned()))
+    /// Resolves if the input fails. To be polled right after the handler: it is the end of the call
+    /// even if the method has returned, which may not know that its input is cut off.
+    pub(crate) fn poll_input(&self, task: &Task<'_>) -> Poll<StopReason> {
+        let Some(input) = self.input.as_ref().map(|input| input.progress()) else {
+            return Poll::Pending;
+        };
+        input.wake_at_end(task);
+        input
+            .failure()
+            .map_or(Poll::Pending, |reason| Poll::Ready(StopReason::Input(reason.to_owned())))
     }
 
-    /// Resolves when the handler is to be stopped. `sent` is `None` until it has opened its stream,
-    /// and then changes while that moves.
+    /// Resolves when the time of the handler is over. `sent` is `None` until it has opened its
+    /// stream, and then changes while that moves.
     pub(crate) fn poll(&mut self, sent: Option<u64>, task: &mut Task<'_>) -> Poll<StopReason> {
         let input = self.input.as_ref().map(|input| input.progress());
-        if let Some(input) = input {
-            input.wake_at_end(task);
-        }
-        if let Some(reason) = self.input_failure() {
-            return Poll::Ready(reason);
-        }
         if sent.is_none() {
             // A method that has no input left to read has a deadline, like any other.
             let Some(input) = input.filter(|input| input.read_at().is_none()) else {
                 return Poll::Pending;
             };
             while input.items() > 0 && self.unread.poll(input.items(), task).is_ready() {
-                if !input.is_awaited() {
+                if !input.take_is_awaited() {
                     return Poll::Ready(StopReason::Idle);
                 }
                 self.unread.reset();

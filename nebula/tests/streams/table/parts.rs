@@ -18,7 +18,7 @@ pub(super) const ITEMS: u64 = 4;
 pub(super) struct Case {
     pub(super) kind: Kind,
     pub(super) phase: Phase,
-    pub(super) end: End,
+    pub(super) end: Cause,
     pub(super) is_spawned: bool,
     /// Becomes true when the end is due.
     pub(super) go: watch::Receiver<bool>,
@@ -72,10 +72,10 @@ impl Handler {
         }
         self.case.until_due().await;
         match self.case.end {
-            End::Completes | End::SourceFails | End::SourcePanics => return Ok(()),
-            End::HandlerPanics => panic!("the handler is broken"),
-            End::HandlerReturns => {}
-            End::ReaderDrops => {
+            Cause::Completes | Cause::SourceFails | Cause::SourcePanics => return Ok(()),
+            Cause::HandlerPanics => panic!("the handler is broken"),
+            Cause::HandlerReturns => {}
+            Cause::ReaderDrops => {
                 self.unread = None;
                 self.reader.iter().for_each(|(task, _)| task.abort());
                 sleep(SECOND / 2).await;
@@ -144,11 +144,11 @@ fn source(case: &Arc<Case>) -> impl Stream<Item = Result<u64, String>> + use<> {
         if item == waits_at {
             case.until_due().await;
             match case.end {
-                End::Completes => {}
-                End::SourceFails => {
+                Cause::Completes => {}
+                Cause::SourceFails => {
                     return Some((Err("the source is broken".to_owned()), (part, ITEMS)));
                 }
-                End::SourcePanics => panic!("the source is broken"),
+                Cause::SourcePanics => panic!("the source is broken"),
                 _ => pending().await,
             }
         }
@@ -191,7 +191,7 @@ macro_rules! service {
 
             async fn occupy(&self) {
                 self.0[0].until_due().await;
-                if self.0[0].end != End::Completes {
+                if self.0[0].end != Cause::Completes {
                     pending().await
                 }
             }
@@ -200,8 +200,8 @@ macro_rules! service {
         /// Returns the number of items.
         pub(super) async fn $call(client: $client, index: usize, case: &Arc<Case>) -> Result<u64, CallError<String>> {
             let client = match case.end {
-                End::Silence => client.with(|options| options.timeout(TIMEOUT).idle(IDLE)),
-                End::ServerStops => client.with(|options| options.timeout(End::ServerStops.limit())),
+                Cause::Silence => client.with(|options| options.timeout(TIMEOUT).idle(IDLE)),
+                Cause::ServerStops => client.with(|options| options.timeout(Cause::ServerStops.limit())),
                 _ => client.with(|options| options.timeout(PATIENCE)),
             };
             let items = match case.kind {

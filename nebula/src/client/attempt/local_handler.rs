@@ -1,0 +1,114 @@
+//! Runs a handler of this process until it ends, or its call does.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Poll, ready};
+
+use futures_util::FutureExt;
+use macula::rpc::admission::Permit;
+use macula::rpc::{CallControl, Executed, Headers, Phase, RpcError, run_blocking};
+use tokio::task::JoinHandle;
+use tokio::task::coop::unconstrained;
+use tokio_util::sync::CancellationToken;
+
+use crate::client::candidates::cancelled;
+use crate::client::streams::source::OpenedItems;
+use crate::service::failure::Failure;
+use crate::service::payload::TypedArgsAndReply;
+use crate::service::running::RunningCall;
+
+pub(super) type Values = Box<dyn TypedArgsAndReply>;
+
+/// How an attempt ends.
+pub(super) enum LocalEnd {
+    Replied(Values, Headers),
+    /// The handler has begun to send items, and goes on while they are read.
+    Opened(Box<OpenedItems>, Headers),
+    /// The values are gone if the handler was dropped.
+    Failed(Option<Values>, Box<Failure>),
+}
+
+/// What ends a call before its handler does.
+pub(super) struct Cutoff {
+    pub(super) control: CallControl,
+    /// Cancelled when the caller of the handler that makes this call is gone.
+    pub(super) caller: Option<CancellationToken>,
+}
+
+impl Cutoff {
+    /// Resolves when the deadline has passed or the call was cancelled.
+    pub(super) async fn over(&self) -> fn(Phase, Executed) -> Failure {
+        tokio::select! {
+            biased;
+            () = cancelled(self.caller.as_ref()) => Failure::Cancelled,
+            () = self.control.expired() => Failure::Late,
+        }
+    }
+
+    /// Runs a handler until the call is over. A reply that comes at that moment counts.
+    pub(super) async fn watch(
+        self,
+        handler: impl Future<Output = LocalEnd>,
+        executed: impl Fn() -> Executed + Send,
+    ) -> LocalEnd {
+        // A handler that uses up the budget of the task at every poll cannot hide the end. And it is
+        // polled whatever is left of that budget, unlike in `select!`: a handler that was polled in
+        // place skips its next poll, which must be this one.
+        let (mut handler, mut over) = (pin!(handler), pin!(unconstrained(self.over())));
+        poll_fn(move |task| match handler.as_mut().poll(task) {
+            Poll::Pending => {
+                let failure = ready!(over.as_mut().poll(task));
+                Poll::Ready(LocalEnd::Failed(None, Box::new(failure(Phase::Run, executed()))))
+            }
+            ended => ended,
+        })
+        .await
+    }
+}
+
+/// A handler with its values. It is dropped before its permit.
+pub(super) struct Handler {
+    pub(super) call: Box<RunningCall>,
+    pub(super) values: Values,
+    pub(super) _permit: Permit,
+}
+
+impl Handler {
+    pub(super) async fn run(mut self) -> LocalEnd {
+        match poll_fn(|task| self.call.poll(&mut *self.values, task)).await {
+            Ok(headers) => LocalEnd::Replied(self.values, headers),
+            Err(failure) => LocalEnd::Failed(Some(self.values), failure),
+        }
+    }
+
+    /// Runs in a task of its own: it may block its thread, and its caller must not wait for that
+    /// beyond the deadline. The permit is held until the handler has ended.
+    pub(super) async fn spawn(self, control: CallControl, is_waiting: Arc<AtomicBool>) -> LocalEnd {
+        let run = async move {
+            is_waiting.store(false, Relaxed);
+            self.run().await
+        };
+        let mut spawned = SpawnedHandler { task: tokio::spawn(run_blocking(run).boxed()), control };
+        let ended = (&mut spawned.task).await;
+        // It fails only if the runtime shuts down.
+        ended.unwrap_or_else(|_| LocalEnd::Failed(None, RpcError::Aborted.into()))
+    }
+}
+
+/// Stops the task of a handler when it is dropped.
+struct SpawnedHandler {
+    task: JoinHandle<LocalEnd>,
+    control: CallControl,
+}
+
+impl Drop for SpawnedHandler {
+    fn drop(&mut self) {
+        if !self.task.is_finished() {
+            // A thread that blocks learns only from its context that the caller has gone.
+            self.control.cancel();
+            self.task.abort();
+        }
+    }
+}
