@@ -65,7 +65,7 @@ pub(crate) const LANE_THRESHOLD: usize = 32 << 10;
 /// longer than any call that is.
 pub(crate) const LANE_FRAME: usize = 128 << 10;
 /// The most bytes that a frame has in addition to its body, for headers and a few fields.
-pub(crate) const FRAME_OVERHEAD: usize = 8 << 10;
+pub(crate) const FRAME_OVERHEAD: usize = 20 << 10;
 /// The longest digest or member table, in bytes: those of 16 384 nodes, 4 MiB.
 pub(crate) const DIRECTORY_BODY: usize = 4 << 20;
 /// Callers wait while the lane has more unsent bytes than this, in addition to the batch that is

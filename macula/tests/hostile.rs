@@ -12,6 +12,8 @@ mod liars;
 mod listeners;
 #[path = "hostile/members.rs"]
 mod members;
+#[path = "hostile/old_release.rs"]
+mod old_release;
 #[path = "hostile/partings.rs"]
 mod partings;
 #[path = "hostile/replays.rs"]

@@ -62,19 +62,19 @@ struct CallControlState {
 impl CallControl {
     /// The lease of a call within this process.
     pub fn new(term: DeadlineBudget) -> Self {
-        Self::of(term, None)
+        Self::of(term, None, true)
     }
 
     /// The lease of a request of a peer.
     pub(crate) fn remote(term: DeadlineBudget, link: &Arc<PeerLink>, id: u64) -> Self {
-        Self::of(term, Some((Arc::downgrade(link), id)))
+        Self::of(term, Some((Arc::downgrade(link), id)), link.takes_long_headers())
     }
 
-    fn of(term: DeadlineBudget, caller: Option<(Weak<PeerLink>, u64)>) -> Self {
+    fn of(term: DeadlineBudget, caller: Option<(Weak<PeerLink>, u64)>, long_headers: bool) -> Self {
         let state = CallControlState {
             term,
             stop_reason: None,
-            reply_headers: ReplyHeaderCollector::default(),
+            reply_headers: ReplyHeaderCollector::new(long_headers),
             ended: false,
             cancelled: false,
             replies_with_items: false,

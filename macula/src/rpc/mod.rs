@@ -34,7 +34,7 @@ pub use crate::limits::{MAX_DENIED_BYTES, MAX_EXTENSIONS, STREAMING_CALLS};
 pub use crate::transport::items::{ItemBuffer, ItemReader, ItemWriter, ItemsError};
 pub use crate::wire::headers::{
     HeaderError, Headers, MAX_HEADER_KEY_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS,
-    MAX_HEADERS_BYTES,
+    MAX_HEADERS_BYTES, MAX_LONG_HEADER_VALUE_BYTES, MAX_LONG_HEADERS_BYTES,
 };
 pub use answer::Answer;
 use bytes::Bytes;

@@ -8,15 +8,20 @@
 
 use crate::wire::headers::{HeaderError, Headers};
 
-#[derive(Default)]
 pub(super) struct ReplyHeaderCollector {
     all: Headers,
     /// The headers of others, from the first header of the body on.
     others: Option<Headers>,
     given_up: bool,
+    /// The caller takes [long](Headers::is_long) headers.
+    takes_long: bool,
 }
 
 impl ReplyHeaderCollector {
+    pub(super) fn new(takes_long: bool) -> Self {
+        Self { all: Headers::new(), others: None, given_up: false, takes_long }
+    }
+
     /// All headers of the reply.
     pub(super) fn all(&self) -> &Headers {
         &self.all
@@ -25,10 +30,10 @@ impl ReplyHeaderCollector {
     /// Inserts a header that does not come from the body, in place of another one under this key.
     pub(super) fn insert(&mut self, key: &str, value: &str) -> Result<(), HeaderError> {
         let mut all = self.all.clone();
-        all.insert(key, value)?;
+        all.insert_for(self.takes_long, key, value)?;
         if let Some(others) = &mut self.others {
             // Without the headers of the body, a longer previous value may take this place.
-            others.insert(key, value)?;
+            others.insert_for(self.takes_long, key, value)?;
         }
         self.all = all;
         Ok(())
@@ -40,7 +45,7 @@ impl ReplyHeaderCollector {
             return Ok(false);
         }
         let before = self.all.clone();
-        self.all.insert(key, value)?;
+        self.all.insert_for(self.takes_long, key, value)?;
         self.others.get_or_insert(before);
         Ok(true)
     }
@@ -67,7 +72,7 @@ mod tests {
 
     #[test]
     fn reply_headers_of_a_body_are_removed_when_it_is_abandoned() {
-        let mut headers = ReplyHeaderCollector::default();
+        let mut headers = ReplyHeaderCollector::new(false);
         headers.insert("first", "plugin").unwrap();
         assert_eq!(headers.insert_of_body("First", "body"), Err(HeaderError::Key));
         for key in ["body", "first", "both"] {
@@ -86,8 +91,20 @@ mod tests {
     }
 
     #[test]
+    fn long_reply_header_is_refused_when_the_caller_does_not_take_it() {
+        let token = "t".repeat(MAX_HEADER_VALUE_BYTES + 1);
+        let (mut old, mut new) =
+            (ReplyHeaderCollector::new(false), ReplyHeaderCollector::new(true));
+        assert_eq!(old.insert("token", &token), Err(HeaderError::OldRelease));
+        assert_eq!(old.insert_of_body("token", &token), Err(HeaderError::OldRelease));
+        assert_eq!(entries(&old), []);
+        new.insert("plugin", &token).unwrap();
+        assert_eq!(new.insert_of_body("body", &token), Ok(true));
+    }
+
+    #[test]
     fn reply_headers_stay_when_an_abandoned_body_has_set_none() {
-        let mut headers = ReplyHeaderCollector::default();
+        let mut headers = ReplyHeaderCollector::new(false);
         headers.insert("k", "plugin").unwrap();
         headers.give_up_body();
         assert_eq!(entries(&headers), [("k", "plugin")]);
@@ -95,7 +112,7 @@ mod tests {
 
     #[test]
     fn reply_headers_of_others_fit_when_the_body_is_abandoned() {
-        let mut headers = ReplyHeaderCollector::default();
+        let mut headers = ReplyHeaderCollector::new(false);
         let long = "v".repeat(MAX_HEADER_VALUE_BYTES);
         for key in ["a", "b", "c"] {
             headers.insert(key, &long).unwrap();

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::channel::{Channel, PendingCall, UnpolledCallResult};
 use super::client::{ChannelProvider, ready_channel};
 use super::streaming_call::{ReplyItems, StartInput, open};
-use super::{DeadlineBudget, Headers, Phase, Request, Response, RpcError};
+use super::{DeadlineBudget, HeaderError, Headers, Phase, Request, Response, RpcError};
 use crate::identity::NodeId;
 use crate::limits;
 use crate::wire::{ItemStreamId, Message};
@@ -218,6 +218,9 @@ pub(super) fn register(
     let remaining = term.deadline().saturating_duration_since(now);
     if remaining.is_zero() {
         return Err(RpcError::Deadline { phase: Phase::Dial });
+    }
+    if !channel.link.takes(&headers) {
+        return Err(RpcError::Malformed(HeaderError::OldRelease.to_string()));
     }
     let call = PendingCall { leaves_if_silent: leave_if_silent, term, moved };
     let large = body.len() > limits::LANE_THRESHOLD;

@@ -76,7 +76,7 @@ pub enum RpcError {
     /// [`HandlerError::Denied`](super::HandlerError::Denied), as they are; at most 4 KiB, possibly none.
     #[error("the node denies this call")]
     Denied(Bytes),
-    /// The arguments did not decode there. Not executed.
+    /// The arguments did not decode there, or the release of the node does not take the headers. Not executed.
     #[error("the node could not decode the arguments: {}", Safe(.0))]
     Malformed(String),
     /// The arguments are longer than `limit` bytes. Not executed.

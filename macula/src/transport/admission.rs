@@ -20,7 +20,7 @@ use crate::identity::NodeId;
 use crate::identity::realm::{ConnectionRole, Realm};
 use crate::identity::tls::peer_id;
 use crate::limits;
-use crate::wire::{Hello, Introduction, VERSION, Welcome, WireError, put_frame};
+use crate::wire::{Hello, Introduction, VERSIONS, Welcome, WireError, common_version, put_frame};
 
 /// The QUIC codes of a node that closes, and of one that accepts no connections.
 const APPLICATION_ERROR: TransportErrorCode = TransportErrorCode::APPLICATION_ERROR;
@@ -55,7 +55,7 @@ pub(crate) enum AdmissionError {
     OtherRealm,
     #[error("its cookie is not that of this realm")]
     WrongCookie,
-    #[error("it speaks versions {0} to {1} of the protocol, and this node speaks {VERSION}")]
+    #[error("it speaks versions {0} to {1} of the protocol, and this node {oldest} to {newest}", oldest = VERSIONS.0, newest = VERSIONS.1)]
     Version(u16, u16),
     #[error("it introduced itself as {0}, which is not its key")]
     FalseName(NodeId),
@@ -69,6 +69,8 @@ pub(crate) enum AdmissionError {
 #[derive(Debug)]
 pub(crate) struct AdmittedPeer {
     pub(crate) introduction: Introduction,
+    /// The version of the protocol that both speak.
+    pub(crate) version: u16,
     /// This node requested the member table of the peer.
     pub(crate) requested_members: bool,
     /// The first bytes to write on the lane: the introduction of this node, if it has not been
@@ -105,14 +107,12 @@ async fn prove_first(
     let ours = me.member.id;
     let (mut send, mut recv) = connection.open_bi().await?;
     let proof = realm.prove(ConnectionRole::Dialler, &exporter, ours, peer);
-    let hello = Hello { versions: (VERSION, VERSION), realm: realm.tag(), proof };
+    let hello = Hello { versions: VERSIONS, realm: realm.tag(), proof };
     let mut frame = Vec::new();
     put_frame(&mut frame, |out| hello.encode(out));
     write(connection, &mut send, &frame).await?;
     let welcome = Welcome::decode(read(connection, &mut recv, Welcome::LENGTH).await?)?;
-    if welcome.version != VERSION {
-        return Err(AdmissionError::Version(welcome.version, welcome.version));
-    }
+    let version = agree((welcome.version, welcome.version))?;
     if !realm.verify(ConnectionRole::Listener, &exporter, peer, ours, &welcome.proof) {
         return Err(AdmissionError::WrongCookie);
     }
@@ -127,7 +127,13 @@ async fn prove_first(
         return Err(AdmissionError::OwnKey(introduction.member.addr));
     }
     raise_limits(connection);
-    Ok(AdmittedPeer { introduction, requested_members: me.joining, first, lane: (send, recv) })
+    Ok(AdmittedPeer {
+        introduction,
+        version,
+        requested_members: me.joining,
+        first,
+        lane: (send, recv),
+    })
 }
 
 async fn prove_second(
@@ -146,12 +152,10 @@ async fn prove_second(
     if !realm.verify(ConnectionRole::Dialler, &exporter, peer, ours, &hello.proof) {
         return Err(AdmissionError::WrongCookie);
     }
-    if !(hello.versions.0..=hello.versions.1).contains(&VERSION) {
-        return Err(AdmissionError::Version(hello.versions.0, hello.versions.1));
-    }
+    let version = agree(hello.versions)?;
     let proof = realm.prove(ConnectionRole::Listener, &exporter, ours, peer);
     let mut frames = Vec::new();
-    put_frame(&mut frames, |out| Welcome { version: VERSION, proof }.encode(out));
+    put_frame(&mut frames, |out| Welcome { version, proof }.encode(out));
     put_frame(&mut frames, |out| me.encode(out));
     write(connection, &mut send, &frames).await?;
     let introduction = introduced(connection, &mut recv, peer).await?;
@@ -161,10 +165,16 @@ async fn prove_second(
     raise_limits(connection);
     Ok(AdmittedPeer {
         introduction,
+        version,
         requested_members: me.joining,
         first: Vec::new(),
         lane: (send, recv),
     })
+}
+
+/// The version to speak with a peer that speaks these.
+fn agree(theirs: (u16, u16)) -> Result<u16, AdmissionError> {
+    common_version(theirs).ok_or(AdmissionError::Version(theirs.0, theirs.1))
 }
 
 /// Discards datagrams that arrive before the peer is admitted. Each buffered one would hold the

@@ -31,7 +31,7 @@ use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;
 use crate::limits;
-use crate::wire::{FrameDecoder, Message, WireError};
+use crate::wire::{FrameDecoder, Headers, LONG_HEADERS_VERSION, Message, WireError};
 
 /// The label under which both ends derive the token of a link.
 const TOKEN_LABEL: &[u8] = b"EXPORTER-macula-link";
@@ -72,6 +72,8 @@ pub(crate) struct PeerLink {
     is_relayed: bool,
     /// One of the two nodes is hidden.
     has_hidden_node: bool,
+    /// The version of the protocol that both nodes speak.
+    version: u16,
     /// Something was received from the peer since the last check.
     heard: AtomicBool,
     /// The time at which that was last noticed, in milliseconds since the link was created.
@@ -150,6 +152,7 @@ impl PeerLink {
             trip_us: AtomicU64::new(micros(connection.rtt())),
             is_relayed: NodeIdPrefix::at(&connection.remote_address()).is_some(),
             has_hidden_node: has_hidden_node(&connection),
+            version: admitted.version,
             connection,
             is_udp,
         });
@@ -224,6 +227,16 @@ impl PeerLink {
     /// Whether one of the two nodes is hidden: it is no member of the cluster.
     pub(crate) const fn has_hidden_node(&self) -> bool {
         self.has_hidden_node
+    }
+
+    /// Whether the peer takes [long](Headers::is_long) headers. Others close the connection at them.
+    pub(crate) const fn takes_long_headers(&self) -> bool {
+        self.version >= LONG_HEADERS_VERSION || cfg!(mutant = "long_headers_for_old_nodes")
+    }
+
+    /// Whether these headers may be sent to the peer.
+    pub(crate) fn takes(&self, headers: &Headers) -> bool {
+        self.takes_long_headers() || !headers.is_long()
     }
 
     /// Whether a probe of the peer's port can show that its process has ended: the packets come over UDP, and no relay
@@ -323,6 +336,9 @@ impl PeerLink {
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         let message = Message::decode(frame)?;
+        if !self.takes_long_headers() && message.headers().is_some_and(Headers::is_long) {
+            return Err(WireError::BadField.into());
+        }
         match message {
             Message::Ping(number) => self.answer(&Message::Pong(number)),
             Message::Credit { id, bytes } => {

@@ -5,9 +5,16 @@ use super::WireError;
 use super::fields::MessageFieldReader;
 use crate::identity::Member;
 
-/// The newest version of the protocol that this library speaks.
-pub(crate) const VERSION: u16 = 1;
+/// The oldest and the newest version of the protocol that this library speaks.
+pub(crate) const VERSIONS: (u16, u16) = (1, LONG_HEADERS_VERSION);
+/// The version from which on headers may be [long](super::Headers::is_long).
+pub(crate) const LONG_HEADERS_VERSION: u16 = 2;
 const MAGIC: [u8; 6] = *b"macula";
+
+/// The newest version that this node has in common with one that speaks these.
+pub(crate) fn common_version((oldest, newest): (u16, u16)) -> Option<u16> {
+    Some(newest.min(VERSIONS.1)).filter(|version| *version >= oldest.max(VERSIONS.0))
+}
 
 /// The dialler's first frame: what it speaks, and its proof of the realm.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -126,6 +133,16 @@ mod tests {
         introduction.encode(&mut out);
         assert!(out.len() <= Introduction::LENGTH);
         assert_eq!(Introduction::decode(&out), Ok(introduction));
+    }
+
+    #[test]
+    fn common_version_is_the_newest_that_both_speak() {
+        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((2, 9), 2)] {
+            assert_eq!(common_version(theirs), Some(common), "{theirs:?}");
+        }
+        for theirs in [(0, 0), (3, 3), (2, 1)] {
+            assert_eq!(common_version(theirs), None, "{theirs:?}");
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Protocol: the block of a message that has headers is a run of entries in the order of their
 //! keys. An entry is the length of the key in one byte, that of the value in two, the lower seven
 //! bits first, then the key and the value. Each byte of a length is below 128, so that a block is
-//! text as a whole.
+//! text as a whole. [Long](Headers::is_long) headers are sent from version 2 of the protocol on.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
@@ -15,20 +15,25 @@ use std::sync::Arc;
 pub const MAX_HEADERS: usize = 32;
 /// Bytes of a key at most; it has at least one.
 pub const MAX_HEADER_KEY_BYTES: usize = 64;
-/// Bytes of a value at most; it may be empty.
+/// Bytes of a value that nodes of every release take; it may be empty.
 pub const MAX_HEADER_VALUE_BYTES: usize = 1024;
-/// Bytes of all headers of one message at most, each with three more than its key and its value.
+/// Bytes of all headers of one message that nodes of every release take, each with three more than
+/// its key and its value.
 pub const MAX_HEADERS_BYTES: usize = 4096;
+/// Bytes of a value at most, among [long](Headers::is_long) headers.
+pub const MAX_LONG_HEADER_VALUE_BYTES: usize = 8 << 10;
+/// Bytes of all headers of one message at most, if they are [long](Headers::is_long).
+pub const MAX_LONG_HEADERS_BYTES: usize = 16 << 10;
 
 /// The lengths before a key and its value.
 const LENGTHS: usize = 3;
 
 /// Small texts by name that travel with a call, such as `traceparent`: at most [`MAX_HEADERS`], in
-/// [`MAX_HEADERS_BYTES`] in all.
+/// [`MAX_LONG_HEADERS_BYTES`] in all.
 ///
 /// Keys are tokens of RFC 9110 without upper-case letters, of at most [`MAX_HEADER_KEY_BYTES`]
-/// bytes; values are any text of at most [`MAX_HEADER_VALUE_BYTES`]. Each key is there once, and
-/// they are kept in their order. A clone is cheap, and none at all allocates nothing.
+/// bytes; values are any text of at most [`MAX_LONG_HEADER_VALUE_BYTES`]. Each key is there once,
+/// and they are kept in their order. A clone is cheap, and none at all allocates nothing.
 // Most calls have no headers but carry this field, so it is one word.
 #[derive(Clone, Default, Eq, PartialEq)]
 pub struct Headers(Option<Arc<Box<str>>>);
@@ -59,6 +64,13 @@ impl Headers {
         HeaderBlockIter(self.block())
     }
 
+    /// Whether they exceed [`MAX_HEADER_VALUE_BYTES`] or [`MAX_HEADERS_BYTES`]. Such headers are not
+    /// sent to nodes of the releases `ec25fa9` and `88b674cd`: a call of one fails and does not run.
+    pub fn is_long(&self) -> bool {
+        self.block().len() > MAX_HEADERS_BYTES
+            || self.iter().any(|(_, value)| value.len() > MAX_HEADER_VALUE_BYTES)
+    }
+
     /// Puts a value under a key, in the place of the one before.
     ///
     /// # Errors
@@ -74,7 +86,7 @@ impl Headers {
         if count > MAX_HEADERS {
             return Err(HeaderError::TooMany);
         }
-        if bytes > MAX_HEADERS_BYTES {
+        if bytes > MAX_LONG_HEADERS_BYTES {
             return Err(HeaderError::TooLarge { bytes });
         }
         let mut block = String::with_capacity(bytes);
@@ -89,6 +101,28 @@ impl Headers {
             put(&mut block, key, value);
         }
         self.0 = Some(Arc::new(block.into()));
+        Ok(())
+    }
+
+    /// Inserts a header that a call can do without, such as its trace. Returns false, and changes
+    /// nothing, if it is invalid, has no room, or would make the headers [long](Self::is_long).
+    pub fn insert_optional(&mut self, key: &str, value: &str) -> bool {
+        self.insert_for(self.is_long(), key, value).is_ok()
+    }
+
+    /// Inserts a header for a node that takes long headers, or does not.
+    pub(crate) fn insert_for(
+        &mut self,
+        takes_long: bool,
+        key: &str,
+        value: &str,
+    ) -> Result<(), HeaderError> {
+        let mut changed = self.clone();
+        changed.insert(key, value)?;
+        if !takes_long && changed.is_long() {
+            return Err(HeaderError::OldRelease);
+        }
+        *self = changed;
         Ok(())
     }
 
@@ -107,14 +141,14 @@ impl Headers {
         self.iter().filter(move |(known, _)| *known != key)
     }
 
-    /// The entries as they travel, at most [`MAX_HEADERS_BYTES`].
+    /// The entries as they travel, at most [`MAX_LONG_HEADERS_BYTES`].
     pub(crate) fn block(&self) -> &str {
         self.0.as_deref().map_or("", |block| block)
     }
 
     /// Reads a block that is not empty; none if it is not one that [`block`](Self::block) gives.
     pub(crate) fn read(block: &[u8]) -> Option<Self> {
-        if block.is_empty() || block.len() > MAX_HEADERS_BYTES {
+        if block.is_empty() || block.len() > MAX_LONG_HEADERS_BYTES {
             return None;
         }
         let block = std::str::from_utf8(block).ok()?;
@@ -151,7 +185,9 @@ pub enum HeaderError {
     )]
     Key,
     /// The value is too long.
-    #[error("a header's value takes {bytes} bytes, more than {MAX_HEADER_VALUE_BYTES}: shorten it")]
+    #[error(
+        "a header's value takes {bytes} bytes, more than {MAX_LONG_HEADER_VALUE_BYTES}: shorten it"
+    )]
     Value {
         /// The bytes it takes.
         bytes: usize,
@@ -160,11 +196,19 @@ pub enum HeaderError {
     #[error("a message has {MAX_HEADERS} headers at most: remove another one first")]
     TooMany,
     /// There is no room for it beside the others.
-    #[error("the headers would take {bytes} bytes, more than {MAX_HEADERS_BYTES}: shorten them")]
+    #[error(
+        "the headers would take {bytes} bytes, more than {MAX_LONG_HEADERS_BYTES}: shorten them"
+    )]
     TooLarge {
         /// The bytes that all would take.
         bytes: usize,
     },
+    /// The headers are [long](Headers::is_long), and the other node does not take such ones.
+    #[error(
+        "the other node runs a release whose headers have at most {MAX_HEADER_VALUE_BYTES} bytes in \
+         a value and {MAX_HEADERS_BYTES} in all: shorten them, or upgrade that node"
+    )]
+    OldRelease,
 }
 
 /// An iterator over the entries of a block.
@@ -206,7 +250,7 @@ fn check(key: &str, value: &str) -> Result<(), HeaderError> {
         return Err(HeaderError::Key);
     }
     match value.len() {
-        bytes if bytes > MAX_HEADER_VALUE_BYTES => Err(HeaderError::Value { bytes }),
+        bytes if bytes > MAX_LONG_HEADER_VALUE_BYTES => Err(HeaderError::Value { bytes }),
         _ => Ok(()),
     }
 }

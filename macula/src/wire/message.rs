@@ -223,6 +223,16 @@ impl Message {
         }
     }
 
+    /// The headers, if this kind of message has them.
+    pub(crate) fn headers(&self) -> Option<&Headers> {
+        match self {
+            Self::Request { headers, .. }
+            | Self::Reply { headers, .. }
+            | Self::StreamReply { headers, .. } => Some(headers),
+            _ => None,
+        }
+    }
+
     /// The length of the part that has no small bound, in bytes.
     pub(crate) fn body_len(&self) -> usize {
         match self {

@@ -19,7 +19,9 @@ mod message;
 mod reply_status;
 
 pub(crate) use frame::{FrameDecoder, put_frame};
-pub(crate) use handshake::{Hello, Introduction, VERSION, Welcome};
+pub(crate) use handshake::{
+    Hello, Introduction, LONG_HEADERS_VERSION, VERSIONS, Welcome, common_version,
+};
 pub(crate) use headers::Headers;
 pub(crate) use message::{ItemStreamId, Message, StreamReplyState};
 pub(crate) use reply_status::ReplyStatus;

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use macula::Limits;
-use macula::rpc::{MAX_HEADERS, MAX_HEADERS_BYTES, Response};
+use macula::rpc::{MAX_HEADERS, MAX_LONG_HEADERS_BYTES, Response};
 
 use super::*;
 
@@ -66,11 +66,18 @@ fn some() -> Headers {
     headers
 }
 
+/// One value of the greatest length.
+fn token() -> Headers {
+    let mut headers = some();
+    headers.insert("authorization", &"t".repeat(8 << 10)).unwrap();
+    headers
+}
+
 /// The largest number of headers, with the greatest length.
 fn most() -> Headers {
     let mut headers = Headers::new();
     for n in 0..MAX_HEADERS {
-        let room = MAX_HEADERS_BYTES / MAX_HEADERS - 3 - "k-10".len();
+        let room = MAX_LONG_HEADERS_BYTES / MAX_HEADERS - 3 - "k-10".len();
         headers.insert(&format!("k-{}", n + 10), &"v".repeat(room)).unwrap();
     }
     headers.insert("one-more", "").unwrap_err();
@@ -90,7 +97,7 @@ async fn headers_travel_both_ways_beside_bodies_of_any_size() {
         two(&network, Some(recording_service(&recorder, Gate::new(16, 0)))).await;
     for size in [0, 1, 32 << 10, (32 << 10) + 1, 1 << 20] {
         let body = Bytes::from(vec![7; size]);
-        for headers in [Headers::new(), some(), most()] {
+        for headers in [Headers::new(), some(), token(), most()] {
             let response = ask_with(&client, &server, &headers, &body).await;
             assert_eq!(response.result.unwrap(), body, "{size} bytes");
             assert_eq!(response.headers, returned(&headers), "{size} bytes");

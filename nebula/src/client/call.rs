@@ -120,8 +120,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
 
     /// Sends this header with the call, for plugins and handlers to read
     /// ([`Context::header`](crate::Context::header)). It replaces the client's header of this key.
-    /// A key is a lower-case token of at most 64 bytes, a value any text of at most 1024; there are
-    /// at most 32 headers and 4 KiB in all. With any other header the call fails with
+    /// A key is a lower-case token of at most 64 bytes, a value any text of at most 8 KiB; there are
+    /// at most 32 headers and 16 KiB in all. With any other header the call fails with
     /// [`CallError::Protocol`] before anything is sent.
     pub fn header(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.spec.options = self.spec.options.header(key, value);

@@ -107,8 +107,8 @@ impl Options {
 
     /// Sends this header with each call, for plugins and handlers to read
     /// ([`Context::header`](crate::Context::header)); another value for a key replaces the earlier
-    /// one. A key is a lower-case token of at most 64 bytes, a value any text of at most 1024;
-    /// there are at most 32 headers and 4 KiB in all. With any other header a call fails before
+    /// one. A key is a lower-case token of at most 64 bytes, a value any text of at most 8 KiB;
+    /// there are at most 32 headers and 16 KiB in all. With any other header a call fails before
     /// anything is sent.
     pub fn header(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.set_header(key.as_ref(), value.as_ref());

@@ -321,7 +321,7 @@ impl rpc::Handler for ExportedServiceHandler {
         if let Handled::Done(Ok(answer)) = &mut handled {
             let micros = began.elapsed().as_micros().to_string();
             // A reply whose headers are full has no time.
-            let _ = answer.headers.insert(RUN_TIME_HEADER, &micros);
+            answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
         }
         handled
     }

@@ -28,12 +28,12 @@ pub(crate) fn continued(mut said: Headers, outer: &Headers, own: Option<TraceCon
     let around = named(outer);
     let own = own.or_else(|| Some(around?.child(random)));
     if let Some(own) = own
-        && said.insert(PARENT, &own.to_string()).is_ok()
+        && said.insert_optional(PARENT, &own.to_string())
         && around.is_some()
         && said.get(STATE).is_none()
         && let Some(state) = valid_state(outer)
     {
-        let _ = said.insert(STATE, state);
+        said.insert_optional(STATE, state);
     }
     said
 }

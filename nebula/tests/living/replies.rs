@@ -78,7 +78,7 @@ impl Desk for DeskHandler {
     async fn many(&self, cx: &Context, headers: u32) -> Vec<Option<String>> {
         let said = |n| cx.reply_header(format!("k{n:02}"), "v").err().map(|e| e.to_string());
         let mut refused: Vec<_> = (0..headers).map(said).collect();
-        let long = cx.reply_header("k00", "v".repeat(1025)).err().map(|error| error.to_string());
+        let long = cx.reply_header("k00", "v".repeat(8193)).err().map(|error| error.to_string());
         refused.push(long);
         refused
     }
@@ -171,7 +171,7 @@ async fn reply_headers_over_the_limits_are_refused() {
         let (long, many) = refused.split_last().unwrap();
         let too_many = "a message has 32 headers at most: remove another one first";
         assert!(many.iter().all(|why| why.as_deref() == Some(too_many)), "{many:?}");
-        let too_long = "a header's value takes 1025 bytes, more than 1024: shorten it";
+        let too_long = "a header's value takes 8193 bytes, more than 8192: shorten it";
         assert_eq!(long.as_deref(), Some(too_long));
         assert_eq!((reply.headers.len(), reply.headers.get("k00")), (32, Some("v")));
     }

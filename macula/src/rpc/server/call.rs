@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::polls::{BLOCKING_THRESHOLD, CallPollTimer, note};
 use crate::limits::{LANE_THRESHOLD, MAX_DENIED_BYTES, UNSENT_REPLIES};
+use crate::rpc::HeaderError;
 use crate::rpc::admission::Permit;
 use crate::rpc::call_counters::CallCounters;
 use crate::rpc::channel::Channel;
@@ -184,6 +185,11 @@ impl IncomingCall {
             Ok(_) if self.lease.replies_with_items() => {
                 self.dismiss();
                 false
+            }
+            Ok(answer) if !self.channel.link.takes(&answer.headers) => {
+                let reason = Bytes::from(HeaderError::OldRelease.to_string());
+                self.reply(ReplyStatus::ReplyUnwritable, reason.into());
+                true
             }
             Ok(answer) => {
                 self.reply(ReplyStatus::Done, answer);

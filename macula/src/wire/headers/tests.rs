@@ -22,7 +22,8 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     // Some values are so long that they do not all fit.
     prop_oneof![
-        ("[a-c]{1,2}", "(.{0,3}|[x-z]{900,1030})").prop_map(|(k, v)| Step::Insert(k, v)),
+        ("[a-c]{1,2}", "(.{0,3}|[x-z]{900,1030}|x{5000,8300})")
+            .prop_map(|(k, v)| Step::Insert(k, v)),
         "[a-c]{0,2}|[A-C]".prop_map(|key| Step::Insert(key, String::new())),
         "[a-c]{1,2}".prop_map(Step::Remove),
     ]
@@ -54,7 +55,7 @@ proptest! {
                 prop_assert_eq!(headers.get(key), Some(&**value));
             }
             let block = headers.block();
-            prop_assert!(block.len() <= MAX_HEADERS_BYTES);
+            prop_assert!(block.len() <= MAX_LONG_HEADERS_BYTES);
             if !known.is_empty() {
                 prop_assert_eq!(Headers::read(block.as_bytes()), Some(headers.clone()));
             }
@@ -98,8 +99,8 @@ fn header_limits_apply_when_inserting_and_when_reading() {
         assert_eq!(headers.insert(key, ""), Err(HeaderError::Key), "{key}");
         assert_eq!(Headers::read(&block(&[(key, "")])), None, "{key}");
     }
-    let value = "v".repeat(1025);
-    assert_eq!(headers.insert("a", &value), Err(HeaderError::Value { bytes: 1025 }));
+    let value = "v".repeat(8193);
+    assert_eq!(headers.insert("a", &value), Err(HeaderError::Value { bytes: 8193 }));
     assert_eq!(Headers::read(&block(&[("a", &value)])), None);
     assert!(headers.is_empty());
     headers.insert(&"k".repeat(64), &value[1..]).unwrap();
@@ -115,15 +116,36 @@ fn header_limits_apply_when_inserting_and_when_reading() {
     assert_eq!(Headers::read(&block(&pairs)), None);
 
     let mut headers = Headers::new();
-    for (key, room) in [("a", 1020), ("b", 1020), ("c", 1020), ("d", 1019)] {
+    for (key, room) in [("a", 8188), ("b", 8187)] {
         headers.insert(key, &value[..room]).unwrap();
     }
-    assert_eq!(headers.block().len(), MAX_HEADERS_BYTES - 1);
-    assert_eq!(headers.insert("d", &value[..1021]), Err(HeaderError::TooLarge { bytes: 4097 }));
-    headers.insert("d", &value[..1020]).unwrap();
+    assert_eq!(headers.block().len(), MAX_LONG_HEADERS_BYTES - 1);
+    assert_eq!(headers.insert("b", &value[..8189]), Err(HeaderError::TooLarge { bytes: 16385 }));
+    headers.insert("b", &value[..8188]).unwrap();
     assert!(Headers::read(headers.block().as_bytes()).is_some());
-    let over = ["a", "b", "c", "d"].map(|key| (key, &value[..1021]));
+    let over = ["a", "b"].map(|key| (key, &value[..8189]));
     assert_eq!(Headers::read(&block(&over)), None);
+}
+
+#[test]
+fn headers_are_long_when_a_value_or_all_of_them_exceed_the_limits_of_old_releases() {
+    for (lengths, is_long) in [
+        (&[][..], false),
+        (&[1024], false),
+        (&[0, 1025], true),
+        (&[1020; 4], false),
+        (&[1020, 1020, 1020, 1021], true),
+    ] {
+        let mut headers = Headers::new();
+        for (key, length) in ["a", "b", "c", "d"].into_iter().zip(lengths) {
+            headers.insert(key, &"v".repeat(*length)).unwrap();
+        }
+        assert_eq!(headers.is_long(), is_long, "{lengths:?}");
+        // An optional header never decides whether a node takes the call.
+        assert_eq!(headers.insert_optional("trace", "1"), lengths != [1020; 4], "{lengths:?}");
+        assert_eq!(headers.insert_optional("state", &"s".repeat(2000)), is_long, "{lengths:?}");
+        assert_eq!(headers.is_long(), is_long, "{lengths:?}");
+    }
 }
 
 #[test]
