@@ -8,12 +8,12 @@
     clippy::unwrap_used
 )]
 
-#[cfg(feature = "json")]
-use serde::de::DeserializeOwned;
 use serde::de::IgnoredAny;
 
 use macula::text::Safe;
 
+#[cfg(feature = "json")]
+use super::named_args::JsonArgs;
 use super::values::Format;
 use super::values::cbor::{self, put_head};
 use super::values::read::{self, ReadError};
@@ -36,10 +36,10 @@ pub trait Args: Sized + Send + 'static {
     /// Returns samples of each argument, encoded with names, as far as they can be found.
     #[cfg(feature = "testing")]
     fn samples() -> Vec<Vec<Vec<u8>>>;
-    /// Decodes arguments from a JSON array that takes up all of `bytes`. The error describes the
-    /// problem.
+    /// Decodes arguments from a JSON array or object that takes up all of `bytes`. The error
+    /// describes the problem.
     #[cfg(feature = "json")]
-    fn decode_json(bytes: &[u8]) -> Result<Self, String>;
+    fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String>;
 }
 
 macro_rules! args {
@@ -86,9 +86,10 @@ macro_rules! args {
             }
 
             #[cfg(feature = "json")]
-            fn decode_json(bytes: &[u8]) -> Result<Self, String> {
-                let names: &[&str] = &[$(stringify!($name)),*];
-                from_json(bytes, names.len())
+            fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String> {
+                let takes = count(&[$(stringify!($name)),*]);
+                let _given = &mut JsonArgs::new(bytes, takes, names)?;
+                Ok(($(_given.next::<$name>()?,)*))
             }
         }
     };
@@ -235,7 +236,7 @@ pub(super) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malf
 /// The argument `None`, encoded with names.
 pub(super) const NULL: &[u8] = &[cbor::NULL];
 
-fn wrong_count(takes: usize, given: usize) -> String {
+pub(super) fn wrong_count(takes: usize, given: usize) -> String {
     let arguments = if takes == 1 { "argument" } else { "arguments" };
     format!("it takes {takes} {arguments} and was given {given}")
 }
@@ -268,45 +269,4 @@ pub(super) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Ve
         Some(out)
     };
     (0..most).filter_map(join).collect()
-}
-
-/// Decodes a tuple from a JSON array. Serde expects `null` for an empty tuple, not an array.
-#[cfg(feature = "json")]
-fn from_json<T: DeserializeOwned>(bytes: &[u8], takes: usize) -> Result<T, String> {
-    let read = match takes {
-        0 => {
-            serde_json::from_slice(bytes).and_then(|_none: [(); 0]| serde_json::from_slice(b"null"))
-        }
-        _ => serde_json::from_slice(bytes),
-    };
-    read.map_err(|error| match serde_json::from_slice::<Vec<IgnoredAny>>(bytes) {
-        Ok(given) if given.len() != takes => wrong_count(takes, given.len()),
-        Ok(_) if error.line() == 1 => {
-            // The caller has written the arguments in another way.
-            let (text, place) =
-                (error.to_string(), format!(" at line 1 column {}", error.column()));
-            let argument = argument_at(bytes, error.column());
-            format!("argument {argument}: {}", text.strip_suffix(&place).unwrap_or(&text))
-        }
-        _ => error.to_string(),
-    })
-}
-
-/// The number of the argument, from 1 on, that has an error in this column of a JSON array.
-#[cfg(feature = "json")]
-fn argument_at(array: &[u8], column: usize) -> usize {
-    let (mut argument, mut depth, mut in_text, mut is_escaped) = (1, 0_usize, false, false);
-    for byte in array.iter().take(column) {
-        match byte {
-            _ if is_escaped => is_escaped = false,
-            b'\\' => is_escaped = true,
-            b'"' => in_text = !in_text,
-            _ if in_text => {}
-            b'[' | b'{' => depth += 1,
-            b']' | b'}' => depth = depth.saturating_sub(1),
-            b',' if depth == 1 => argument += 1,
-            _ => {}
-        }
-    }
-    argument
 }

@@ -21,6 +21,8 @@ pub(crate) mod info;
 pub(crate) mod input;
 pub(crate) mod instance;
 pub(crate) mod instances;
+#[cfg(feature = "json")]
+mod json_path;
 pub(crate) mod lifecycle;
 pub(crate) mod method;
 #[cfg(feature = "json")]

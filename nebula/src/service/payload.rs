@@ -28,8 +28,6 @@ use super::codec::CallCodec;
 #[cfg(feature = "json")]
 use super::codec::STATUS_KEY;
 use super::method::{Method, Value};
-#[cfg(feature = "json")]
-use super::named_args::{OrderedArgs, in_order};
 use super::shape::ShapeOf as _;
 use super::streams::input::{InputSlot, MethodInput};
 use super::types::{MethodTypesFingerprint, types_of};
@@ -200,23 +198,12 @@ impl<M: Method> ArgsAndReply for CallValues<M> {
     }
 }
 
-/// Decodes arguments in JSON: an array, or an object with their names.
-#[cfg(feature = "json")]
-fn read_json<M: Method>(bytes: &[u8]) -> Result<M::Args, String> {
-    let OrderedArgs { json, missing } = in_order(bytes, M::INFO.arguments())?;
-    M::Args::decode_json(&json).map_err(|error| match missing.is_empty() {
-        true => error,
-        // `null` stands for a missing argument, which only some types can be.
-        false => format!("{error}; not given: `{}`", missing.join("`, `")),
-    })
-}
-
 impl<M: Method> TypedArgsAndReply for CallValues<M> {
     fn read_args(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed> {
         self.args = Some(match codec {
             #[cfg(feature = "json")]
             CallCodec::Json | CallCodec::PublicJson => {
-                read_json::<M>(bytes).map_err(Malformed::of)?
+                M::Args::decode_json(bytes, M::INFO.arguments()).map_err(Malformed::of)?
             }
             _ => M::Args::decode(bytes, codec.format(), M::INFO.arguments())?,
         });

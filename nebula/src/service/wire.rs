@@ -411,38 +411,41 @@ mod tests {
         fn arguments_are_decoded_from_a_json_array(id: u64, name: String, list: Vec<Option<i32>>) {
             let args = (id, name, list);
             let bytes = serde_json::to_vec(&args).unwrap();
-            prop_assert_eq!(<(u64, String, Vec<Option<i32>>)>::decode_json(&bytes), Ok(args));
+            prop_assert_eq!(<(u64, String, Vec<Option<i32>>)>::decode_json(&bytes, &[]), Ok(args));
         }
 
         #[test]
         fn decode_json_never_panics_on_random_text(text in "[\\[\\]{}\",:0-9a-z -]{0,40}") {
-            let _ = <(u64, String, Vec<Option<Vec<String>>>)>::decode_json(text.as_bytes());
-            let _ = <()>::decode_json(text.as_bytes());
+            let _ = <(u64, String, Vec<Option<Vec<String>>>)>::decode_json(text.as_bytes(), &[]);
+            let _ = <()>::decode_json(text.as_bytes(), &[]);
         }
     }
 
     #[cfg(feature = "json")]
     #[test]
     fn decode_json_requires_an_array_with_the_arguments_of_the_method() {
-        assert_eq!(<()>::decode_json(b" [ ] "), Ok(()));
-        assert_eq!(<(u8,)>::decode_json(b"[7]"), Ok((7,)));
-        for wrong in ["", "null", "{}", "[1]", "[] 1"] {
-            assert!(<()>::decode_json(wrong.as_bytes()).is_err(), "{wrong}");
+        assert_eq!(<()>::decode_json(b" [ ] ", &[]), Ok(()));
+        assert_eq!(<(u8,)>::decode_json(b"[7]", &[]), Ok((7,)));
+        for wrong in ["", "null", "[1]", "[] 1"] {
+            assert!(<()>::decode_json(wrong.as_bytes(), &[]).is_err(), "{wrong}");
         }
         for wrong in ["7", "[]", "[7,8]", "[256]", "[null]", "{\"a\":7}", "[7] x"] {
-            assert!(<(u8,)>::decode_json(wrong.as_bytes()).is_err(), "{wrong}");
+            assert!(<(u8,)>::decode_json(wrong.as_bytes(), &[]).is_err(), "{wrong}");
         }
-        let error = |text: &str| <(u8, u8)>::decode_json(text.as_bytes()).unwrap_err();
-        assert_eq!(error("[]"), "it takes 2 arguments and was given 0");
+        let error = |text: &str| <(u8, u8)>::decode_json(text.as_bytes(), &[]).unwrap_err();
+        assert_eq!(error("[]"), "the argument `1` is missing");
         assert_eq!(error("[7,8,[]]"), "it takes 2 arguments and was given 3");
-        assert_eq!(error("[7,null]"), "argument 2: invalid type: null, expected u8");
+        assert_eq!(error("[7,null]"), "argument `2`: invalid type: null, expected u8");
         assert_eq!(
-            <(u8,)>::decode_json(b"[7,8]").unwrap_err(),
+            <(u8,)>::decode_json(b"[7,8]", &[]).unwrap_err(),
             "it takes 1 argument and was given 2"
         );
-        assert_eq!(<()>::decode_json(b"[7]").unwrap_err(), "it takes 0 arguments and was given 1");
+        assert_eq!(
+            <()>::decode_json(b"[7]", &[]).unwrap_err(),
+            "it takes 0 arguments and was given 1"
+        );
         let deep = "[".repeat(100_000);
-        assert!(<(Vec<u8>,)>::decode_json(deep.as_bytes()).is_err());
+        assert!(<(Vec<u8>,)>::decode_json(deep.as_bytes(), &[]).is_err());
         let mut out = vec![1];
         let keys = std::collections::BTreeMap::from([((1, 2), 3)]);
         assert!(encode_json(&keys, &mut out).is_err());
