@@ -55,6 +55,7 @@ pub(crate) struct SharedNodeState {
     pub(crate) generic: bool,
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
+    signals: signal::ReceivedSignals,
 }
 
 impl Node {

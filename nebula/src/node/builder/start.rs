@@ -27,6 +27,7 @@ use crate::context::Caller;
 use crate::diagnostics::{DiagnosticsService, FailedCallLog, NodeCell};
 use crate::error::Error;
 use crate::error::Result;
+use crate::node::signal::ReceivedSignals;
 use crate::node::{Node, SharedNodeState};
 use crate::registry::Registry;
 use crate::service::contracts::ContractRegistry;
@@ -68,6 +69,11 @@ impl NodeBuilder {
     fn start_boxed(self) -> BoxFuture<'static, Result<Node>> {
         Box::pin(async move {
             let Self { settings, services, mut managed } = self;
+            let signals = ReceivedSignals::default();
+            // On a network in memory, the runtime may lack the driver that signals need.
+            if settings.memory.is_none() {
+                signals.watch_if_first_process()?;
+            }
             let settings = match settings.has_config() {
                 false => settings,
                 true => {
@@ -186,6 +192,7 @@ impl NodeBuilder {
                 generic,
                 registry: Registry::default(),
                 extensions: Extensions::default(),
+                signals,
             });
             let _ = diagnostics.set(node.weak());
             if let Err(error) =
