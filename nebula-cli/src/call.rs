@@ -32,6 +32,9 @@ pub(crate) async fn call(node: &Node, call: &Call, output: Output) -> CommandRes
     if !method.is_some_and(|method| method.returns_stream) {
         return output::json(&request.await.map_err(command_error)?, output);
     }
+    if let Some(idle) = method.and_then(|method| method.idle) {
+        request = request.idle(idle);
+    }
     let mut items = request.stream().await.map_err(command_error)?;
     while let Some(item) = items.next().await {
         // One item a line.

@@ -55,6 +55,9 @@ pub struct MethodDescription {
     pub idempotent: bool,
     /// The timeout of a call that sets none.
     pub timeout: Duration,
+    /// The longest silence of its stream, if it sets one. Nodes of `88b674cd` do not say it.
+    #[serde(default)]
+    pub idle: Option<Duration>,
     /// Whether it takes a stream.
     pub takes_stream: bool,
     /// Whether it returns a stream.
@@ -97,6 +100,7 @@ fn describe(service: &ServiceInfo, method: &MethodInfo) -> MethodDescription {
         error: source.error.map(str::to_owned),
         idempotent: method.is_idempotent(),
         timeout: timeout.unwrap_or(TIMEOUT_DEFAULT),
+        idle: method.idle_timeout(),
         takes_stream: method.takes_a_stream(),
         returns_stream: method.returns_a_stream(),
     }

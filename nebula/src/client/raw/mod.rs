@@ -108,6 +108,12 @@ impl<'a, V: Wire> RawCall<'a, V> {
         self
     }
 
+    /// Limits the silence of the stream that the method returns, like [`Options::idle`].
+    pub fn idle(mut self, time: Duration) -> Self {
+        self.options = self.options.idle(time);
+        self
+    }
+
     /// Sends this header with the call, like [`Call::header`](crate::Call::header). One of the 32
     /// headers is used to mark the call as JSON.
     pub fn header(mut self, key: impl AsRef<str>, value: impl AsRef<str>) -> Self {
