@@ -94,17 +94,8 @@ async fn print_unknown(node: &Node, methods: &[MethodName], events: &[String]) {
 
 /// Serves HTTP until the process gets a signal. The requests that run then need the node, so it is shut down after them.
 async fn serve(listener: TcpListener, router: Router, node: &Node) -> CommandResult {
-    let stop = {
-        let node = node.clone();
-        async move {
-            if let Err(error) = node.until_signal().await {
-                eprintln!("nebula: {error}");
-            }
-        }
-    };
-    let served = nebula_gateway::serve(listener, router, stop).await;
-    served.map_err(|error| CommandError::NotRun(format!("the server has failed: {error}")))?;
-    node.shutdown().await.map_err(|error| CommandError::NotRun(error.to_string()))
+    let signal = nebula_gateway::serve(listener, router, node.until_signal()).await;
+    signal.and(node.shutdown().await).map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
 pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandError> {

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
-use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ORIGIN};
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
-use nebula::nodes::MethodDescription;
-use nebula::{Headers, Node, Status, TraceContext};
+use nebula::nodes::{MethodDescription, ServiceDescription};
+use nebula::{Executed, Headers, Node, Status, TraceContext};
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
 use crate::descriptions::Descriptions;
 use crate::gateway::IdentifyCaller;
-use crate::lines;
 use crate::response::{CallFailure, json_response};
+use crate::{gzip, lines};
 
 /// The header with the longest time that the client waits, in seconds.
 const TIMEOUT: &str = "nebula-timeout";
@@ -56,23 +56,53 @@ impl ExposedMethod {
     async fn call(&self, request: Request) -> Result<Response, CallFailure> {
         let (parts, body) = request.into_parts();
         check_type(&parts.headers, body.is_end_stream())?;
-        check_encoding(&parts.headers)?;
+        let is_packed = gzip::is_packed(&parts.headers)?;
         let wanted = wanted_timeout(&parts.headers)?;
         let headers = self.headers(&parts).await?;
-        let arguments = self.arguments(&parts.headers, body).await?;
+        let arguments = self.arguments(&parts.headers, body, is_packed).await?;
         let service = self.descriptions.get(&self.service).await;
-        let methods = service.iter().flat_map(|service| &service.methods);
-        let method = methods.into_iter().find(|method| method.name == self.method);
+        if let Some(method) = self.find(service.as_deref()) {
+            return self.send(arguments, Some(method), wanted, &headers, &parts).await;
+        }
+        let refused = match self.send(arguments.clone(), None, wanted, &headers, &parts).await {
+            Err(CallFailure::Failed(status, Executed::No)) if status.http() == 400 => status,
+            answered => return answered,
+        };
+        // The method has appeared since the last description, and may have refused because it returns a stream.
+        let service = self.descriptions.update(&self.service).await;
+        match self.find(service.as_deref()) {
+            Some(method) if method.returns_stream => {
+                self.send(arguments, Some(method), wanted, &headers, &parts).await
+            }
+            _ => Err(refused.into()),
+        }
+    }
+
+    fn find<'s>(&self, service: Option<&'s ServiceDescription>) -> Option<&'s MethodDescription> {
+        service?.methods.iter().find(|method| method.name == self.method)
+    }
+
+    async fn send(
+        &self,
+        arguments: Box<RawValue>,
+        method: Option<&MethodDescription>,
+        wanted: Option<Duration>,
+        headers: &Headers,
+        request: &Parts,
+    ) -> Result<Response, CallFailure> {
         let call = self.node.call_json(&*self.service, &*self.method, arguments);
         let mut call = call.public_errors().continue_trace();
         if let Some(timeout) = shorter(wanted, method) {
             call = call.timeout(timeout);
         }
+        if let Some(idle) = method.and_then(|method| method.idle) {
+            call = call.idle(idle);
+        }
         for (key, value) in headers.iter() {
             call = call.header(key, value);
         }
         if method.is_some_and(|method| method.returns_stream) {
-            return lines::respond(call.stream().await?, &parts).await;
+            return lines::respond(call.stream().await?, request).await;
         }
         Ok(json_response(200, Box::<str>::from(call.await?).into()))
     }
@@ -87,17 +117,22 @@ impl ExposedMethod {
         let is_trace = |trace: &&str| trace.parse::<TraceContext>().is_ok();
         if let Some(trace) = trace.filter(is_trace).filter(|_| headers.get(TRACE).is_none()) {
             // Without them, the call begins a trace of its own.
-            let _ = headers.insert(TRACE, trace);
+            headers.insert_optional(TRACE, trace);
             let states = parts.headers.get_all(TRACE_STATE).into_iter();
             let states: Vec<_> = states.filter_map(|state| state.to_str().ok()).collect();
             if !states.is_empty() {
-                let _ = headers.insert(TRACE_STATE, &states.join(","));
+                headers.insert_optional(TRACE_STATE, &states.join(","));
             }
         }
         Ok(headers)
     }
 
-    async fn arguments(&self, headers: &HeaderMap, body: Body) -> Result<Box<RawValue>, Status> {
+    async fn arguments(
+        &self,
+        headers: &HeaderMap,
+        body: Body,
+        is_packed: bool,
+    ) -> Result<Box<RawValue>, Status> {
         let length =
             headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         let too_large = || {
@@ -107,7 +142,10 @@ impl ExposedMethod {
         if length.is_some_and(|length: usize| length > self.max_body) {
             return Err(too_large());
         }
-        let body = read_body(body, self.max_body).await?.ok_or_else(too_large)?;
+        let mut body = read_body(body, self.max_body).await?.ok_or_else(too_large)?;
+        if is_packed && !body.is_empty() {
+            body = gzip::unpack(body, self.max_body).await?.ok_or_else(too_large)?;
+        }
         let body = match body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body) {
             [] => b"[]",
             body => body,
@@ -159,16 +197,6 @@ fn check_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status> {
             415,
             "Send JSON with the header `content-type: application/json`",
         )),
-    }
-}
-
-fn check_encoding(headers: &HeaderMap) -> Result<(), Status> {
-    match headers.get(CONTENT_ENCODING) {
-        Some(encoding) if encoding != "identity" => {
-            let text = "Send the body as it is, without `content-encoding`";
-            Err(Status::new("unsupported_media_type", 415, text))
-        }
-        _ => Ok(()),
     }
 }
 

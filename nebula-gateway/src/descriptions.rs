@@ -51,7 +51,8 @@ impl Descriptions {
         }
     }
 
-    async fn update(&self, service: &str) -> Option<Arc<ServiceDescription>> {
+    /// Asks for the description now.
+    pub(crate) async fn update(&self, service: &str) -> Option<Arc<ServiceDescription>> {
         let described = timeout(TIMEOUT, self.node.describe(service)).await;
         let new = described.ok().and_then(Result::ok).map(Arc::new);
         let age = if new.is_some() { MAX_AGE } else { PAUSE };

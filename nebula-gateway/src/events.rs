@@ -9,8 +9,7 @@ use std::time::Duration;
 use axum::extract::{Query, Request, State};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use futures_util::future::Either;
-use futures_util::{StreamExt as _, stream};
+use futures_util::stream;
 use nebula::diagnostics::WatchedEvent;
 use nebula::pubsub::Pattern;
 use nebula::{Node, Status};
@@ -22,7 +21,6 @@ use crate::event_log::EventLog;
 use crate::gateway::IdentifyCaller;
 use crate::lines::unbuffered;
 use crate::response::CallFailure;
-use crate::server::ServerState;
 
 /// The header in which a browser that connects again names the last event that it has received.
 const LAST_ID: &str = "last-event-id";
@@ -206,7 +204,6 @@ pub(crate) async fn handle(
 ) -> Response {
     let (request, _) = request.into_parts();
     let last_id = request.headers.get(LAST_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
-    let server = request.extensions.get::<ServerState>().cloned();
     if let Some(identify) = &feed.caller
         && let Err(refused) = identify(request).await
     {
@@ -221,9 +218,5 @@ pub(crate) async fn handle(
         let event = progress.next().await?;
         Some((Ok::<_, Infallible>(event), progress))
     });
-    let stops = match server {
-        Some(server) => Either::Left(server.stops()),
-        None => Either::Right(std::future::pending()),
-    };
-    unbuffered(Sse::new(events.take_until(stops)).keep_alive(KeepAlive::default()).into_response())
+    unbuffered(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
 }

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::http::request::Parts;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::{get, post};
 use nebula::{Headers, Node, Status};
 
 use crate::call::{self, ExposedMethod};
-use crate::cors;
 use crate::descriptions::Descriptions;
 use crate::events::{self, EventFeed};
 use crate::openapi::{self, Document};
+use crate::{cors, gzip};
 
 /// The largest body of a request, unless another one is set: 1 MiB.
 const MAX_BODY: usize = 1 << 20;
@@ -107,6 +107,7 @@ impl Gateway {
     }
 
     /// Sets the largest body of a request, in bytes: 1 MiB unless set. A longer one is refused as soon as that is known.
+    /// For gzip, the limit holds before and after it is unpacked.
     pub fn max_body(mut self, bytes: usize) -> Self {
         self.max_body = bytes;
         self
@@ -152,7 +153,8 @@ impl Gateway {
         let document = Arc::new(Document { title, methods, events, descriptions });
         let router = router
             .route("/openapi.json", get(openapi::handle).with_state(document))
-            .method_not_allowed_fallback(refuse_method);
+            .method_not_allowed_fallback(refuse_method)
+            .route_layer(from_fn(gzip::compress));
         match origins.is_empty() {
             true => router,
             false => router.layer(from_fn_with_state(Arc::new(origins), cors::handle)),

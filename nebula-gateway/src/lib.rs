@@ -13,8 +13,7 @@
 //!         .expose_events("Message") // GET /events/Message?key=lobby
 //!         .router();
 //!     let listener = tokio::net::TcpListener::bind("127.0.0.1:8080").await?;
-//!     let stop = { let node = node.clone(); async move { drop(node.until_signal().await) } };
-//!     serve(listener, app, stop).await?;
+//!     serve(listener, app, node.until_signal()).await?;
 //!     node.shutdown().await
 //! }
 //! ```
@@ -34,6 +33,7 @@ mod descriptions;
 mod event_log;
 mod events;
 mod gateway;
+mod gzip;
 mod lines;
 mod openapi;
 mod probes;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::descriptions::Descriptions;
 use crate::response::json_response;
-use crate::schema::schema_of;
+use crate::schema::{is_optional, schema_of, value_type};
 
 /// What is exposed, and what the cluster says about it.
 pub(crate) struct Document {
@@ -56,8 +56,7 @@ pub(crate) async fn handle(
 fn operation(service: &str, name: &str, method: Option<&MethodDescription>) -> Value {
     let arguments = method.map_or(&[][..], |method| &method.arguments);
     let properties = arguments.iter().map(|one| (one.name.clone(), schema_of(&one.ty)));
-    let is_required = |ty: &str| !ty.starts_with("Option<");
-    let required = arguments.iter().filter(|one| is_required(&one.ty)).map(|one| &one.name);
+    let required = arguments.iter().filter(|one| !is_optional(&one.ty)).map(|one| &one.name);
     let body = match method {
         Some(_) => json!({
             "type": "object",
@@ -66,7 +65,7 @@ fn operation(service: &str, name: &str, method: Option<&MethodDescription>) -> V
         }),
         None => json!({}),
     };
-    let returns = method.map_or_else(|| json!({}), |method| schema_of(item_type(&method.returns)));
+    let returns = method.map_or_else(|| json!({}), |method| schema_of(value_type(&method.returns)));
     let kind = match method {
         Some(method) if method.returns_stream => "application/x-ndjson",
         _ => "application/json",
@@ -92,13 +91,6 @@ fn operation(service: &str, name: &str, method: Option<&MethodDescription>) -> V
             "default": failure("The call failed"),
         },
     })
-}
-
-/// The type of the items if this is a stream, which has one of them on each line.
-fn item_type(returns: &str) -> &str {
-    let stream =
-        returns.strip_prefix("impl Stream<Item = ").and_then(|rest| rest.strip_suffix('>'));
-    stream.unwrap_or(returns)
 }
 
 fn events(name: &str) -> Value {

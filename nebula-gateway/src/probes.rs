@@ -1,10 +1,12 @@
 //! Answers the health checks of Kubernetes, load balancers and the like.
 
-use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
+use axum::{Extension, Router};
 use nebula::{Node, ServiceHandle, ServiceState};
+
+use crate::server::ServerState;
 
 /// Routes for health checks of a node:
 ///
@@ -12,6 +14,8 @@ use nebula::{Node, ServiceHandle, ServiceState};
 /// |---|---|---|
 /// | `/live` | no service of the node has failed for good | 503: restart the process |
 /// | `/ready` | the node has joined, does not shut down, and all its services accept calls | 503: wait |
+///
+/// Under [`serve`](crate::serve), `/ready` also fails as soon as the server is told to stop.
 ///
 /// A service that has failed is started again by the node, and the others go on meanwhile. So it does not end the process.
 ///
@@ -41,10 +45,15 @@ fn has_failed_for_good(service: &ServiceHandle) -> bool {
     !service.is_live() && (!is_retried || cfg!(mutant = "retried_service_ends_the_process"))
 }
 
-async fn ready(State(node): State<Node>) -> (StatusCode, String) {
+async fn ready(
+    State(node): State<Node>,
+    server: Option<Extension<ServerState>>,
+) -> (StatusCode, String) {
     let mut reasons = Vec::new();
     if node.mesh().is_draining() {
         reasons.push("the node is shutting down".to_owned());
+    } else if server.is_some_and(|server| server.is_stopping()) {
+        reasons.push("the server is stopping".to_owned());
     } else if !node.mesh().has_joined() {
         reasons.push("the node has not joined its cluster yet".to_owned());
     }

@@ -7,12 +7,15 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use nebula::call::{Executed, Outcome, RawCall};
-use nebula::{CallError, IntoStatus as _, Status};
+use nebula::{CallError, HeaderError, IntoStatus as _, Status};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 /// The header that says whether the method has run: `no`, `yes` or `unknown`.
 const EXECUTED: &str = "nebula-executed";
+
+/// How nodes of all releases begin their refusal if they are built without the feature `json`.
+const WITHOUT_JSON: &str = "they are JSON, and the program of this node is built without";
 
 /// The reason why a request has no result.
 #[derive(Debug)]
@@ -97,19 +100,38 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
         };
         let executed = error.executed();
         let status = match &error {
-            // The arguments are wrong, and their author should know why.
             CallError::Protocol(log) => match log.attempts().last().map(|last| &last.outcome) {
+                Some(Outcome::Untaken(reason)) if is_about_the_node(reason) => {
+                    bad_gateway(&error.status())
+                }
+                // The arguments are wrong, and their author should know why.
                 Some(Outcome::Untaken(reason) | Outcome::Unwritable(reason)) => {
                     Status::bad_request(reason.to_string())
                 }
-                _ => with_http(error.status(), 502),
+                _ => bad_gateway(&error.status()),
             },
-            CallError::Incompatible { .. } => with_http(error.status(), 502),
+            CallError::Incompatible { .. } => bad_gateway(&error.status()),
             // 408 would say that the client was slow.
             CallError::Deadline(_) => with_http(error.status(), 504),
             _ => error.status(),
         };
         Self::Failed(status, executed)
+    }
+}
+
+/// Whether a node has refused a call for what its program lacks, which no client can mend.
+fn is_about_the_node(reason: &str) -> bool {
+    reason.starts_with(WITHOUT_JSON) || reason == HeaderError::OldRelease.to_string()
+}
+
+/// The status for a failure between the gateway and a service. Its details name nodes, so they are logged under a
+/// reference.
+fn bad_gateway(internal: &Status) -> Status {
+    let text = "The gateway and the service do not understand each other";
+    let status = Status::new("bad_gateway", 502, text);
+    match internal.public().reference() {
+        Some(reference) => status.with("reference", reference),
+        None => status,
     }
 }
 

@@ -181,9 +181,9 @@ async fn check_answers(node: &Node, hangs: &Notify) {
         ("/Users/delete", "[7]", 404, "There is no user 7", Some("yes")),
         ("/Users/delete", "[42]", 500, "reference", Some("yes")),
         ("/Users/find", r#"{"ID": 42}"#, 400, "there is no argument `ID`", Some("no")),
-        ("/Users/find", r#"["x"]"#, 400, "argument 1: invalid type", Some("no")),
-        ("/Users/rename", r#"{"name": [",", 2], "id": 1}"#, 400, "argument 2: invalid", Some("no")),
-        ("/Users/rename", r#"[true, "Eve"]"#, 400, "argument 1: invalid", Some("no")),
+        ("/Users/find", r#"["x"]"#, 400, "argument `id`: invalid type", Some("no")),
+        ("/Users/rename", r#"{"name": [",", 2], "id": 1}"#, 400, "`name`: invalid", Some("no")),
+        ("/Users/rename", r#"[true, "Eve"]"#, 400, "`id`: invalid", Some("no")),
         ("/Users/find", "42", 400, "object with their names", Some("no")),
         ("/Users/find", "{", 400, "no valid JSON", Some("no")),
         ("/Users/find", &deep, 400, "no valid JSON", Some("no")),
@@ -387,7 +387,10 @@ async fn document_lists_what_is_exposed_and_nothing_else() {
     let find = &document["paths"]["/Users/find"]["post"];
     assert_eq!(find["summary"], "Finds a user.");
     let body = &find["requestBody"]["content"]["application/json"]["schema"];
-    assert_eq!(body["properties"]["id"], json!({ "type": "integer", "minimum": 0 }));
+    assert_eq!(
+        body["properties"]["id"],
+        json!({ "type": "integer", "format": "uint64", "minimum": 0 })
+    );
     assert_eq!(body["required"], json!(["id"]));
     assert!(!document.to_string().contains("secret"), "{document}");
     node.shutdown().await.unwrap();

@@ -14,6 +14,8 @@ use tokio::net::TcpStream;
 
 /// How long the head of a request may take from its first byte to its last.
 const HEAD: Duration = Duration::from_secs(30);
+/// How long a client may read nothing of a response that waits for it.
+const UNREAD: Duration = Duration::from_secs(60);
 
 /// What the parts of a connection tell each other.
 #[derive(Debug, Default)]
@@ -38,12 +40,29 @@ pub(super) struct ConnectionStream {
     connection: Arc<Connection>,
     /// The last response was sent completely, or there was none.
     is_shut_down: bool,
+    /// Runs while nothing can be written.
+    unread: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
 impl ConnectionStream {
     pub(super) fn new(stream: TcpStream) -> (Self, Arc<Connection>) {
         let connection = Arc::<Connection>::default();
-        (Self { stream, connection: Arc::clone(&connection), is_shut_down: false }, connection)
+        let shared = Arc::clone(&connection);
+        (Self { stream, connection: shared, is_shut_down: false, unread: None }, connection)
+    }
+
+    /// Fails a write that has waited for [`UNREAD`].
+    fn limit(
+        &mut self,
+        written: Poll<io::Result<usize>>,
+        task: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        if written.is_ready() {
+            self.unread = None;
+            return written;
+        }
+        let unread = self.unread.get_or_insert_with(|| Box::pin(tokio::time::sleep(UNREAD)));
+        unread.as_mut().poll(task).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -77,7 +96,8 @@ impl AsyncWrite for ConnectionStream {
         task: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(task, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(task, bytes);
+        self.limit(written, task)
     }
 
     fn poll_write_vectored(
@@ -85,7 +105,8 @@ impl AsyncWrite for ConnectionStream {
         task: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(task, parts)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(task, parts);
+        self.limit(written, task)
     }
 
     fn is_write_vectored(&self) -> bool {

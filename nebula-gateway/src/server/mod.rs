@@ -2,24 +2,28 @@
 
 mod backlog;
 mod connection;
+mod path;
 
 use std::convert::Infallible;
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::io;
-use std::pin::Pin;
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
-use axum::http::header::CONNECTION;
-use axum::http::{HeaderValue, Version};
+use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::{HeaderValue, StatusCode, Version};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use nebula::Status;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -42,12 +46,14 @@ const GRACE: Duration = Duration::from_secs(10);
 /// The pause after the process could not take a connection, for example because it has too many open files.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Serves `app` until `stop` is ready, and then stops so that no request is lost, also behind a proxy:
+/// Serves `app` until `stop` is ready, then stops so that no request is lost, also behind a proxy, and returns what `stop`
+/// has returned:
 ///
-/// 1. Connections that already wait are taken, and then no new ones.
-/// 2. Running requests end, at most for the [grace period](Serve::grace). Streams of events end at once: browsers connect
-///    again.
-/// 3. Connections are closed after their response. Those without a request stay open for a second, since a proxy may
+/// 1. `/ready` of the [probes](crate::probes) fails, and the server goes on for the [delay](Serve::delay).
+/// 2. Connections that already wait are taken, and then no new ones.
+/// 3. Running requests end, at most for the [grace period](Serve::grace). Server-sent events of all routes end at once:
+///    browsers connect again.
+/// 4. Connections are closed after their response. Those without a request stay open for a second, since a proxy may
 ///    just be sending one.
 ///
 /// Shut the node down after that, because requests need it:
@@ -60,55 +66,70 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// # async fn example() -> nebula::Result<()> {
 /// let node = Node::builder("gateway").start().await?;
 /// let app = Gateway::new(&node).expose("Users", ["find"]).router();
-/// let stop = { let node = node.clone(); async move { drop(node.until_signal().await) } };
-/// serve(TcpListener::bind("127.0.0.1:8080").await?, app, stop).await?;
+/// serve(TcpListener::bind("127.0.0.1:8080").await?, app, node.until_signal()).await?;
 /// node.shutdown().await
 /// # }
 /// ```
 ///
-/// It also closes connections on which half a request has arrived for 30 s, or none for two minutes. A response that
-/// fails is seen as such by HTTP/1.0 clients, such as nginx with its default settings: their connection is reset.
+/// It also does this for all routes of `app`:
 ///
-/// # Errors
-///
-/// It returns no error today.
-pub fn serve(
+/// - It closes connections on which half a request has arrived for 30 s, or none for two minutes, and those whose client
+///   reads nothing of a response for a minute.
+/// - A response that fails is seen as such by HTTP/1.0 clients, such as nginx with its default settings: their connection
+///   is reset.
+/// - Paths that differ only in needless escapes, such as `/f%69nd` and `/find`, are the same.
+/// - A 404 without a body gets a status in JSON, like other errors.
+pub fn serve<'a, T>(
     listener: TcpListener,
     app: Router,
-    stop: impl Future<Output = ()> + Send + 'static,
-) -> Serve {
-    Serve { listener, app, stop: Box::pin(stop), grace: GRACE }
+    stop: impl Future<Output = T> + Send + 'a,
+) -> Serve<'a, T> {
+    Serve { listener, app, stop: Box::pin(stop), delay: Duration::ZERO, grace: GRACE }
 }
 
 /// A server that has not begun: see [`serve`].
 #[must_use = "it serves nothing until it is awaited"]
-pub struct Serve {
+pub struct Serve<'a, T> {
     listener: TcpListener,
     app: Router,
-    stop: BoxFuture<'static, ()>,
+    stop: BoxFuture<'a, T>,
+    delay: Duration,
     grace: Duration,
 }
 
-impl Serve {
-    /// Sets how long running requests may take after the stop: 10 s unless set. Then they are cut off.
+impl<T> Serve<'_, T> {
+    /// Sets how long new connections are still served after the stop, while `/ready` fails: no time unless set. It is for
+    /// load balancers that do not try another server when a connection is refused, and need this time to notice the stop.
+    pub fn delay(mut self, delay: Duration) -> Self {
+        self.delay = delay;
+        self
+    }
+
+    /// Sets how long running requests may take after the delay: 10 s unless set. Then they are cut off.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
     }
 
-    async fn run(self) -> io::Result<()> {
-        let Self { listener, app, mut stop, grace } = self;
+    async fn run(self) -> T {
+        let Self { listener, app, stop, delay, grace } = self;
         let (phase, phases) = watch::channel(Phase::Serving);
         let mut connections = JoinSet::new();
-        loop {
+        let mut stop = pin!(async {
+            let stopped = stop.await;
+            phase.send_replace(Phase::Delaying);
+            sleep(delay).await;
+            stopped
+        });
+        let stopped = loop {
             tokio::select! {
                 stream = accept(&listener) => {
                     connections.spawn(serve_connection(stream, app.clone(), phases.clone()));
                 }
                 Some(_) = connections.join_next() => {}
-                () = &mut stop => break,
+                stopped = &mut stop => break stopped,
             }
-        }
+        };
         phase.send_replace(Phase::Stopping);
         // The system resets connections that wait in a listener when it is closed, and a proxy cannot tell whether their
         // requests have run.
@@ -137,20 +158,20 @@ impl Serve {
             );
             connections.shutdown().await;
         }
-        Ok(())
+        stopped
     }
 }
 
-impl IntoFuture for Serve {
-    type Output = io::Result<()>;
-    type IntoFuture = Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
+impl<'a, T: Send + 'a> IntoFuture for Serve<'a, T> {
+    type Output = T;
+    type IntoFuture = BoxFuture<'a, T>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
     }
 }
 
-impl fmt::Debug for Serve {
+impl<T> fmt::Debug for Serve<'_, T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Serve").field("listener", &self.listener).finish_non_exhaustive()
     }
@@ -160,7 +181,9 @@ impl fmt::Debug for Serve {
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Phase {
     Serving,
-    /// Each connection is closed after its response.
+    /// `/ready` fails, and each connection is closed after its response.
+    Delaying,
+    /// No new connections are taken, and events end.
     Stopping,
     /// Connections without a request are closed too.
     Closing,
@@ -171,15 +194,42 @@ enum Phase {
 pub(crate) struct ServerState(watch::Receiver<Phase>);
 
 impl ServerState {
-    /// Waits until the server stops.
-    pub(crate) async fn stops(mut self) {
-        // Without a sender, it has stopped too.
-        let _ = self.0.wait_for(|phase| *phase > Phase::Serving).await;
-    }
-
-    fn is_stopping(&self) -> bool {
+    /// Whether the server has been told to stop.
+    pub(crate) fn is_stopping(&self) -> bool {
         *self.0.borrow() > Phase::Serving
     }
+
+    /// Waits until the server takes no more connections.
+    async fn stops(mut self) {
+        // Without a sender, it has stopped too.
+        let _ = self.0.wait_for(|phase| *phase >= Phase::Stopping).await;
+    }
+
+    /// Adds to a response of the app what the server promises.
+    fn complete(self, mut response: Response) -> Response {
+        if response.status() == StatusCode::NOT_FOUND && is_bare(&response) {
+            let status = Status::not_found("Nothing is offered at this path").into_response();
+            let (status, body) = status.into_parts();
+            response.headers_mut().remove(CONTENT_LENGTH);
+            response.headers_mut().extend(status.headers);
+            *response.body_mut() = body;
+        }
+        if self.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        let kind = response.headers().get(CONTENT_TYPE);
+        match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
+            true => response.map(|events| {
+                Body::from_stream(events.into_data_stream().take_until(self.stops()))
+            }),
+            false => response,
+        }
+    }
+}
+
+/// Whether a response has no content.
+fn is_bare(response: &Response) -> bool {
+    response.body().is_end_stream() && !response.headers().contains_key(CONTENT_TYPE)
 }
 
 async fn accept(listener: &TcpListener) -> TcpStream {
@@ -206,19 +256,14 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
         connection.resets_on_failure(request.version() == Version::HTTP_10);
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(server.clone());
+        path::normalize(request.uri_mut());
         let (response, server) = (app.clone().call(request), server.clone());
-        async move {
-            let mut response = response.await?;
-            if server.is_stopping() {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            }
-            Ok::<_, Infallible>(response)
-        }
+        async move { Ok::<_, Infallible>(server.complete(response.await?)) }
     });
     let mut http = http1::Builder::new();
     http.timer(timer).header_read_timeout(IDLE);
     let served = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
-    let mut served = std::pin::pin!(served);
+    let mut served = pin!(served);
     tokio::select! {
         // A request that has arrived is read first.
         biased;

@@ -1,6 +1,9 @@
 //! What clients and proxies see of a gateway: streams, events, and a server that stops.
 
+mod ends;
 mod events;
+mod gzip;
+mod nginx;
 mod proxy;
 mod requests;
 mod server;

@@ -1,13 +1,18 @@
 //! What passes through a gateway unchanged, and what it refuses.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
+use axum::http::request::Parts;
 use axum::http::{Method, Request};
+use bytes::Bytes;
+use macula::rpc::admission::Gate;
+use macula::rpc::{Handler, HandlerError, HandlerFuture, Method as RpcMethod, Service};
 use nebula::prelude::*;
-use nebula::stream;
 use nebula::testing::Cluster;
+use nebula::{Headers, stream};
 use nebula_gateway::Gateway;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -34,6 +39,10 @@ trait Values {
     async fn keys(&self, value: BTreeMap<i64, bool>) -> BTreeMap<i64, bool>;
     #[api]
     async fn bytes(&self, value: Vec<u8>) -> Vec<u8>;
+    #[api]
+    async fn blobs(&self, value: BTreeMap<u128, Bytes>) -> BTreeMap<u128, Bytes>;
+    #[api]
+    async fn label(&self, value: Sample, text: std::option::Option<String>) -> Option<String>;
     #[api]
     async fn sample(&self, value: Sample) -> Result<Sample, String>;
     #[api]
@@ -62,6 +71,12 @@ impl Values for Echo {
     async fn bytes(&self, value: Vec<u8>) -> Vec<u8> {
         value
     }
+    async fn blobs(&self, value: BTreeMap<u128, Bytes>) -> BTreeMap<u128, Bytes> {
+        value
+    }
+    async fn label(&self, _: Sample, text: Option<String>) -> Option<String> {
+        text
+    }
     async fn sample(&self, value: Sample) -> Result<Sample, String> {
         Ok(value)
     }
@@ -76,8 +91,10 @@ impl Values for Echo {
     }
 }
 
-const METHODS: [&str; 9] =
-    ["wide", "signed", "real", "keys", "bytes", "sample", "refuse", "twice", "headers"];
+const METHODS: [&str; 11] = [
+    "wide", "signed", "real", "keys", "bytes", "blobs", "label", "sample", "refuse", "twice",
+    "headers",
+];
 
 const SAMPLE: &str = r#"{"id":18446744073709551615,"size":-170141183460469231731687303715884105728,"ratio":31.245270191439438,"raw":[0,255],"names":{"9007199254740993":"ä","18446744073709551615":null}}"#;
 
@@ -116,6 +133,7 @@ async fn values_pass_unchanged() {
             ("real", "2.2250738585072014e-308"),
             ("keys", r#"{"-9223372036854775808":true,"7":false}"#),
             ("bytes", "[0,127,255]"),
+            ("blobs", r#"{"0":[],"340282366920938463463374607431768211455":[255,254,0]}"#),
             ("sample", SAMPLE),
         ] {
             for body in [format!("[{value}]"), format!(r#" {{ "value" : {value} }} "#)] {
@@ -160,7 +178,7 @@ async fn requests_of_all_kinds_of_clients_are_answered() {
         ("/Values/wide", &[], "[1]", 415, "application/json"),
         ("/Values/wide", &[("content-type", "text/plain")], "", 415, "application/json"),
         ("/Values/wide", &[JSON], "\u{feff}[1]", 200, "1"),
-        ("/Values/wide", &[JSON, ("content-encoding", "gzip")], "[1]", 415, "content-encoding"),
+        ("/Values/wide", &[JSON, ("content-encoding", "br")], "[1]", 415, "content-encoding"),
         ("/Values/wide", &[JSON, ("content-encoding", "identity")], "[1]", 200, "1"),
         ("/Values/wide", &[JSON], r#"["\"[[", "{{"]"#, 400, "argument"),
         ("/Values/wide", &[JSON], "[1,]", 400, "no valid JSON"),
@@ -227,5 +245,101 @@ async fn pages_of_allowed_origins_can_read_responses() {
             let wanted = (is_allowed && asked).then_some("content-type,nebula-timeout");
             assert_eq!(header("access-control-allow-headers"), wanted, "{origin}");
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_names_the_wrong_field_and_no_optional_argument() {
+    let mut cluster = Cluster::new(7);
+    let server = cluster.node("server").serve(Echo).start().await;
+    let gateway = cluster.node("gateway").start().await;
+    cluster.settle().await;
+    let wrong = |from, to| format!(r#"{{"value": {}}}"#, SAMPLE.replace(from, to));
+    for node in [&server, &gateway] {
+        let app = Gateway::new(node).expose("Values", METHODS).router();
+        for (body, status, text) in [
+            (wrong("[0,255]", "[0,\n256]"), 400, "argument `value.raw[1]`: invalid value"),
+            (wrong("\"ä\"", "[]"), 400, "`value.names.9007199254740993`: invalid type"),
+            (wrong("ratio", "rate"), 400, "argument `value`: missing field `ratio`"),
+            (String::new(), 400, "the argument `value` is missing"),
+            // A client that was written before the optional argument was added.
+            (format!("[{SAMPLE}]"), 200, "null"),
+        ] {
+            let found = ask(&app, post("/Values/label", &[JSON], body)).await;
+            assert!(found.0 == status && found.1.contains(text), "{text}: {found:?}");
+            assert!(!found.1.contains("`text`"), "{found:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn document_says_what_is_optional_and_what_a_result_contains() {
+    let mut cluster = Cluster::new(7);
+    let server = cluster.node("server").serve(Echo).start().await;
+    let app = Gateway::new(&server).expose("Values", METHODS).router();
+    let (_, text) = ask(&app, Request::get("/openapi.json").body(Body::empty()).unwrap()).await;
+    let document: Value = serde_json::from_str(&text).unwrap();
+    let schema = |method: &str, part: &str| {
+        let path =
+            format!("/paths/~1Values~1{method}/post/{part}/content/application~1json/schema");
+        document.pointer(&path).unwrap().clone()
+    };
+    assert_eq!(schema("label", "requestBody")["required"], serde_json::json!(["value"]));
+    assert_eq!(schema("refuse", "responses/200")["type"], "null");
+    assert_eq!(schema("signed", "responses/200")["format"], "int128");
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_of_a_user_reaches_the_method_when_it_has_8_kib() {
+    let mut cluster = Cluster::new(7);
+    let server = cluster.node("server").serve(Echo).start().await;
+    let gateway = cluster.node("gateway").start().await;
+    cluster.settle().await;
+    let pass_on = async |request: Parts| {
+        let (mut headers, token) = (Headers::new(), request.headers["authorization"].to_str());
+        headers.insert("token", token.unwrap()).map_err(|_| Status::bad_request("too long"))?;
+        Ok(headers)
+    };
+    for node in [&server, &gateway] {
+        let app = Gateway::new(node).expose("Values", METHODS).caller(pass_on).router();
+        for (length, status) in [(1025, 200), (8192, 200), (8193, 400)] {
+            let token = "j".repeat(length);
+            let found = ask(&app, post("/Values/headers", &[("authorization", &token)], "")).await;
+            assert_eq!((found.0, found.1.contains(&token)), (status, status == 200), "{length}");
+        }
+    }
+}
+
+/// Refuses all calls with this reason.
+struct Refusing(String);
+
+impl Handler for Refusing {
+    fn handle(&self, _: macula::rpc::Incoming) -> HandlerFuture {
+        Box::pin(std::future::ready(Err(HandlerError::Malformed(self.0.clone()))))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_is_502_when_the_program_of_a_node_lacks_what_the_call_needs() {
+    // All programs of a workspace have the same features, so the refusals are made here.
+    let without_json = "they are JSON, and the program of this node is built without the feature \
+                        `json` of nebula: add it there";
+    for (reason, status) in [
+        (without_json.to_owned(), 502),
+        (nebula::HeaderError::OldRelease.to_string(), 502),
+        (format!("argument `name`: invalid value: string \"{without_json}\""), 400),
+    ] {
+        let mut cluster = Cluster::new(7);
+        let server = cluster.node("server").start().await;
+        let gateway = cluster.node("gateway").start().await;
+        let fnv = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+        let id = "Plain/ping".bytes().fold(0xcbf2_9ce4_8422_2325, fnv);
+        let method = RpcMethod::new("ping", id, [1; 8], Gate::new(8, 0));
+        server.mesh().serve(Service::new("Plain", [method], Arc::new(Refusing(reason)))).unwrap();
+        cluster.settle().await;
+        let app = Gateway::new(&gateway).expose("Plain", ["ping"]).router();
+        let response = app.oneshot(post("/Plain/ping", &[], "")).await.unwrap();
+        assert_eq!(response.status(), status);
+        assert_eq!(response.headers()["nebula-executed"], "no");
     }
 }

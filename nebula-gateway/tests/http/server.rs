@@ -6,23 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::StatusCode;
+use axum::response::sse::{Event, Sse};
 use axum::routing::get;
+use futures_util::{StreamExt as _, stream};
 use nebula::event;
 use nebula::testing::TestRealm;
-use nebula_gateway::{Gateway, serve};
+use nebula_gateway::{Gateway, probes, serve};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::{PATIENCE, read_all};
+use super::{PATIENCE, exchange, read_all};
 
 /// A server in this thread, which runs only while the test awaits something.
 struct Server {
     at: SocketAddr,
     stop: oneshot::Sender<()>,
-    ended: JoinHandle<std::io::Result<()>>,
+    ended: JoinHandle<()>,
 }
 
 async fn start(app: Router) -> Server {
@@ -36,7 +39,7 @@ async fn start(app: Router) -> Server {
 impl Server {
     async fn stop(self) {
         drop(self.stop);
-        timeout(PATIENCE, self.ended).await.unwrap().unwrap().unwrap();
+        timeout(PATIENCE, self.ended).await.unwrap().unwrap();
     }
 }
 
@@ -129,7 +132,7 @@ async fn request_that_does_not_end_is_cut_off_after_the_grace_period() {
     };
     let app = Router::new().route("/", endless);
     let served = serve(listener, app, stop).grace(Duration::from_millis(10));
-    timeout(PATIENCE, served.into_future()).await.unwrap().unwrap();
+    timeout(PATIENCE, served.into_future()).await.unwrap();
     assert_eq!(answer(client).await, "");
 }
 
@@ -141,10 +144,17 @@ struct Tick(u32);
 async fn streams_of_events_end_when_the_server_stops() {
     let realm = TestRealm::new();
     let node = realm.node("gateway").start().await.unwrap();
-    let server = start(Gateway::new(&node).expose_events("Tick").router()).await;
-    let mut clients = [(); 3].map(|()| TcpStream::connect(server.at).unwrap());
-    clients.iter_mut().for_each(|client| send(client, "/events/Tick"));
-    // Each has begun: it knows its position.
+    let own = get(async || {
+        let first = Ok::<_, std::io::Error>(Event::default().data("first"));
+        Sse::new(stream::iter([first]).chain(stream::pending()))
+    });
+    let server = start(Gateway::new(&node).expose_events("Tick").router().route("/own", own)).await;
+    let mut clients = ["/events/Tick", "/events/Tick?key=a", "/own"].map(|path| {
+        let mut client = TcpStream::connect(server.at).unwrap();
+        send(&mut client, path);
+        client
+    });
+    // Each has begun.
     let clients = tokio::task::spawn_blocking(move || {
         for client in &mut clients {
             let (mut response, mut byte) = (Vec::new(), [0]);
@@ -163,5 +173,54 @@ async fn streams_of_events_end_when_the_server_stops() {
         assert!(answer(client).await.ends_with("0\r\n\r\n"));
     }
     ended.await.unwrap();
+    node.shutdown().await.unwrap();
+}
+
+async fn fetch(at: SocketAddr, path: &str) -> String {
+    exchange(at, &format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n")).await.0
+}
+
+#[tokio::test]
+async fn server_goes_on_and_is_not_ready_during_its_delay() {
+    let realm = TestRealm::new();
+    let node = realm.node("web").start().await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let at = listener.local_addr().unwrap();
+    let (stop, stopped) = oneshot::channel::<()>();
+    let app = probes(&node).route("/", get(async || "done"));
+    let server = tokio::spawn(serve(listener, app, stopped).delay(10 * PATIENCE).into_future());
+    assert!(fetch(at, "/ready").await.starts_with("HTTP/1.1 200"));
+    drop(stop);
+    let ready = fetch(at, "/ready").await;
+    assert!(ready.starts_with("HTTP/1.1 503") && ready.ends_with("is stopping\n"), "{ready}");
+    for _ in 0..20 {
+        assert!(fetch(at, "/").await.ends_with("done"));
+        assert!(fetch(at, "/live").await.starts_with("HTTP/1.1 200"));
+    }
+    server.abort();
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn path_is_found_with_needless_escapes_and_an_unknown_one_gets_json() {
+    let realm = TestRealm::new();
+    let node = realm.node("gateway").start().await.unwrap();
+    let gateway = Gateway::new(&node).expose("Bücher", ["lend"]).router();
+    let own = get(async || (StatusCode::NOT_FOUND, "no such page"));
+    let server = start(Router::new().nest("/v2", gateway).route("/page", own)).await;
+    for (path, status, text) in [
+        ("/%76%32/openapi%2ejson", 200, r#""openapi":"#),
+        ("/v2/B%c3%bccher/%6Cend", 405, r#""code":"method_not_allowed""#),
+        ("/v2/B%C3%BCcher%2Flend", 404, r#""code":"not_found""#),
+        ("/v2/B%C3%BCcher/burn", 404, r#""code":"not_found""#),
+        ("/", 404, r#""code":"not_found""#),
+        ("/page", 404, "no such page"),
+    ] {
+        let response = fetch(server.at, path).await;
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{path}: {response}");
+        assert!(response.contains(text), "{path}: {response}");
+        assert_eq!(response.contains("application/json"), path != "/page", "{path}: {response}");
+    }
+    server.stop().await;
     node.shutdown().await.unwrap();
 }

@@ -116,6 +116,6 @@ async fn failed_stream_is_cut_for_clients_of_each_version_of_http() {
         assert_eq!(response.ends_with("\r\n0\r\n\r\n"), is_whole, "{script}: {response}");
     }
     drop(stop);
-    tokio::time::timeout(Duration::from_secs(60), server).await.unwrap().unwrap().unwrap();
+    tokio::time::timeout(Duration::from_secs(60), server).await.unwrap().unwrap();
     node.shutdown().await.unwrap();
 }

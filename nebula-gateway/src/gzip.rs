@@ -1,0 +1,94 @@
+//! Compresses responses, and unpacks the bodies of requests (RFC 9110, sections 8.4 and 12.5.3).
+//!
+//! Only responses that are complete are compressed, so no item and no event waits in a compressor.
+
+use std::io::{self, Read as _, Write as _};
+
+use axum::body::{Body, HttpBody as _, to_bytes};
+use axum::extract::Request;
+use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_LENGTH, VARY};
+use axum::http::{HeaderMap, HeaderValue};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use flate2::Compression;
+use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
+use nebula::Status;
+use tokio::task::spawn_blocking;
+
+/// A shorter response fits one packet as it is. In bytes.
+const MIN_COMPRESSED: u64 = 1 << 10;
+
+/// Compresses the response if it is complete and long, and the client accepts that.
+pub(crate) async fn compress(request: Request, next: Next) -> Response {
+    let is_accepted = is_accepted(request.headers());
+    let mut response = next.run(request).await;
+    if response.body().size_hint().exact().is_none_or(|length| length < MIN_COMPRESSED) {
+        return response;
+    }
+    response.headers_mut().append(VARY, HeaderValue::from_static("accept-encoding"));
+    if !is_accepted {
+        return response;
+    }
+    let (mut parts, body) = response.into_parts();
+    // The body is in memory, so this fails only when the runtime ends.
+    let Ok(packed) = pack(body).await else {
+        return Status::internal_error("The response cannot be compressed").into_response();
+    };
+    parts.headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    parts.headers.insert(CONTENT_LENGTH, packed.len().into());
+    Response::from_parts(parts, packed.into())
+}
+
+async fn pack(body: Body) -> io::Result<Vec<u8>> {
+    let plain = to_bytes(body, usize::MAX).await.map_err(io::Error::other)?;
+    let packed = spawn_blocking(move || {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+        encoder.write_all(&plain)?;
+        encoder.finish()
+    });
+    packed.await?
+}
+
+/// Whether `accept-encoding` allows gzip: by its name, or else by `*`.
+fn is_accepted(headers: &HeaderMap) -> bool {
+    let allows = |is_meant: fn(&str) -> bool| {
+        let lists = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
+        lists.flat_map(|list| list.split(',')).find_map(|coding| {
+            let (name, weight) = coding.split_once(';').unwrap_or((coding, "q=1"));
+            let weight = weight.split_once('=').and_then(|(_, q)| q.trim().parse::<f32>().ok());
+            is_meant(name.trim()).then_some(weight.is_some_and(|weight| weight > 0.0))
+        })
+    };
+    allows(is_gzip).or_else(|| allows(|name| name == "*")).unwrap_or(false)
+}
+
+fn is_gzip(name: &str) -> bool {
+    name.eq_ignore_ascii_case("gzip") || name.eq_ignore_ascii_case("x-gzip")
+}
+
+/// Whether the body of a request is gzip. Other encodings are refused.
+pub(crate) fn is_packed(headers: &HeaderMap) -> Result<bool, Status> {
+    let names = headers.get_all(CONTENT_ENCODING).iter();
+    let names = names.map(|name| name.to_str().unwrap_or_default());
+    let mut names = names.filter(|name| !name.eq_ignore_ascii_case("identity"));
+    match (names.next(), names.next()) {
+        (None, _) => Ok(false),
+        (Some(name), None) if is_gzip(name) => Ok(true),
+        _ => {
+            let text = "Send the body as it is, or with `content-encoding: gzip`";
+            Err(Status::new("unsupported_media_type", 415, text))
+        }
+    }
+}
+
+/// Unpacks a body, or returns `None` as soon as it is longer than `limit` bytes.
+pub(crate) async fn unpack(packed: Vec<u8>, limit: usize) -> Result<Option<Vec<u8>>, Status> {
+    let plain = spawn_blocking(move || {
+        let mut plain = Vec::new();
+        let mut decoder = MultiGzDecoder::new(&*packed).take((limit as u64).saturating_add(1));
+        decoder.read_to_end(&mut plain).map(|length| (length <= limit).then_some(plain))
+    });
+    let plain = plain.await.unwrap_or_else(|error| Err(error.into()));
+    plain.map_err(|error| Status::bad_request(format!("The body is no valid gzip: {error}")))
+}

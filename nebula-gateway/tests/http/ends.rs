@@ -1,0 +1,289 @@
+//! Each way in which a call through a gateway can end, in each phase, with the service on the node of the gateway and on
+//! another one: each part ends within its limit, and the client is told truly whether the method ran.
+//!
+//! The times are those of a paused clock. What needs a real connection is in [`connections`].
+
+mod actor;
+mod connections;
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::Request;
+use futures_util::StreamExt as _;
+use nebula::testing::{Cluster, run};
+use nebula_gateway::Gateway;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tower::ServiceExt as _;
+
+use self::actor::{Act, Actor, ITEMS, METHODS, PHASES, Phase};
+
+/// What ends a call.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum End {
+    /// The method or its stream.
+    Method(Act),
+    /// The timeout of the method.
+    Timeout,
+    /// The header `nebula-timeout`.
+    ClientTimeout,
+    /// The limit of the method on silence.
+    Idle,
+    ClientLeaves,
+    ServerStops,
+    ServerIsKilled,
+    NetworkIsCut,
+    GatewayStops,
+    GatewayIsKilled,
+}
+
+/// Each end, the seconds within which the response and the handler end, and the HTTP status of the error.
+const TABLE: [(End, u64, Option<u64>); 12] = [
+    (End::Method(Act::Finish), 1, None),
+    (End::Method(Act::Fail), 1, Some(422)),
+    (End::Method(Act::Panic), 1, Some(500)),
+    (End::Timeout, 41, Some(504)),
+    (End::ClientTimeout, 4, Some(504)),
+    (End::Idle, 21, Some(504)),
+    (End::ClientLeaves, 1, None),
+    // The grace period and the farewell.
+    (End::ServerStops, 13, Some(503)),
+    // Until a silent node counts as lost.
+    (End::ServerIsKilled, 15, Some(503)),
+    (End::NetworkIsCut, 15, Some(503)),
+    (End::GatewayStops, 13, Some(503)),
+    (End::GatewayIsKilled, 15, None),
+];
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    end: End,
+    phase: Phase,
+    /// The node of the gateway serves the method.
+    is_local: bool,
+    /// The client asks for the last line.
+    asks_end: bool,
+}
+
+impl Case {
+    /// Whether the method has returned its stream.
+    fn is_open(self) -> bool {
+        matches!(self.phase, Phase::Opened | Phase::Sending)
+    }
+
+    /// A handler that its own node has called runs in the task of the caller, where only its timeout ends it.
+    fn outlives_its_node(self) -> bool {
+        self.end == End::GatewayStops && self.is_local && !self.is_open()
+    }
+
+    fn exists(self) -> bool {
+        match self.end {
+            End::Timeout | End::ClientTimeout => !self.is_open(),
+            End::Idle => self.is_open(),
+            // With one node, these are the ends of the gateway.
+            End::ServerStops | End::ServerIsKilled | End::NetworkIsCut => !self.is_local,
+            _ => true,
+        }
+    }
+
+    fn request(self) -> Request<Body> {
+        let method = match (self.phase, self.end) {
+            (Phase::Plain, _) => "value",
+            (_, End::Idle) => "watched",
+            _ => "items",
+        };
+        let act = if let End::Method(act) = self.end { act } else { Act::Hang };
+        let mut request =
+            Request::post(format!("/Stage/{method}")).header("content-type", "application/json");
+        if self.asks_end {
+            request = request.header("nebula-end", "line");
+        }
+        if self.end == End::ClientTimeout {
+            request = request.header("nebula-timeout", "3");
+        }
+        request.body(json!([self.phase, act]).to_string().into()).unwrap()
+    }
+}
+
+/// How a response ends.
+#[derive(Debug, PartialEq)]
+enum Told {
+    Complete,
+    /// It breaks off.
+    Cut,
+    /// By its status or by its last line.
+    Error {
+        http: u64,
+        executed: String,
+    },
+}
+
+/// Makes a request, and returns the number of items and the end of the response.
+async fn ask(app: Router, request: Request<Body>) -> (usize, Told) {
+    let response = app.oneshot(request).await.unwrap();
+    if let Some(executed) = response.headers().get("nebula-executed") {
+        let executed = executed.to_str().unwrap().to_owned();
+        return (0, Told::Error { http: response.status().as_u16().into(), executed });
+    }
+    assert_eq!(response.status(), 200);
+    let (mut parts, mut text) = (response.into_body().into_data_stream(), String::new());
+    let is_cut = loop {
+        match parts.next().await {
+            Some(Ok(part)) => text.push_str(std::str::from_utf8(&part).unwrap()),
+            end => break end.is_some(),
+        }
+    };
+    let last = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
+    let last: Value = last.unwrap_or_default();
+    let told = match (is_cut, last["error"]["http"].as_u64(), last["executed"].as_str()) {
+        (true, ..) => Told::Cut,
+        (_, Some(http), Some(executed)) => Told::Error { http, executed: executed.to_owned() },
+        _ => Told::Complete,
+    };
+    (text.matches("\"item\"").count(), told)
+}
+
+/// Runs a case, and says what is wrong with its end.
+async fn check(
+    mut cluster: Cluster,
+    case: Case,
+    limit: Duration,
+    http: Option<u64>,
+) -> Result<(), String> {
+    let actor = Actor::default();
+    let server = cluster.node("server").serve(actor.clone()).start().await;
+    let gateway = match case.is_local {
+        true => server.clone(),
+        false => cluster.node("gateway").start().await,
+    };
+    cluster.settle().await;
+    let app = Gateway::new(&gateway).expose("Stage", METHODS).router();
+    let client = tokio::spawn(ask(app, case.request()));
+    let reached = timeout(Duration::from_secs(1), actor.until(|record| record.has_reached_phase));
+    reached.await.map_err(|_| "the call does not reach its phase")?;
+    if !matches!(case.end, End::Method(_) | End::Timeout | End::ClientTimeout | End::Idle) {
+        // The items arrive, and the status is sent.
+        sleep(Duration::from_secs(2)).await;
+    }
+    let deadline = Instant::now() + limit;
+    let cause = async {
+        match case.end {
+            End::ClientLeaves => client.abort(),
+            // That calls are cut off is an error of the shutdown.
+            End::ServerStops => drop(cluster.shutdown(&server).await),
+            End::GatewayStops => drop(cluster.shutdown(&gateway).await),
+            End::ServerIsKilled => cluster.kill(&server),
+            End::NetworkIsCut => cluster.partition(&[&server], &[&gateway]),
+            End::GatewayIsKilled => {
+                cluster.kill(&gateway);
+                client.abort();
+            }
+            End::Method(_) | End::Timeout | End::ClientTimeout | End::Idle => {}
+        }
+    };
+    timeout_at(deadline, cause).await.map_err(|_| "the shutdown does not end")?;
+    let seen = timeout_at(deadline, client).await.map_err(|_| "the response does not end")?;
+    let handler = timeout_at(deadline, actor.until(|record| !record.is_running));
+    handler.await.map_err(|_| "the handler does not end")?;
+    if actor.record().runs != 1 {
+        return Err(format!("the method has run {} times", actor.record().runs));
+    }
+    let (items, told) = match seen {
+        Err(left) if left.is_cancelled() => return Ok(()),
+        seen => seen.unwrap(),
+    };
+    // Only a reply or an open stream proves that the method has begun.
+    let is_proven = case.is_open() || matches!(case.end, End::Method(_));
+    let is_true = match &told {
+        Told::Complete => http.is_none(),
+        Told::Cut => http.is_some() && case.is_open() && !case.asks_end,
+        Told::Error { http: found, executed } => {
+            Some(*found) == http && (executed == "yes" || executed == "unknown" && !is_proven)
+        }
+    };
+    let sent = if case.phase == Phase::Sending { ITEMS as usize } else { 0 };
+    match is_true && items == sent {
+        true => Ok(()),
+        false => Err(format!("the client has {items} items, and is told {told:?}")),
+    }
+}
+
+#[test]
+fn call_ends_within_its_limit_and_says_that_it_ran_when_any_part_ends() {
+    let mut faults = Vec::new();
+    for (end, seconds, http) in TABLE {
+        for phase in PHASES {
+            for (is_local, asks_end) in [(true, true), (true, false), (false, true), (false, false)]
+            {
+                let case = Case { end, phase, is_local, asks_end };
+                let (seconds, http) = match case.outlives_its_node() {
+                    true => (41, Some(504)),
+                    false => (seconds, http),
+                };
+                let limit = Duration::from_secs(seconds);
+                if case.exists()
+                    && let Err(fault) =
+                        run(7, async |cluster| check(cluster, case, limit, http).await)
+                {
+                    faults.push(format!("{case:?}: {fault}"));
+                }
+            }
+        }
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_does_not_say_that_it_ran_when_a_node_has_ended_before_it() {
+    for (end, is_local, answers) in [
+        (End::ServerStops, false, &["no"][..]),
+        (End::GatewayStops, false, &["no"]),
+        (End::GatewayStops, true, &["no"]),
+        // The request may be sent before the loss is noticed.
+        (End::ServerIsKilled, false, &["no", "unknown"]),
+        (End::NetworkIsCut, false, &["no", "unknown"]),
+    ] {
+        for phase in [Phase::Plain, Phase::Sending] {
+            let (mut cluster, actor) = (Cluster::new(7), Actor::default());
+            let server = cluster.node("server").serve(actor.clone()).start().await;
+            let other = cluster.node("gateway").start().await;
+            cluster.settle().await;
+            let gateway = if is_local { &server } else { &other };
+            let app = Gateway::new(gateway).expose("Stage", METHODS).router();
+            let case = Case { end: End::Method(Act::Finish), phase, is_local, asks_end: true };
+            assert_eq!(ask(app.clone(), case.request()).await.1, Told::Complete);
+            match end {
+                End::ServerStops => cluster.shutdown(&server).await.unwrap(),
+                End::GatewayStops => cluster.shutdown(gateway).await.unwrap(),
+                End::ServerIsKilled => cluster.kill(&server),
+                _ => cluster.partition(&[&server], &[gateway]),
+            }
+            let deadline = Instant::now() + Duration::from_secs(41);
+            let (_, told) = timeout_at(deadline, ask(app, case.request())).await.unwrap();
+            let is_true = matches!(
+                &told,
+                Told::Error { http: 503, executed } if answers.contains(&executed.as_str())
+            );
+            assert!(is_true && actor.record().runs == 1, "{end:?} {case:?}: {told:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_is_sent_when_its_service_has_just_appeared() {
+    let mut cluster = Cluster::new(7);
+    let gateway = cluster.node("gateway").start().await;
+    let app = Gateway::new(&gateway).expose("Stage", METHODS).router();
+    // The gateway looks for the description, and finds none.
+    let document = Request::get("/openapi.json").body(Body::empty()).unwrap();
+    app.clone().oneshot(document).await.unwrap();
+    let actor = Actor::default();
+    cluster.node("server").serve(actor.clone()).start().await;
+    gateway.wait_for_services(["Stage"], Duration::from_secs(60)).await.unwrap();
+    let end = End::Method(Act::Finish);
+    let case = Case { end, phase: Phase::Sending, is_local: false, asks_end: true };
+    assert_eq!(ask(app, case.request()).await, (ITEMS as usize, Told::Complete));
+    assert_eq!(actor.record().runs, 1);
+}
