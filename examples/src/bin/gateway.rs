@@ -1,10 +1,11 @@
 //! A web page that calls a service and follows events, through a gateway. Run it beside the example `shop`:
-//! `cargo run -p examples --bin gateway`, and open http://127.0.0.1:8080.
+//! `cargo run -p examples --bin gateway`, and open http://127.0.0.1:8080. With `-- 8081` a second process serves port
+//! 8081. Behind a load balancer, each of the two can be restarted without losing a request.
 
 use axum::response::Html;
 use axum::routing::get;
 use nebula::prelude::*;
-use nebula_gateway::{Gateway, serve};
+use nebula_gateway::{Gateway, probes, serve};
 use tokio::net::TcpListener;
 
 const PAGE: &str = r##"<!doctype html>
@@ -37,16 +38,19 @@ const PAGE: &str = r##"<!doctype html>
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
     tracing_subscriber::fmt().with_env_filter("warn").init();
-    let node = Node::builder("gateway").realm("shop").start().await?;
-    let gateway = Gateway::new(&node).expose("Users", ["find"]).expose_events("Message");
-    let router = gateway.router().route("/", get(|| async { Html(PAGE) }));
-    let listener = TcpListener::bind("127.0.0.1:8080").await?;
-    println!("open http://127.0.0.1:8080");
-    // The requests that run at the end need the node, so it is shut down after them.
-    let stop = {
-        let node = node.clone();
-        async move { drop(node.until_signal().await) }
+    let port = std::env::args().nth(1).unwrap_or_else(|| "8080".into());
+    let Ok(port) = port.parse::<u16>() else {
+        eprintln!("{port:?} is no port: write a number, such as 8081");
+        std::process::exit(2);
     };
-    serve(listener, router, stop).await?;
+    let listener = TcpListener::bind(("127.0.0.1", port)).await?;
+    let address = listener.local_addr()?;
+
+    let node = Node::builder(format!("gateway-{}", address.port())).realm("shop").start().await?;
+    let gateway = Gateway::new(&node).expose("Users", ["find"]).expose_events("Message");
+    let app = gateway.router().route("/", get(Html(PAGE))).merge(probes(&node));
+    println!("open http://{address}; Ctrl-C ends it");
+    // The requests that run at the end need the node, so it is shut down after them.
+    serve(listener, app, node.until_signal()).await?;
     node.shutdown().await
 }

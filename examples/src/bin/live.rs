@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use nebula::event;
 use nebula::prelude::*;
 use nebula::pubsub::Received;
+use nebula_gateway::serve;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 
@@ -45,10 +46,9 @@ async fn main() -> nebula::Result<()> {
         .route("/events", get(events).post(publish))
         .with_state(node.clone());
     println!("open http://{address}; Ctrl-C ends it");
-    tokio::select! {
-        ended = axum::serve(listener, app) => Ok(ended?),
-        ended = node.run_until_signal() => ended,
-    }
+    // The requests that run at the end need the node, so it is shut down after them.
+    serve(listener, app, node.until_signal()).await?;
+    node.shutdown().await
 }
 
 /// Publishes the note that the page sends.

@@ -14,6 +14,7 @@ use macula::text::Safe;
 use nebula::Status;
 use nebula::prelude::*;
 use nebula::shared::{Change, Key, Presence};
+use nebula_gateway::serve;
 use tokio::net::TcpListener;
 
 /// The people who are there, by name. Each of their terminals and pages has an entry, which says where
@@ -56,10 +57,9 @@ async fn main() -> nebula::Result<()> {
         .route("/", get(Html(include_str!("online.html"))))
         .route("/events/@{name}", get(events))
         .with_state(node.clone());
-    tokio::select! {
-        ended = axum::serve(listener, app) => Ok(ended?),
-        ended = node.run_until_signal() => ended,
-    }
+    // The requests that run at the end need the node, so it is shut down after them.
+    serve(listener, app, node.until_signal()).await?;
+    node.shutdown().await
 }
 
 /// Prints who is there, and then each change.
