@@ -12,8 +12,8 @@ Exit status:
   1  the method returned an error of its own, or `doctor` found a problem
   2  wrong usage
   3  no node was found
-  4  the command failed, and no method has run
-  5  the call failed, and the method ran or may have run";
+  4  the command failed or was interrupted, and no method has run
+  5  the call failed or was interrupted, and the method ran or may have run";
 
 /// Looks at a nebula cluster and calls its services.
 #[derive(Debug, Parser)]

@@ -102,7 +102,7 @@ async fn run(cli: &Cli) -> CommandResult {
     let result = tokio::select! {
         result = ask(&node, &cli.command, output) => result,
         // The node leaves in order, and ends what it has begun.
-        _ = tokio::signal::ctrl_c() => Ok(()),
+        Ok(()) = tokio::signal::ctrl_c() => interrupted(&cli.command, output),
     };
     // The answer is there: what can still fail concerns nobody.
     let _ = node.shutdown().await;
@@ -137,7 +137,44 @@ async fn ask(node: &Node, command: &Command, output: Output) -> CommandResult {
     }
 }
 
+/// The result of a command that ctrl-c has ended.
+fn interrupted(command: &Command, output: Output) -> CommandResult {
+    match command {
+        // That is how these end.
+        Command::Events { name: Some(_), .. } | Command::Dashboard(_) => Ok(()),
+        Command::Routes { watch: true } | Command::Top if output == Output::Table => Ok(()),
+        Command::Call(_) => Err(CommandError::MayHaveRun(
+            "ctrl-c has cut the call off, and the method may have run".to_owned(),
+        )),
+        _ => Err(CommandError::NotRun("ctrl-c has cut the command off".to_owned())),
+    }
+}
+
 fn new_cookie() -> CommandResult {
     let random: [u8; 32] = rand::random();
     output::line(&random.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ctrl_c_is_an_error_unless_the_command_has_no_other_end() {
+        for (args, status) in [
+            ("call Mail.send", 5),
+            ("leaders", 4),
+            ("describe Mail", 4),
+            ("events", 4),
+            ("top --json", 4),
+            ("routes --watch --json", 4),
+            ("routes --watch --table", 0),
+            ("events Sent", 0),
+            ("dashboard", 0),
+        ] {
+            let cli = Cli::parse_from(["nebula"].into_iter().chain(args.split(' ')));
+            let ended = interrupted(&cli.command, Output::new(cli.json, cli.table));
+            assert_eq!(ended.err().map_or(0, |error| error.status()), status, "{args}");
+        }
+    }
 }

@@ -3,9 +3,12 @@
 mod common;
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Output, Stdio};
+use std::process::{Command, Output, Stdio};
+use std::sync::Arc;
 
+use nebula::prelude::*;
 use serde_json::Value;
+use tokio::sync::Notify;
 
 use self::common::{Message, TestCluster, UsersClient};
 
@@ -150,4 +153,65 @@ async fn events_are_printed_as_they_come_when_a_type_is_followed() {
     let event: Value = serde_json::from_str(&first.await.unwrap()).unwrap();
     assert_eq!((&event["key"], &event["value"]["room"]), (&"kitchen".into(), &"kitchen".into()));
     assert_eq!(event["publisher"], "db-1");
+}
+
+#[cfg(unix)]
+#[tokio::test(flavor = "multi_thread")]
+async fn status_is_not_0_when_ctrl_c_cuts_a_command_off() {
+    let cluster = TestCluster::start(&format!("cli-ctrl-c-{}", std::process::id())).await;
+    let waits = Waits::default();
+    cluster.node.serve(waits.clone()).await.unwrap();
+    for (args, status) in [
+        (&["call", "Queue.wait", "--timeout", "600"][..], 5),
+        (&["call", "Queue.follow"], 5),
+        // It has no other end.
+        (&["events", "Message"], 0),
+    ] {
+        let mut command = cluster.nebula();
+        let command = command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut nebula = command.spawn().unwrap();
+        if status == 0 {
+            let mut out = BufReader::new(nebula.stdout.take().unwrap());
+            let first = tokio::task::spawn_blocking(move || out.skip_until(b'\n').map(|_| out));
+            while !first.is_finished() {
+                let message = Message { room: "hall".into(), text: "hello".into() };
+                cluster.node.publish(message).await.unwrap();
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            }
+            nebula.stdout = Some(first.await.unwrap().unwrap().into_inner());
+        } else {
+            let patience = std::time::Duration::from_secs(60);
+            tokio::time::timeout(patience, waits.0.notified()).await.unwrap();
+        }
+        let pid = nebula.id().to_string();
+        assert!(Command::new("kill").args(["-s", "INT", &pid]).status().unwrap().success());
+        let output = tokio::task::spawn_blocking(|| nebula.wait_with_output()).await.unwrap();
+        let output = output.unwrap();
+        assert_eq!(output.status.code(), Some(status), "{args:?}: {output:?}");
+        assert_eq!(text(&output.stderr).contains("may have run"), status == 5, "{output:?}");
+    }
+}
+
+#[service(global)]
+trait Queue {
+    #[api]
+    async fn wait(&self);
+    #[api]
+    async fn follow(&self) -> impl Stream<Item = u8>;
+}
+
+/// Says when a method has begun. None of them ends.
+#[derive(Clone, Default)]
+struct Waits(Arc<Notify>);
+
+impl Queue for Waits {
+    async fn wait(&self) {
+        self.0.notify_one();
+        std::future::pending().await
+    }
+
+    async fn follow(&self) -> impl Stream<Item = u8> {
+        self.0.notify_one();
+        futures_util::stream::pending()
+    }
 }
