@@ -136,20 +136,29 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         _ if ["news-", "methods-", "rebuild-"].iter().any(|prefix| name.starts_with(prefix)) => {
             views::count(&name, times)
         }
-        "direct" | "local" | "served-here" => runtime.block_on(here(&name, times)),
+        "direct" | "local" | "served-here" => in_task(&runtime, here(name, times)),
         "local-waits" | "served-here-waits" | "remote-waits" => {
-            runtime.block_on(waiting(&name, times))
+            in_task(&runtime, waiting(name, times))
         }
-        "chain-none" => runtime.block_on(through(0, false, times)),
-        "chain-before-1" => runtime.block_on(through(1, false, times)),
-        "chain-before-7" => runtime.block_on(through(7, false, times)),
-        "chain-around-1" => runtime.block_on(through(0, true, times)),
+        "chain-none" => in_task(&runtime, through(0, false, times)),
+        "chain-before-1" => in_task(&runtime, through(1, false, times)),
+        "chain-before-7" => in_task(&runtime, through(7, false, times)),
+        "chain-around-1" => in_task(&runtime, through(0, true, times)),
         "remote-64" => runtime.block_on(remote(times, 1, 64)),
         "remote-64-names" => runtime.block_on(with_names(times)),
         "remote-64-by-64" => runtime.block_on(remote(times, 64, 64)),
         "remote-64k" => runtime.block_on(remote(times, 1, 64 << 10)),
         _ => Err(format!("there is no operation `{name}`").into()),
     }
+}
+
+/// Runs calls in a task, where programs make them. In `block_on`, a call within the process also has
+/// to look for the runtime.
+fn in_task(
+    runtime: &Runtime,
+    calls: impl Future<Output = Result<(), Failure>> + Send + 'static,
+) -> Result<(), Failure> {
+    runtime.block_on(runtime.spawn(calls))?
 }
 
 fn knowledge(runtime: &Runtime, name: &str, times: u32) -> Result<(), Failure> {
@@ -166,12 +175,12 @@ fn knowledge(runtime: &Runtime, name: &str, times: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn here(name: &str, times: u32) -> Result<(), Failure> {
+async fn here(name: String, times: u32) -> Result<(), Failure> {
     let (alone, node) = (CounterClient::local(Up), node().await?);
     let served = CounterClient::new(&node);
     for n in 0..u64::from(times) {
         let n = black_box(n);
-        black_box(match name {
+        black_box(match name.as_str() {
             "direct" => Up.next(n).await,
             "local" => alone.next(n).await?,
             _ => served.next(n).await?,
@@ -204,12 +213,12 @@ impl Waiter for WaitsOnce {
 }
 
 /// Calls of a handler that waits once.
-async fn waiting(name: &str, times: u32) -> Result<(), Failure> {
+async fn waiting(name: String, times: u32) -> Result<(), Failure> {
     let network = MemoryNetwork::new(1);
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));
     let node = |name, n| Node::builder(name).memory(network.clone(), addr(n)).cookie("micro");
     let server = node("server", 1).serve(WaitsOnce).start().await?;
-    let waiter = match name {
+    let waiter = match name.as_str() {
         "local-waits" => WaiterClient::local(WaitsOnce),
         "served-here-waits" => WaiterClient::new(&server),
         _ => {

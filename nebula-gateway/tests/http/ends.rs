@@ -73,11 +73,6 @@ impl Case {
         matches!(self.phase, Phase::Opened | Phase::Sending)
     }
 
-    /// A handler that its own node has called runs in the task of the caller, where only its timeout ends it.
-    fn outlives_its_node(self) -> bool {
-        self.end == End::GatewayStops && self.is_local && !self.is_open()
-    }
-
     fn exists(self) -> bool {
         match self.end {
             End::Timeout | End::ClientTimeout => !self.is_open(),
@@ -218,10 +213,6 @@ fn call_ends_within_its_limit_and_says_that_it_ran_when_any_part_ends() {
             for (is_local, asks_end) in [(true, true), (true, false), (false, true), (false, false)]
             {
                 let case = Case { end, phase, is_local, asks_end };
-                let (seconds, http) = match case.outlives_its_node() {
-                    true => (41, Some(504)),
-                    false => (seconds, http),
-                };
                 let limit = Duration::from_secs(seconds);
                 if case.exists()
                     && let Err(fault) =

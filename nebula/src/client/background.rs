@@ -44,6 +44,11 @@ impl BackgroundCalls {
         self.tasks.spawn_on(task.boxed(), &self.runtime);
     }
 
+    /// Cancelled when the node has stopped waiting for its calls.
+    pub(crate) fn stopped(&self) -> &CancellationToken {
+        &self.stopped
+    }
+
     /// Returns the counters of the one-way calls.
     pub(crate) fn counts(&self) -> Arc<CastCounters> {
         Arc::clone(&self.counts)

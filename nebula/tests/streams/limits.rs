@@ -182,7 +182,7 @@ async fn queued_call_of_another_node_says_that_it_has_not_run() {
         let caller = cluster.node("caller").start().await;
         cluster.settle().await;
         let other = SlowClient::new(&caller);
-        other.sleep(0).all().await.unwrap();
+        assert_eq!(other.sleep(0).all().await.unwrap().ok().count(), 2);
         for own in [&server, &second].map(|node| SlowClient::new(node)) {
             tokio::spawn(async move { own.sleep(60).timeout(100 * SECOND).await });
         }

@@ -7,7 +7,6 @@ mod parts;
 use std::ops::Range;
 
 use futures_util::FutureExt as _;
-use nebula::call::Path;
 use tokio::sync::watch;
 
 use self::parts::*;
@@ -218,10 +217,6 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
         }
         (Cause::Silence, Err(CallError::Deadline(_))) => has_run || says("while the call waited"),
         (Cause::ServerStops, ended) if !has_run => matches!(ended, Err(CallError::NoProvider(_))),
-        // A call within the process needs no node, and has its time.
-        (Cause::ServerStops, Err(CallError::Deadline(log))) => {
-            log.attempts()[0].path == Path::Local
-        }
         (
             Cause::ServerStops
             | Cause::ServerKilled

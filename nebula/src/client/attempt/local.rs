@@ -71,7 +71,12 @@ impl LocalAttempt {
             _ => None,
         };
         let control = control.unwrap_or_else(|| CallControl::new(plan.term));
-        let cutoff = Cutoff { control: control.clone(), caller: plan.cancellation.clone() };
+        let cutoff = Cutoff {
+            control: control.clone(),
+            caller: plan.cancellation.clone(),
+            runtime: runtime.clone(),
+            began,
+        };
         let run = match (start, payload.values()) {
             (LocalStart::Running(call, _permit), Some(values)) => {
                 let handler = Handler { call, values: values.take(), _permit };

@@ -5,19 +5,25 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Poll, ready};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use macula::rpc::admission::Permit;
 use macula::rpc::{CallControl, Executed, Headers, Phase, RpcError, run_blocking};
 use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::candidates::cancelled;
+use crate::client::runtime::CallingNodeState;
 use crate::client::streams::source::OpenedItems;
 use crate::service::failure::Failure;
 use crate::service::payload::TypedArgsAndReply;
 use crate::service::running::RunningCall;
+
+/// Shorter calls do not watch whether their node stops: all of them would contend for one lock.
+const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) type Values = Box<dyn TypedArgsAndReply>;
 
@@ -35,15 +41,30 @@ pub(super) struct Cutoff {
     pub(super) control: CallControl,
     /// Cancelled when the caller of the handler that makes this call is gone.
     pub(super) caller: Option<CancellationToken>,
+    pub(super) runtime: Option<Arc<CallingNodeState>>,
+    pub(super) began: Instant,
+}
+
+/// The failure of a call whose node has stopped.
+fn stopped(_: Phase, executed: Executed) -> Failure {
+    Failure::Rpc(if executed == Executed::No { RpcError::Draining } else { RpcError::Aborted })
 }
 
 impl Cutoff {
-    /// Resolves when the deadline has passed or the call was cancelled.
+    /// Resolves when the deadline has passed, the call was cancelled, or its node has stopped.
     pub(super) async fn over(&self) -> fn(Phase, Executed) -> Failure {
+        let late = async {
+            sleep_until(self.control.deadline().min(self.began + NODE_WATCH_DELAY)).await;
+            tokio::select! {
+                biased;
+                () = self.control.expired() => Failure::Late,
+                () = cancelled(self.runtime.as_ref().map(|own| own.background.stopped())) => stopped,
+            }
+        };
         tokio::select! {
             biased;
             () = cancelled(self.caller.as_ref()) => Failure::Cancelled,
-            () = self.control.expired() => Failure::Late,
+            failure = late => failure,
         }
     }
 

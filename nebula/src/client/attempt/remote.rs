@@ -253,6 +253,7 @@ impl RemoteAttempt {
             (RpcError::Overloaded { retry_after }, _) if !has_replied => {
                 Failure::TooManyStreams { retry_after }
             }
+            (RpcError::Malformed(why), _) if !has_replied => Failure::Unwritable(why),
             // A node gives up a queued call with at most half of its time left.
             (RpcError::Deadline { phase: Phase::Queue }, _)
                 if self.began + 2 * self.began.elapsed() >= self.request.term.deadline() =>

@@ -62,7 +62,7 @@ impl RemoteRequest {
         };
         // A call whose headers are full does not ask.
         self.asks_for_run_time =
-            self.asks_for_run_time && request.headers.insert(RUN_TIME_HEADER, "").is_ok();
+            self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, "");
         let (mesh, node) = (&self.runtime.mesh, self.target.id);
         Ok(match (plan.streams, now) {
             (None, Some((now, task))) => mesh.call_now(node, request, now, task),

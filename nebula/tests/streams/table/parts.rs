@@ -201,7 +201,6 @@ macro_rules! service {
         pub(super) async fn $call(client: $client, index: usize, case: &Arc<Case>) -> Result<u64, CallError<String>> {
             let client = match case.end {
                 Cause::Silence => client.with(|options| options.timeout(TIMEOUT).idle(IDLE)),
-                Cause::ServerStops => client.with(|options| options.timeout(Cause::ServerStops.limit())),
                 _ => client.with(|options| options.timeout(PATIENCE)),
             };
             let items = match case.kind {
