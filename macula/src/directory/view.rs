@@ -74,8 +74,11 @@ impl View {
                 new.binary_search_by_key(&one.node, |new| new.node).is_ok()
                     || changes.get(&one.node).is_some_and(|after| !serves(after, method))
             };
-            let old = self.providers(method).iter().filter(|one| !moved(one)).copied();
-            let mut all: Vec<_> = old.chain(new.iter().copied()).collect();
+            let old = self.providers(method);
+            let mut all = Vec::with_capacity(old.len() + new.len());
+            all.extend_from_slice(old);
+            all.retain(|one| !moved(one));
+            all.extend_from_slice(&new);
             // The sort is stable and the input consists of two sorted runs, so this is only a
             // merge.
             all.sort_by_key(|provider| provider.node);

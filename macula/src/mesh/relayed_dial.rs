@@ -77,6 +77,10 @@ impl MeshInner {
         let _ = timeout(RELAY_DELAY, last.cancelled()).await;
         let mut pause = RELAY_PAUSE;
         loop {
+            // The node may have dialled this one meanwhile, and an attempt would change its route.
+            if let Some(channel) = self.channel(&node).filter(|channel| !channel.is_silent()) {
+                return Some(channel);
+            }
             if self.may_use_relays(&node)
                 && let Ok(channel) =
                     self.dial_through_relays(NodeIdPrefix::of(&node), Some(node)).await
@@ -91,7 +95,7 @@ impl MeshInner {
         }
     }
 
-    /// Whether this node is known to be no relay. A relay is of use only with a direct connection.
+    /// Whether the peer may be dialled through relays: not if it is one itself, or may be one.
     fn may_use_relays(&self, node: &NodeId) -> bool {
         let view = self.view.load();
         view.node(node).and_then(|node| node.record.as_deref()).is_some_and(|it| !is_relay(it))

@@ -15,7 +15,7 @@ use axum::Router;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE};
-use axum::http::{HeaderValue, StatusCode, Version};
+use axum::http::{HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -49,10 +49,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Serves `app` until `stop` is ready, then stops so that no request is lost, also behind a proxy, and returns what `stop`
 /// has returned:
 ///
-/// 1. `/ready` of the [probes](crate::probes) fails, and the server goes on for the [delay](Serve::delay).
+/// 1. `/ready` of the [probes](crate::probes()) fails, and the server goes on for the [delay](Serve::delay).
 /// 2. Connections that already wait are taken, and then no new ones.
-/// 3. Running requests end, at most for the [grace period](Serve::grace). Server-sent events of all routes end at once:
-///    browsers connect again.
+/// 3. Running requests end, at most for the [grace period](Serve::grace). Server-sent events of all `GET` routes end
+///    at once: browsers connect again.
 /// 4. Connections are closed after their response. Those without a request stay open for a second, since a proxy may
 ///    just be sending one.
 ///
@@ -206,7 +206,7 @@ impl ServerState {
     }
 
     /// Adds to a response of the app what the server promises.
-    fn complete(self, mut response: Response) -> Response {
+    fn complete(self, method: &Method, mut response: Response) -> Response {
         if response.status() == StatusCode::NOT_FOUND && is_bare(&response) {
             let status = Status::not_found("Nothing is offered at this path").into_response();
             let (status, body) = status.into_parts();
@@ -218,7 +218,9 @@ impl ServerState {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         let kind = response.headers().get(CONTENT_TYPE);
-        match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
+        let has_events = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
+        // Nobody asks again for those that answer a `POST`.
+        match has_events && method == Method::GET {
             true => response.map(|events| {
                 Body::from_stream(events.into_data_stream().take_until(self.stops()))
             }),
@@ -249,6 +251,9 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Receiver<Phase>) {
     // Events are small, and nobody should wait for them.
     let _ = stream.set_nodelay(true);
+    // Otherwise a slow client must read megabytes before the next write shows that it reads.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 << 10);
     let (stream, connection) = ConnectionStream::new(stream);
     let timer = RequestTimer::new(&connection);
     let server = ServerState(phases.clone());
@@ -257,8 +262,9 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
         let mut request = request.map(Body::new);
         request.extensions_mut().insert(server.clone());
         path::normalize(request.uri_mut());
+        let method = request.method().clone();
         let (response, server) = (app.clone().call(request), server.clone());
-        async move { Ok::<_, Infallible>(server.complete(response.await?)) }
+        async move { Ok::<_, Infallible>(server.complete(&method, response.await?)) }
     });
     let mut http = http1::Builder::new();
     http.timer(timer).header_read_timeout(IDLE);

@@ -135,7 +135,8 @@ impl<'a> UnicastCallState<'a> {
             return self.poll_started(payload, task);
         };
         // Calls that end at once may be repeated without a pause, and other tasks must run meanwhile.
-        ready!(poll_proceed(task)).made_progress();
+        // Without its guard, the budget stays spent.
+        std::mem::forget(ready!(poll_proceed(task)));
         match begin(spec, payload, task) {
             ControlFlow::Break(ended) => {
                 if let Err(error) = &ended {

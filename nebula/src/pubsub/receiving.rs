@@ -285,7 +285,7 @@ mod tests {
     /// Passed when the decoding of the event 0 begins, and again before it ends.
     static DECODING: Barrier = Barrier::new(2);
 
-    #[event]
+    #[event(crate = "crate")]
     #[derive(Clone, Debug, Deserialize, Serialize)]
     struct Slow {
         #[serde(deserialize_with = "block")]
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn batch_waits_without_its_thread_when_an_earlier_one_is_being_decoded() {
-        let topic = crate::testing::run(1, async |mut cluster| {
+        let topic = nebula::testing::run(1, async |mut cluster| {
             Topic::new::<Slow>(&*cluster.node("a").start().await)
         });
         let link = PublisherLink::default();

@@ -178,7 +178,8 @@ impl CallCodec {
     }
 }
 
-/// Returns the reason why arguments in the encoding of this name cannot be decoded.
+/// Returns the reason why arguments in the encoding of this name cannot be decoded. Gateways know
+/// the reason for JSON by its text.
 fn unsupported(name: &str) -> String {
     match name {
         JSON => {

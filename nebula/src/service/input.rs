@@ -76,11 +76,11 @@ impl<'v> Input<'v> {
         let Some(values) = &mut self.values else {
             return Err(Started(DispatchResult::Values(CallValues::<M>::boxed())));
         };
-        let unknown = Started(DispatchResult::Unknown);
-        let Some(values) = values.downcast_mut::<CallValues<M>>() else { return Err(unknown) };
+        let unknown = || Started(DispatchResult::Unknown);
+        let Some(values) = values.downcast_mut::<CallValues<M>>() else { return Err(unknown()) };
         match (self.cx.take(), values.take_args()) {
             (Some(cx), Some(args)) => Ok((cx, args, values)),
-            _ => Err(unknown),
+            _ => Err(unknown()),
         }
     }
 

@@ -366,7 +366,7 @@ impl<E> CallError<E> {
                 Some(Outcome::ReplyUnwritable(why)) => write!(
                     f,
                     "{node} could not write the reply, and the method {ran}: {}; mend its \
-                     `Serialize`{}",
+                     `Serialize` or its headers{}",
                     Safe(why),
                     advice(ran)
                 )?,

@@ -260,7 +260,7 @@ impl<'a> LossCheck<'a> {
     /// Finds a text that is written also after its type has read another one.
     fn masked(&self) -> Option<Path> {
         let texts = self.remaining.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
-        let texts: Vec<_> = texts.collect();
+        let texts: Vec<_> = texts.filter(|(_, text)| may_be_mask(text)).collect();
         // All texts are changed at once. If that is refused, each half is tried.
         let mut groups = VecDeque::from([&texts[..]]);
         for _ in 0..MAX_READ / self.merged.count() {
@@ -306,6 +306,15 @@ fn includes(all: &Written, part: &Written) -> bool {
         }
         _ => true,
     })
+}
+
+/// Whether a text looks like a mask. Others may also come back unchanged: a constant, the fallback
+/// of a lenient parser, or the neighbour in a set.
+fn may_be_mask(text: &str) -> bool {
+    let lower = text.to_ascii_lowercase();
+    !text.starts_with(|first: char| first.is_alphanumeric() || ['/', '.'].contains(&first))
+        || MASKS.iter().any(|mask| lower.contains(mask))
+        || ["hidden", "masked", "secret"].contains(&lower.as_str())
 }
 
 /// Returns a text with as many characters, in which a mask or else the last one is changed.

@@ -263,6 +263,21 @@ fn values_are_carried_when_their_types_write_all_of_them() {
 }
 
 #[test]
+fn texts_are_carried_when_they_come_back_unchanged_and_are_no_masks() {
+    #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+    #[serde(transparent)]
+    struct Zone(String);
+    #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+    #[serde(tag = "type")]
+    struct Disk {
+        size: u32,
+    }
+    let zones = ["eu-west-1a", "eu-west-1b", "/srv/a", "/srv/b"].map(|zone| Zone(zone.into()));
+    assert_carried(std::collections::BTreeSet::from(zones));
+    assert_carried(Disk { size: 7 });
+}
+
+#[test]
 fn defaults_of_a_plugin_are_refused_with_the_key_of_its_section() {
     let sections = [(plugin("ldap"), section(&plugin("ldap"), with(login())))];
     let layers = vec![ConfigChange::Sections(sections.into()), start("plugins.ldap.port = 2")];
