@@ -149,6 +149,15 @@ fn headers_are_long_when_a_value_or_all_of_them_exceed_the_limits_of_old_release
 }
 
 #[test]
+fn longest_value_of_version_2_has_the_bytes_of_its_sample() {
+    let sample = [&[5, 0, 64][..], b"token", &[b'x'; 8192]].concat();
+    let mut headers = Headers::new();
+    headers.insert("token", &"x".repeat(8192)).unwrap();
+    assert_eq!(headers.block().as_bytes(), sample);
+    assert_eq!(Headers::read(&sample), Some(headers));
+}
+
+#[test]
 fn header_block_with_repeated_or_unsorted_keys_or_a_cut_entry_is_refused() {
     let block = |pairs: &[(&str, &str)]| {
         let mut block = String::new();
