@@ -72,7 +72,7 @@ async fn first_process_of_a_container_shuts_down_when_a_signal_comes_during_its_
     );
 }
 
-/// What the example `gateway` calls.
+/// The service that the example `gateway` calls.
 #[service(global)]
 trait Users {
     #[api(timeout = "60s")]
@@ -80,9 +80,9 @@ trait Users {
 }
 
 /// Takes its time, so that requests run when a server stops.
-struct Slow;
+struct SlowUsers;
 
-impl Users for Slow {
+impl Users for SlowUsers {
     async fn find(&self, id: u64) -> u64 {
         sleep(Duration::from_millis(100)).await;
         id
@@ -145,7 +145,7 @@ async fn restart_under_load(name: &str, path: &str, home: &Path, (target, body):
 #[tokio::test(flavor = "multi_thread")]
 async fn gateway_example_loses_no_request_when_it_is_restarted_behind_a_load_balancer() {
     let home = tempfile::tempdir().unwrap();
-    let users = Node::builder("users").realm("shop").cookie(COOKIE).serve(Slow);
+    let users = Node::builder("users").realm("shop").cookie(COOKIE).serve(SlowUsers);
     let users = users.runtime_dir(home.path().join("run")).start().await.unwrap();
     let request = ("/Users/find", "[4]");
     restart_under_load("gateway", env!("CARGO_BIN_EXE_gateway"), home.path(), request).await;

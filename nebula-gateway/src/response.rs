@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 /// The header that says whether the method has run: `no`, `yes` or `unknown`.
 const EXECUTED: &str = "nebula-executed";
 
-/// How nodes of all releases begin their refusal if they are built without the feature `json`.
+/// The start of the refusal of a node without the feature `json`, in all releases.
 const WITHOUT_JSON: &str = "they are JSON, and the program of this node is built without";
 
 /// The reason why a request has no result.

@@ -2,12 +2,12 @@
 
 use super::*;
 
-/// What the manual promises for the first call.
+/// The longest time that the manual allows the first call.
 const PROMISED: Duration = Duration::from_millis(500);
 
 /// The directions in which packets between caller and server are dropped.
 #[derive(Clone, Copy, Debug)]
-enum Filter {
+enum DroppedDirections {
     Both,
     Requests,
     Answers,
@@ -21,13 +21,13 @@ enum First {
     Neither,
 }
 
-async fn world(seed: u64, relays: u8, filter: Filter) -> World {
+async fn world(seed: u64, relays: u8, filter: DroppedDirections) -> World {
     let world = World::on(MemoryNetwork::new(seed), relays, &[], RelayLimits::default()).await;
     world.network.faults(|faults| faults.jitter(DELAY));
     match filter {
-        Filter::Both => world.network.partition(home(0), home(1)),
-        Filter::Requests => world.network.cut(home(0), home(1)),
-        Filter::Answers => world.network.cut(home(1), home(0)),
+        DroppedDirections::Both => world.network.partition(home(0), home(1)),
+        DroppedDirections::Requests => world.network.cut(home(0), home(1)),
+        DroppedDirections::Answers => world.network.cut(home(1), home(0)),
     }
     world
 }
@@ -63,7 +63,9 @@ fn stop(world: &World, nodes: [&Mesh; 2]) {
 async fn first_call_takes_half_a_second_at_most_when_the_direct_way_is_filtered() {
     let (mut seed, mut slow) = (0, Vec::new());
     for relays in [1, 2] {
-        for filter in [Filter::Both, Filter::Requests, Filter::Answers] {
+        for filter in
+            [DroppedDirections::Both, DroppedDirections::Requests, DroppedDirections::Answers]
+        {
             for first in [First::Caller, First::Server, First::Neither] {
                 for pause in [Duration::ZERO, 8 * DELAY, SECOND / 3, 4 * SECOND] {
                     seed += 1;
@@ -89,7 +91,7 @@ async fn first_call_takes_the_other_relay_when_the_way_to_one_is_filtered_too() 
         for relay in [0, 1] {
             for first in [First::Caller, First::Server, First::Neither] {
                 seed += 1;
-                let world = world(seed, 2, Filter::Both).await;
+                let world = world(seed, 2, DroppedDirections::Both).await;
                 until(&world.relays[0], PATIENCE, "the other relay", |relay| {
                     relay.view().nodes().len() == 2 && relay.view().is_complete()
                 })

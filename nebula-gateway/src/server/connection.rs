@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 /// How long the head of a request may take from its first byte to its last.
 const HEAD: Duration = Duration::from_secs(30);
-/// How long a client may read nothing of a response that waits for it.
+/// The time for which a client may read nothing of a response that waits for it.
 const UNREAD: Duration = Duration::from_secs(60);
 
 /// What the parts of a connection tell each other.

@@ -20,7 +20,7 @@ use tower::ServiceExt as _;
 
 use self::actor::{Act, Actor, ITEMS, METHODS, PHASES, Phase};
 
-/// What ends a call.
+/// The cause of the end of a call.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum End {
     /// The method or its stream.
@@ -102,9 +102,9 @@ impl Case {
     }
 }
 
-/// How a response ends.
+/// The end of a response, as its client sees it.
 #[derive(Debug, PartialEq)]
-enum Told {
+enum ResponseEnd {
     Complete,
     /// It breaks off.
     Cut,
@@ -116,11 +116,11 @@ enum Told {
 }
 
 /// Makes a request, and returns the number of items and the end of the response.
-async fn ask(app: Router, request: Request<Body>) -> (usize, Told) {
+async fn ask(app: Router, request: Request<Body>) -> (usize, ResponseEnd) {
     let response = app.oneshot(request).await.unwrap();
     if let Some(executed) = response.headers().get("nebula-executed") {
         let executed = executed.to_str().unwrap().to_owned();
-        return (0, Told::Error { http: response.status().as_u16().into(), executed });
+        return (0, ResponseEnd::Error { http: response.status().as_u16().into(), executed });
     }
     assert_eq!(response.status(), 200);
     let (mut parts, mut text) = (response.into_body().into_data_stream(), String::new());
@@ -133,9 +133,11 @@ async fn ask(app: Router, request: Request<Body>) -> (usize, Told) {
     let last = text.lines().last().and_then(|line| serde_json::from_str(line).ok());
     let last: Value = last.unwrap_or_default();
     let told = match (is_cut, last["error"]["http"].as_u64(), last["executed"].as_str()) {
-        (true, ..) => Told::Cut,
-        (_, Some(http), Some(executed)) => Told::Error { http, executed: executed.to_owned() },
-        _ => Told::Complete,
+        (true, ..) => ResponseEnd::Cut,
+        (_, Some(http), Some(executed)) => {
+            ResponseEnd::Error { http, executed: executed.to_owned() }
+        }
+        _ => ResponseEnd::Complete,
     };
     (text.matches("\"item\"").count(), told)
 }
@@ -192,9 +194,9 @@ async fn check(
     // Only a reply or an open stream proves that the method has begun.
     let is_proven = case.is_open() || matches!(case.end, End::Method(_));
     let is_true = match &told {
-        Told::Complete => http.is_none(),
-        Told::Cut => http.is_some() && case.is_open() && !case.asks_end,
-        Told::Error { http: found, executed } => {
+        ResponseEnd::Complete => http.is_none(),
+        ResponseEnd::Cut => http.is_some() && case.is_open() && !case.asks_end,
+        ResponseEnd::Error { http: found, executed } => {
             Some(*found) == http && (executed == "yes" || executed == "unknown" && !is_proven)
         }
     };
@@ -244,7 +246,7 @@ async fn call_does_not_say_that_it_ran_when_a_node_has_ended_before_it() {
             let gateway = if is_local { &server } else { &other };
             let app = Gateway::new(gateway).expose("Stage", METHODS).router();
             let case = Case { end: End::Method(Act::Finish), phase, is_local, asks_end: true };
-            assert_eq!(ask(app.clone(), case.request()).await.1, Told::Complete);
+            assert_eq!(ask(app.clone(), case.request()).await.1, ResponseEnd::Complete);
             match end {
                 End::ServerStops => cluster.shutdown(&server).await.unwrap(),
                 End::GatewayStops => cluster.shutdown(gateway).await.unwrap(),
@@ -255,7 +257,7 @@ async fn call_does_not_say_that_it_ran_when_a_node_has_ended_before_it() {
             let (_, told) = timeout_at(deadline, ask(app, case.request())).await.unwrap();
             let is_true = matches!(
                 &told,
-                Told::Error { http: 503, executed } if answers.contains(&executed.as_str())
+                ResponseEnd::Error { http: 503, executed } if answers.contains(&executed.as_str())
             );
             assert!(is_true && actor.record().runs == 1, "{end:?} {case:?}: {told:?}");
         }
@@ -275,6 +277,6 @@ async fn stream_is_sent_when_its_service_has_just_appeared() {
     gateway.wait_for_services(["Stage"], Duration::from_secs(60)).await.unwrap();
     let end = End::Method(Act::Finish);
     let case = Case { end, phase: Phase::Sending, is_local: false, asks_end: true };
-    assert_eq!(ask(app, case.request()).await, (ITEMS as usize, Told::Complete));
+    assert_eq!(ask(app, case.request()).await, (ITEMS as usize, ResponseEnd::Complete));
     assert_eq!(actor.record().runs, 1);
 }

@@ -17,7 +17,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 pub(crate) use self::step::{UnicastCallDriverFuture, UnicastCallNextStep, UnicastCallStart};
 use crate::client::attempt::RunningAttempt;
-use crate::client::attempt::arguments::EncodedArgsCache;
+use crate::client::attempt::arguments::{EncodedArgsCache, has_args, is_input_taken};
 use crate::client::attempt::failed::FailedAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::AttemptOptions;
@@ -388,14 +388,4 @@ impl UnicastCallDriver {
         let log = self.log.take(&self.plan.method);
         UnicastCallNextStep::End(Err(error.into_call_error(&self.plan.method, log)))
     }
-}
-
-/// Whether the payload still has the arguments. A call by name always does.
-fn has_args(payload: &mut dyn ArgsAndReply) -> bool {
-    payload.values().is_none_or(|values| values.args().is_some())
-}
-
-/// Whether a node has begun to read the stream that is the input of the call.
-fn is_input_taken(payload: &dyn ArgsAndReply) -> bool {
-    payload.input().is_some_and(|input| input.is_taken())
 }

@@ -9,7 +9,7 @@
 const MAX_PATH: usize = 200;
 
 /// A list or an object that is open at some position.
-enum Open<'j> {
+enum OpenContainer<'j> {
     /// With the index of its current item.
     List(usize),
     /// With its current key, as it is written.
@@ -43,22 +43,22 @@ fn path_at_end(read: &str) -> String {
             (b'"', None, _) => text_from = Some(at + 1),
             (b'"', Some(from), innermost) => {
                 text_from = None;
-                if let Some(Open::Object(key @ None)) = innermost {
+                if let Some(OpenContainer::Object(key @ None)) = innermost {
                     *key = read.get(from..at);
                 }
             }
             (_, Some(_), _) => {}
-            (b'[', ..) => open.push(Open::List(0)),
-            (b'{', ..) => open.push(Open::Object(None)),
+            (b'[', ..) => open.push(OpenContainer::List(0)),
+            (b'{', ..) => open.push(OpenContainer::Object(None)),
             (b']' | b'}', ..) => drop(open.pop()),
-            (b',', _, Some(Open::List(index))) => *index += 1,
-            (b',', _, Some(Open::Object(key))) => *key = None,
+            (b',', _, Some(OpenContainer::List(index))) => *index += 1,
+            (b',', _, Some(OpenContainer::Object(key))) => *key = None,
             _ => {}
         }
     }
-    let step = |open: &Open<'_>| match open {
-        Open::List(index) => format!("[{index}]"),
-        Open::Object(key) => key.map(|key| format!(".{key}")).unwrap_or_default(),
+    let step = |open: &OpenContainer<'_>| match open {
+        OpenContainer::List(index) => format!("[{index}]"),
+        OpenContainer::Object(key) => key.map(|key| format!(".{key}")).unwrap_or_default(),
     };
     let mut path: String = open.iter().map(step).collect();
     if path.len() > MAX_PATH {

@@ -14,13 +14,13 @@ thread_local! {
 /// Runs code outside of a handler, so that what it withholds is logged with this service.
 #[cfg(feature = "json")]
 pub(crate) fn for_service<T>(service: &'static str, run: impl FnOnce() -> T) -> T {
-    struct Restore(Option<&'static str>);
-    impl Drop for Restore {
+    struct OuterServiceGuard(Option<&'static str>);
+    impl Drop for OuterServiceGuard {
         fn drop(&mut self) {
             REPLYING.set(self.0);
         }
     }
-    let _outer = Restore(REPLYING.replace(Some(service)));
+    let _outer = OuterServiceGuard(REPLYING.replace(Some(service)));
     run()
 }
 

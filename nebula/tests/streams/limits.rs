@@ -106,7 +106,7 @@ async fn stream_beyond_the_limit_between_two_nodes_says_what_is_counted() {
 }
 
 #[service(global)]
-trait Slow {
+trait SlowMethods {
     /// Pauses for so many minutes after each item.
     #[api]
     async fn count(&self, minutes: Incoming<u32>) -> usize;
@@ -122,7 +122,7 @@ trait Slow {
 
 struct Sleeper;
 
-impl Slow for Sleeper {
+impl SlowMethods for Sleeper {
     async fn count(&self, minutes: Incoming<u32>) -> usize {
         minutes.then(|minutes| sleep(minutes * 60 * SECOND)).count().await
     }
@@ -149,7 +149,8 @@ async fn slow_caller_gets_the_whole_stream_when_a_reader_of_its_input_outlives_t
     let caller = cluster.node("caller").start().await;
     cluster.settle().await;
     for (node, count) in [(&server, 1), (&server, 3), (&caller, 1), (&caller, 3)] {
-        let pieces = SlowClient::new(node).pieces(stream::pending::<u32>(), count).await.unwrap();
+        let pieces =
+            SlowMethodsClient::new(node).pieces(stream::pending::<u32>(), count).await.unwrap();
         sleep(SECOND).await;
         assert_eq!(all(pieces).await.map(|pieces| pieces.len()), Ok(count), "{}", node.name());
     }
@@ -157,7 +158,7 @@ async fn slow_caller_gets_the_whole_stream_when_a_reader_of_its_input_outlives_t
 
 #[tokio::test(start_paused = true)]
 async fn upload_ends_when_its_handler_leaves_it_unread_for_an_hour() {
-    let slow = SlowClient::local(Sleeper);
+    let slow = SlowMethodsClient::local(Sleeper);
     assert_eq!(slow.count(stream::iter([59, 59, 0])).await, Ok(3));
     // The handler may wait for its caller for any time.
     let rare = stream::iter([0, 3, 0]).then(async |hours| sleep(hours * 3600 * SECOND).await);
@@ -181,9 +182,9 @@ async fn queued_call_of_another_node_says_that_it_has_not_run() {
         let second = cluster.node("server-2").serve(Sleeper).start().await;
         let caller = cluster.node("caller").start().await;
         cluster.settle().await;
-        let other = SlowClient::new(&caller);
+        let other = SlowMethodsClient::new(&caller);
         assert_eq!(other.sleep(0).all().await.unwrap().ok().count(), 2);
-        for own in [&server, &second].map(|node| SlowClient::new(node)) {
+        for own in [&server, &second].map(|node| SlowMethodsClient::new(node)) {
             tokio::spawn(async move { own.sleep(60).timeout(100 * SECOND).await });
         }
         sleep(SECOND).await;

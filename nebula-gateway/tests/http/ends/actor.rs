@@ -7,7 +7,7 @@ use nebula::stream;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-/// How far a call has come when it ends.
+/// The phase in which a call ends.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum Phase {
     /// In a method that returns one value.
@@ -23,7 +23,7 @@ pub(super) enum Phase {
 pub(super) const PHASES: [Phase; 4] = [Phase::Plain, Phase::Opening, Phase::Opened, Phase::Sending];
 pub(super) const ITEMS: u32 = 3;
 
-/// What the method does in that phase.
+/// The action of the method in the phase in which its call ends.
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Serialize)]
 pub(super) enum Act {
     Finish,
@@ -44,7 +44,7 @@ pub(super) trait Stage {
         phase: Phase,
         act: Act,
     ) -> Result<impl Stream<Item = Result<String, String>>, String>;
-    /// The same with a limit on silence.
+    /// A stream with an `idle` limit.
     #[api(idle = "20s")]
     async fn watched(
         &self,
@@ -55,7 +55,7 @@ pub(super) trait Stage {
 
 pub(super) const METHODS: [&str; 3] = ["value", "items", "watched"];
 
-/// What the methods have done.
+/// The record of what the methods have done.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Record {
     pub(super) runs: u32,

@@ -71,6 +71,16 @@ impl EncodedArgsCache {
     }
 }
 
+/// Whether the payload still has the arguments. A call by name always does.
+pub(crate) fn has_args(payload: &mut dyn ArgsAndReply) -> bool {
+    payload.values().is_none_or(|values| values.args().is_some())
+}
+
+/// Whether a node has begun to read the stream that is the input of the call.
+pub(crate) fn is_input_taken(payload: &dyn ArgsAndReply) -> bool {
+    payload.input().is_some_and(|input| input.is_taken())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

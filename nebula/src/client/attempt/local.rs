@@ -18,8 +18,8 @@ use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcErro
 use tokio::time::Instant;
 
 use super::AttemptResult;
-use super::failed::{AttemptFacts, FailedAttempt};
-use super::local_handler::{Cutoff, Handler, LocalEnd, Values};
+use super::failed::{AttemptDetails, FailedAttempt};
+use super::local_handler::{DeadlineWatch, Handler, LocalEnd, OwnedArgsAndReply};
 use super::local_streams::LocalStreams;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::error::attempt::Path;
@@ -71,7 +71,7 @@ impl LocalAttempt {
             _ => None,
         };
         let control = control.unwrap_or_else(|| CallControl::new(plan.term));
-        let cutoff = Cutoff {
+        let deadline = DeadlineWatch {
             control: control.clone(),
             caller: plan.cancellation.clone(),
             runtime: runtime.clone(),
@@ -81,13 +81,13 @@ impl LocalAttempt {
             (LocalStart::Running(call, _permit), Some(values)) => {
                 let handler = Handler { call, values: values.take(), _permit };
                 let executed = executed_while_pending(&served);
-                Ok(cutoff.watch(handler.run(), move || executed).boxed())
+                Ok(deadline.watch(handler.run(), move || executed).boxed())
             }
             (LocalStart::Running(..), None) => Err(RpcError::UnknownMethod.into()),
             (LocalStart::Failed(failure), _) => Err(failure),
             (LocalStart::New(args), _) => {
                 let call = NewCall::new((runtime.clone(), Arc::clone(&served)), plan);
-                call.take_values(args, payload).map(|values| call.run(values, cutoff).boxed())
+                call.take_values(args, payload).map(|values| call.run(values, deadline).boxed())
             }
         };
         let run = run.unwrap_or_else(|failure| ready(LocalEnd::Failed(None, failure)).boxed());
@@ -140,7 +140,7 @@ impl LocalAttempt {
     /// Moves the reply into the payload: as it is, or as JSON for a call by name.
     fn store_reply(
         &self,
-        mut values: Values,
+        mut values: OwnedArgsAndReply,
         plan: &ResolvedOptions,
         payload: &mut dyn ArgsAndReply,
     ) -> Result<(), Box<Failure>> {
@@ -176,7 +176,7 @@ impl LocalAttempt {
             }
             failure => failure,
         };
-        let asked = AttemptFacts {
+        let asked = AttemptDetails {
             node: self.node(),
             path: Path::Local,
             elapsed: self.began.elapsed(),
@@ -225,7 +225,7 @@ impl NewCall {
         &self,
         encoded: Option<(CallCodec, Bytes)>,
         payload: &mut dyn ArgsAndReply,
-    ) -> Result<Values, Box<Failure>> {
+    ) -> Result<OwnedArgsAndReply, Box<Failure>> {
         if self.served.is_closed() {
             return Err(RpcError::Draining.into());
         }
@@ -247,15 +247,15 @@ impl NewCall {
         decode(&self.served, self.position, codec, &args)
     }
 
-    async fn run(mut self, values: Values, cutoff: Cutoff) -> LocalEnd {
-        let _permit = match self.admit(&cutoff).await {
+    async fn run(mut self, values: OwnedArgsAndReply, deadline: DeadlineWatch) -> LocalEnd {
+        let _permit = match self.admit(&deadline).await {
             Ok(permit) => permit,
             Err(failure) => return LocalEnd::Failed(Some(values), failure),
         };
         let Self { runtime, served, position, term, headers, streams, .. } = self;
         record_attempt(runtime.as_ref().map_or(IN_PROCESS, |own| &own.name));
         let (caller, control) =
-            (runtime.map(|own| Arc::clone(&own.caller)), cutoff.control.clone());
+            (runtime.map(|own| Arc::clone(&own.caller)), deadline.control.clone());
         let mut cx = Context::new(caller, term, Some(control.clone()), headers);
         let streams = streams.map(|options| {
             LocalStreams::new(options, (&served, position), &mut cx, values.input())
@@ -274,7 +274,7 @@ impl NewCall {
             handler = streams.run(handler, control).boxed();
         }
         let executed = move || if is_waiting.load(Relaxed) { Executed::Unknown } else { executed };
-        cutoff.watch(handler, executed).await
+        deadline.watch(handler, executed).await
     }
 
     /// Resolves when the node shuts down, so that the call would be refused at its turn.
@@ -286,14 +286,14 @@ impl NewCall {
     }
 
     /// Waits for a place among the running calls of the method.
-    async fn admit(&mut self, cutoff: &Cutoff) -> Result<Permit, Box<Failure>> {
+    async fn admit(&mut self, deadline: &DeadlineWatch) -> Result<Permit, Box<Failure>> {
         let left = || self.term.deadline().saturating_duration_since(Instant::now());
         let permit = match self.served.gate(self.position).enter_for(left) {
             Entry::Admitted(permit) => permit,
             Entry::Queued(turn) => tokio::select! {
                 // A permit that arrives together with the end of the call is too late.
                 biased;
-                failure = cutoff.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
+                failure = deadline.over() => return Err(Box::new(failure(Phase::Queue, Executed::No))),
                 () = self.until_shutdown() => return Err(RpcError::Draining.into()),
                 permit = turn => permit,
             },

@@ -25,19 +25,19 @@ use crate::service::running::RunningCall;
 /// Shorter calls do not watch whether their node stops: all of them would contend for one lock.
 const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
 
-pub(super) type Values = Box<dyn TypedArgsAndReply>;
+pub(super) type OwnedArgsAndReply = Box<dyn TypedArgsAndReply>;
 
 /// How an attempt ends.
 pub(super) enum LocalEnd {
-    Replied(Values, Headers),
+    Replied(OwnedArgsAndReply, Headers),
     /// The handler has begun to send items, and goes on while they are read.
     Opened(Box<OpenedItems>, Headers),
     /// The values are gone if the handler was dropped.
-    Failed(Option<Values>, Box<Failure>),
+    Failed(Option<OwnedArgsAndReply>, Box<Failure>),
 }
 
-/// What ends a call before its handler does.
-pub(super) struct Cutoff {
+/// Watches the deadline of a call, its caller and its node, which may end it before its handler.
+pub(super) struct DeadlineWatch {
     pub(super) control: CallControl,
     /// Cancelled when the caller of the handler that makes this call is gone.
     pub(super) caller: Option<CancellationToken>,
@@ -50,7 +50,7 @@ fn stopped(_: Phase, executed: Executed) -> Failure {
     Failure::Rpc(if executed == Executed::No { RpcError::Draining } else { RpcError::Aborted })
 }
 
-impl Cutoff {
+impl DeadlineWatch {
     /// Resolves when the deadline has passed, the call was cancelled, or its node has stopped.
     pub(super) async fn over(&self) -> fn(Phase, Executed) -> Failure {
         let late = async {
@@ -92,7 +92,7 @@ impl Cutoff {
 /// A handler with its values. It is dropped before its permit.
 pub(super) struct Handler {
     pub(super) call: Box<RunningCall>,
-    pub(super) values: Values,
+    pub(super) values: OwnedArgsAndReply,
     pub(super) _permit: Permit,
 }
 
@@ -111,7 +111,8 @@ impl Handler {
             is_waiting.store(false, Relaxed);
             self.run().await
         };
-        let mut spawned = SpawnedHandler { task: tokio::spawn(run_blocking(run).boxed()), control };
+        let mut spawned =
+            HandlerTaskGuard { task: tokio::spawn(run_blocking(run).boxed()), control };
         let ended = (&mut spawned.task).await;
         // It fails only if the runtime shuts down.
         ended.unwrap_or_else(|_| LocalEnd::Failed(None, RpcError::Aborted.into()))
@@ -119,12 +120,12 @@ impl Handler {
 }
 
 /// Stops the task of a handler when it is dropped.
-struct SpawnedHandler {
+struct HandlerTaskGuard {
     task: JoinHandle<LocalEnd>,
     control: CallControl,
 }
 
-impl Drop for SpawnedHandler {
+impl Drop for HandlerTaskGuard {
     fn drop(&mut self) {
         if !self.task.is_finished() {
             // A thread that blocks learns only from its context that the caller has gone.

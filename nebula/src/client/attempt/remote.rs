@@ -15,7 +15,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 use super::AttemptResult;
 use super::arguments::EncodedArgsCache;
 use super::encoding::NegotiatedEncoding;
-use super::failed::{AttemptFacts, FailedAttempt};
+use super::failed::{AttemptDetails, FailedAttempt};
 use super::reply_check::check_replies;
 use super::request::RemoteRequest;
 use super::verdict::verdict;
@@ -316,7 +316,7 @@ impl RemoteAttempt {
 
     #[cold]
     fn failed(&self, failure: Failure, plan: &ResolvedOptions) -> Box<FailedAttempt> {
-        let asked = AttemptFacts {
+        let asked = AttemptDetails {
             node: self.request.target.clone(),
             path: self.path(),
             elapsed: self.began.elapsed(),

@@ -11,7 +11,7 @@ use futures_util::{FutureExt, Stream};
 use macula::rpc::{DeadlineBudget, ReplyItems, RpcError};
 use tokio::time::Instant;
 
-use crate::client::attempt::failed::{AttemptFacts, FailedAttempt};
+use crate::client::attempt::failed::{AttemptDetails, FailedAttempt};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Executed, Path};
 use crate::client::error::attempt_log::AttemptLog;
@@ -55,7 +55,7 @@ pub(crate) struct StreamOrigin {
 impl StreamOrigin {
     /// The error of a stream that ends with this failure. Its method has certainly run.
     fn failed(&self, failure: Failure) -> CallError {
-        let asked = AttemptFacts {
+        let asked = AttemptDetails {
             node: self.node.clone(),
             path: self.path,
             elapsed: self.began.elapsed(),
