@@ -2,7 +2,9 @@
 #
 #     kubectl create secret generic shop-cookie --from-literal=cookie="$(nebula cookie new)"
 #     kubectl apply -f deploy/kubernetes.yaml
-#     kubectl exec deploy/shop -- nebula nodes
+#     kubectl exec deploy/shop -- nebula doctor
+#
+# Locks and singletons also need `kubernetes-voters.yaml`.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,10 +12,13 @@ metadata:
 spec:
   # Its name stands for the addresses of all pods.
   clusterIP: None
+  # One address for each pod: in a dual-stack cluster, that of the first family of its services.
+  ipFamilyPolicy: SingleStack
   # A node joins before it is ready.
   publishNotReadyAddresses: true
+  # The voters have this label too.
   selector:
-    app: shop
+    realm: shop
   ports:
     - name: nebula
       port: 9443
@@ -37,17 +42,43 @@ spec:
     metadata:
       labels:
         app: shop
+        realm: shop
+      annotations:
+        # For a Prometheus that looks for these. The Prometheus Operator needs `kubernetes-monitor.yaml` instead.
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "8081"
     spec:
       # The grace period of a node (10 s), its plugins and its farewell.
       terminationGracePeriodSeconds: 30
+      automountServiceAccountToken: false
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app: shop
+          # Pods that an update is about to stop do not count.
+          matchLabelKeys: [pod-template-hash]
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
+        runAsGroup: 65532
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: shop
           image: shop
           imagePullPolicy: IfNotPresent
           env:
+            - name: NODE__REALM
+              value: shop
+            # `[::]` is IPv6 and IPv4; on a kernel without IPv6, write `0.0.0.0` in both. The node advertises the
+            # address from which it reaches its seeds, which is that of its pod.
+            - name: NODE__LISTEN
+              value: "[::]:9443"
+            - name: PROBES
+              value: "[::]:8081"
             - name: MACULA_SEEDS
               value: shop-nodes:9443
             - name: MACULA_COOKIE
@@ -55,10 +86,15 @@ spec:
                 secretKeyRef:
                   name: shop-cookie
                   key: cookie
+            - name: NEBULA_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
           ports:
             - name: nebula
               containerPort: 9443
               protocol: UDP
+            # `/live`, `/ready` and `/metrics`.
             - name: probes
               containerPort: 8081
           readinessProbe:
@@ -71,6 +107,7 @@ spec:
               path: /live
               port: probes
             initialDelaySeconds: 10
+            timeoutSeconds: 5
           resources:
             requests:
               cpu: 100m
@@ -82,3 +119,15 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: shop
+spec:
+  maxUnavailable: 1
+  # A pod that never becomes ready does not hold up the drain of its machine.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app: shop
