@@ -42,8 +42,8 @@ mutants *names:
 
 # Twenty processes under steady calls and churn, by default for an hour; prints what memory grew by.
 soak *seconds:
-    cargo build -p tests --bins
-    cargo run -p tests --bin soak -- {{seconds}}
+    cargo build --profile test -p tests --bins
+    cargo run --profile test -p tests --bin soak -- {{seconds}}
 
 # Locks of processes that are killed, stopped and cut off, for an hour; `LOCKS_SEED=7` repeats the faults of a run.
 locks-hour:

@@ -19,6 +19,7 @@ pub mod __fuzz;
 pub mod directory;
 mod error;
 pub mod identity;
+mod incidents;
 mod io;
 mod join;
 pub(crate) mod limits;
@@ -28,6 +29,8 @@ mod news;
 pub mod rpc;
 #[cfg(test)]
 mod sim;
+#[doc(hidden)]
+pub mod sorted;
 pub mod text;
 mod traffic;
 mod transport;
@@ -35,10 +38,11 @@ mod util;
 mod wire;
 
 pub use error::{ServeError, StartError};
+pub use incidents::{Incident, IncidentKind};
 pub use io::Io;
 pub use join::{
-    AddrError, DEFAULT_PORT, Joining, LocalError, SeedError, Tried, local_realms, parse_advertise,
-    parse_listen,
+    AddrError, DEFAULT_PORT, Joining, LocalError, SeedError, Tried, check_seed, local_realms,
+    parse_advertise, parse_listen,
 };
 pub use limits::Limits;
 pub use mesh::{HeldServices, Mesh, MeshBuilder, MethodCalls, PeerPath, Reach, RelayLimits};

@@ -23,6 +23,7 @@ mod shared_key;
 mod shutdown;
 mod start;
 mod state;
+mod troubles;
 pub(crate) mod verify;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -44,6 +45,7 @@ use crate::directory::replica::DirectoryReplica;
 use crate::directory::{NodeRecord, RecordError, View};
 use crate::error::StartError;
 use crate::identity::{KeyFileLock, NodeId, Realm, SecretKey};
+use crate::incidents::IncidentLog;
 use crate::io::{CallTaskSpawner, IoThread};
 use crate::join::Joining;
 use crate::join::local_peers::OwnAddressFiles;
@@ -52,7 +54,6 @@ use crate::membership::{Member, MembershipHandle};
 use crate::news::{MemberEvent, Refusal};
 use crate::rpc::channel::Channel;
 use crate::rpc::server::SharedServerState;
-use crate::text::Safe;
 use crate::traffic::{ControlTrafficCounters, Traffic};
 use crate::transport::endpoint::Endpoint;
 use crate::util::lock;
@@ -69,8 +70,6 @@ pub use self::services::HeldServices;
 use self::shared_key::DuplicateNodeKeyDetector;
 use self::state::{LockedClusterState, NodeLaunchParts};
 
-/// The number of refused peers that are remembered.
-const REFUSALS: usize = 64;
 /// A handle to a node of the mesh. It is cheap to clone, and all clones refer to the same node.
 ///
 /// The node lives until [`shutdown`](Self::shutdown), or until its process ends; dropping the
@@ -120,7 +119,8 @@ pub(crate) struct MeshInner {
     refreshes: RefreshRounds,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: TaskTracker,
-    refusals: Mutex<VecDeque<Refusal>>,
+    refusals: Mutex<VecDeque<(Instant, Refusal)>>,
+    incidents: Mutex<IncidentLog>,
     /// Limits the log lines about peers.
     log: Arc<LogThrottle>,
     pub(crate) traffic: ControlTrafficCounters,
@@ -249,11 +249,6 @@ impl Mesh {
         nodes.into_iter().map(get).collect()
     }
 
-    /// Returns the last 64 peers that were refused.
-    pub fn refusals(&self) -> Vec<Refusal> {
-        lock(&self.0.refusals).iter().cloned().collect()
-    }
-
     /// Changes the hash that [`MeshBuilder::topology`] sets, and publishes it in a new version of
     /// the node's record. Must be called within a Tokio runtime.
     ///
@@ -325,6 +320,7 @@ impl MeshInner {
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             refusals: Mutex::default(),
+            incidents: Mutex::default(),
             log,
             traffic: ControlTrafficCounters::default(),
             published: Arc::default(),
@@ -364,19 +360,5 @@ impl MeshInner {
     /// Returns the number of suppressed log lines if a line about `who` may be written now.
     pub(crate) fn may_log(&self, kind: LogEventKind, who: LogSubject) -> Option<u64> {
         self.log.may_log(kind, who, Instant::now())
-    }
-
-    pub(crate) fn refused(&self, addr: SocketAddr, reason: String) {
-        // A dual-stack socket returns IPv4 addresses as mapped IPv6 addresses.
-        let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
-        if let Some(left_out) = self.may_log(LogEventKind::Refused, LogSubject::Address(addr.ip()))
-        {
-            tracing::warn!(%addr, reason = %Safe(&reason), left_out, "a peer was refused");
-        }
-        let mut refusals = lock(&self.refusals);
-        if refusals.len() == REFUSALS {
-            refusals.pop_front();
-        }
-        refusals.push_back(Refusal { addr, reason });
     }
 }

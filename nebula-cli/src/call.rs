@@ -6,13 +6,16 @@ use nebula::{CallError, Executed, Node};
 use serde_json::Value;
 
 use crate::cli::Call;
+use crate::inspect::not_served;
 use crate::output::{self, Output};
 use crate::{CommandError, CommandResult, arguments};
 
 pub(crate) async fn call(node: &Node, call: &Call, output: Output) -> CommandResult {
     let name = &call.method;
     let service = match node.describe(&name.service).await {
-        Err(nobody @ CallError::NoProvider(_)) => return Err(command_error(nobody.widen())),
+        Err(nobody @ CallError::NoProvider(_)) => {
+            return Err(not_served(node, &name.service, &nobody).await);
+        }
         // Nodes of the first release cannot describe their services.
         described => described.ok(),
     };

@@ -1,94 +1,97 @@
 //! Connects to the cluster.
 
+use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use nebula::{Node, NodeBuilder};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::CommandError;
-use crate::cli::{ClusterOptions, NodeOptions};
+use crate::cli::NodeOptions;
+use crate::rows::others;
+use crate::target::Target;
+use crate::words::some_of;
 
-/// The variable with seeds, which all nodes read.
-const SEEDS: &str = "MACULA_SEEDS";
-const HINT: &str =
-    "Name the realm with `--realm`, and a node of another machine with `--seed host:port`";
+/// The time for the services of all nodes to come, after the first one has answered.
+const RECORDS_TIME: Duration = Duration::from_secs(2);
+/// How long a node that stays looks whether its cluster has other machines.
+const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// Connects as a hidden node, of which the cluster learns nothing.
-pub(crate) async fn connect(options: &ClusterOptions) -> Result<Node, CommandError> {
-    let realm = choose_realm(options)?;
-    let builder = Node::builder("nebula-cli").hidden(true).realm(&realm);
-    let node = match start(with_options(builder, options)).await {
-        // Nothing says which cluster is meant.
-        Err(CommandError::Alone(error)) if options.realm.is_none() => {
-            return Err(CommandError::Alone(format!("{error}. {HINT}")));
-        }
-        started => started?,
-    };
-    let wait = Duration::from_secs(options.wait);
-    if node.wait_for_nodes(1, wait).await.is_ok() {
-        wait_for_snapshot(&node).await;
+pub(crate) async fn connect(target: &Target, name: &str) -> Result<Node, CommandError> {
+    let until = Instant::now().checked_add(target.wait);
+    let node = builder(target, name).hidden(true).start().await;
+    let node = node.map_err(|error| no_node(target, &error.to_string()))?;
+    let left = until.map_or(target.wait, |until| until.saturating_duration_since(Instant::now()));
+    let is_found = || !node.mesh().view().nodes().is_empty();
+    if node.wait_for_nodes(1, left).await.is_ok() || is_found() {
+        let _ = timeout(RECORDS_TIME, wait_for_snapshot(&node)).await;
         return Ok(node);
     }
-    let mut text = format!("no node of the realm `{realm}` was found");
-    for tried in &node.mesh().joining().borrow().tried {
-        text.push_str(&format!("; {}: {}", tried.target, tried.outcome));
-    }
+    let tried = node.mesh().joining().borrow().tried.clone();
+    let tried = Vec::from_iter(tried.iter().map(|it| format!("{}: {}", it.target, it.outcome)));
     let _ = node.shutdown().await;
-    text.push_str(". ");
-    text.push_str(match options.realm {
-        Some(_) => "Name a node of another machine with `--seed host:port`",
-        None => HINT,
-    });
-    Err(CommandError::Alone(text))
+    let mut text = format!("no node of the realm `{}` was found", target.realm);
+    if !tried.is_empty() {
+        text += &format!(" ({})", some_of(&tried, 3));
+    }
+    Err(no_node(target, &text))
+}
+
+fn no_node(target: &Target, reason: &str) -> CommandError {
+    let advice = match (target.is_named, target.has_seeds()) {
+        (true, true) => "Check the seed, its UDP port, the realm and the cookie",
+        (false, true) => {
+            "Check the seed, its UDP port and the cookie, and name the realm with `--realm`"
+        }
+        (true, false) => "Name a node of another machine with `--seed host:port`",
+        (false, false) => {
+            "Name the realm with `--realm`, and a node of another machine with `--seed host:port`"
+        }
+    };
+    CommandError::Alone(format!("{reason}. {advice}"))
 }
 
 /// Waits until the snapshot of the nodes, which follows a moment later, has all of them.
 async fn wait_for_snapshot(node: &Node) {
-    let complete = async {
-        while node.nodes().len() < node.mesh().view().nodes().len() {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let _ = timeout(Duration::from_secs(1), complete).await;
+    while node.nodes().len() < node.mesh().view().nodes().len() {
+        sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// Starts a node that stays in the cluster, and that others see.
 pub(crate) async fn join(
     default_name: &str,
-    options: &ClusterOptions,
+    target: &Target,
     own: &NodeOptions,
     change: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> Result<Node, CommandError> {
-    let name = own.name.as_deref().unwrap_or(default_name);
-    let mut builder = Node::builder(name).realm(choose_realm(options)?);
+    let mut builder = builder(target, own.name.as_deref().unwrap_or(default_name));
     if let Some(identity) = &own.identity {
         builder = builder.identity(identity);
     }
-    start(change(with_options(builder, options))).await
+    change(builder).start().await.map_err(|error| CommandError::Alone(error.to_string()))
 }
 
-fn with_options(builder: NodeBuilder, options: &ClusterOptions) -> NodeBuilder {
-    let builder = builder.join_timeout(Duration::from_secs(options.wait));
-    options.seeds.iter().fold(builder, NodeBuilder::seed)
-}
-
-async fn start(builder: NodeBuilder) -> Result<Node, CommandError> {
-    builder.start().await.map_err(|error| CommandError::Alone(error.to_string()))
-}
-
-/// The realm that was given, or that of all nodes on this machine.
-pub(crate) fn choose_realm(options: &ClusterOptions) -> Result<String, CommandError> {
-    if let Some(realm) = &options.realm {
-        return Ok(realm.clone());
+/// The address on which a node must listen to reach all others, if the cluster has nodes beyond the loopback interface.
+/// By itself, a node looks only at its seeds for that.
+pub(crate) async fn address_for_cluster(target: &Target) -> Option<SocketAddr> {
+    let target = Target { wait: target.wait.min(LOOK_TIME), ..target.clone() };
+    if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {
+        return None;
     }
-    let has_seeds = !options.seeds.is_empty() || std::env::var_os(SEEDS).is_some();
-    let local = if has_seeds { Vec::new() } else { macula::local_realms(None) };
-    match &local[..] {
-        [] => Ok("default".to_owned()),
-        [only] => Ok(only.clone()),
-        several => Err(CommandError::NotRun(format!(
-            "nodes of several realms run on this machine: choose one with `--realm` ({})",
-            several.join(", ")
-        ))),
+    let node = connect(&target, "nebula-cli").await.ok()?;
+    let is_far = |addr: Option<SocketAddr>| addr.is_none_or(|addr| !addr.ip().is_loopback());
+    let has_far_nodes = others(&node).iter().any(|other| is_far(other.addr()));
+    let _ = node.shutdown().await;
+    has_far_nodes.then_some((Ipv6Addr::UNSPECIFIED, 0).into())
+}
+
+fn builder(target: &Target, name: &str) -> NodeBuilder {
+    let mut builder = Node::builder(name).realm(&target.realm).join_timeout(target.wait);
+    if let Some(cookie) = &target.cookie {
+        builder = builder.cookie(cookie);
     }
+    builder = builder.local_discovery(!target.only_seeds).seeds_from_env(!target.only_seeds);
+    target.seeds.iter().fold(builder, NodeBuilder::seed)
 }

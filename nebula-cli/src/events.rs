@@ -7,8 +7,10 @@ use nebula::pubsub::Pattern;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::output::{self, Output, cut, some_of};
-use crate::reports::ask_all;
+use crate::output::{self, Output, cut};
+use crate::rows::NamedReport;
+use crate::survey::{ask_all, reports};
+use crate::words::some_of;
 use crate::{CommandError, CommandResult};
 
 /// A type of events with the nodes that publish it and those that subscribe to it.
@@ -22,14 +24,14 @@ pub(crate) struct EventRow {
 /// All types by name and version.
 pub(crate) fn event_rows(
     node: &Node,
-    reports: &[crate::reports::NodeAnswer],
+    reports: &[NamedReport<'_>],
 ) -> BTreeMap<(String, u32), EventRow> {
     let mut rows = BTreeMap::<_, EventRow>::new();
-    for answer in reports {
-        for events in answer.report.iter().flat_map(|report| &report.events) {
+    for (publisher, report) in reports {
+        for events in &report.events {
             let row = rows.entry((events.name.clone(), events.version)).or_default();
             row.published += events.published;
-            row.publishers.push(answer.name.clone());
+            row.publishers.push((*publisher).to_owned());
         }
     }
     for service in node.services() {
@@ -47,7 +49,7 @@ pub(crate) fn event_rows(
 }
 
 pub(crate) async fn list(node: &Node, output: Output) -> CommandResult {
-    let rows = event_rows(node, &ask_all(node).await);
+    let rows = event_rows(node, &reports(&ask_all(node).await));
     if output == Output::Json {
         let rows = rows.into_iter().map(|((name, version), row)| {
             json!({ "event": name, "version": version, "published": row.published,
@@ -60,12 +62,12 @@ pub(crate) async fn list(node: &Node, output: Output) -> CommandResult {
         let subscribers = some_of(&row.subscribers, 4);
         vec![name, version.to_string(), row.published.to_string(), publishers, subscribers]
     });
-    output::table(&["EVENT", "VERSION", "PUBLISHED", "BY", "SUBSCRIBERS"], rows)
+    output::table(&["EVENT", "VERSION", "PUBLISHED", "BY", "SUBSCRIBERS"], &["VERSION"], rows)
 }
 
 /// Whether a node has published events of this name.
 pub(crate) async fn is_published(node: &Node, name: &str) -> bool {
-    event_rows(node, &ask_all(node).await).keys().any(|(known, _)| known == name)
+    event_rows(node, &reports(&ask_all(node).await)).keys().any(|(known, _)| known == name)
 }
 
 /// Prints a line for each event until the user ends it.

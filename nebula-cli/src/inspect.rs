@@ -1,111 +1,150 @@
-//! Commands that show the nodes and services.
+//! Commands that show the nodes and services, and what has happened to them.
+
+use std::time::Duration;
 
 use nebula::{CallError, Node};
 use serde_json::json;
 
 use crate::call::command_error;
-use crate::cli::MethodName;
-use crate::cluster::{age, latency, node_rows, service_rows, wait_for_figures};
-use crate::output::{self, Output, cut, some_of};
+use crate::output::{self, Output};
+use crate::rows::{
+    NodeRow, NodeState, incident_rows, node_rows, served_rows, service_rows, wait_for_figures,
+};
+use crate::survey::{ask_all, reports};
+use crate::words::{age, count_of, latency, some_of};
 use crate::{CommandError, CommandResult};
 
-pub(crate) async fn nodes(node: &Node, output: Output) -> CommandResult {
+/// The number of lost nodes whose services are named below the table.
+const MAX_NOTES: usize = 10;
+
+/// Nodes that have left in order are listed only with `all`: scripts wait until they are gone.
+pub(crate) async fn nodes(node: &Node, all: bool, output: Output) -> CommandResult {
     wait_for_figures(node).await;
-    let nodes = node_rows(node);
+    let nodes = node_rows(node, &node.cluster_history().await.departures);
+    let (mut left, nodes): (Vec<_>, Vec<_>) =
+        nodes.into_iter().partition(|node| node.state == NodeState::Left && !all);
     if output == Output::Json {
         return output::json(&json!(nodes), output);
     }
-    let rows = nodes.into_iter().map(|node| {
-        let mut row = [node.name, node.state.to_owned(), node.tags.join(" ")].to_vec();
-        row.extend(match node.figures {
-            Some(figures) => [
-                format!("{} %", figures.cpu_permille / 10),
-                format!("{} MiB", figures.process_memory >> 20),
-                figures.calls_per_second.to_string(),
-                latency(figures.p99_us),
-                age(figures.uptime_seconds),
-                figures.version,
-            ],
-            None => ["-"; 6].map(str::to_owned),
-        });
-        row
-    });
-    let headings = ["NODE", "STATE", "TAGS", "CPU", "MEMORY", "CALLS/S", "P99", "UP", "VERSION"];
-    output::table(&headings, rows)
+    let headings = [
+        "NODE", "STATE", "ADDRESS", "MACHINE", "TAGS", "CPU", "MEMORY", "CALLS/S", "FAILED/S",
+        "QUEUED", "P99", "UP", "VERSION",
+    ];
+    let optional =
+        ["VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "CALLS/S", "FAILED/S"];
+    output::table(&headings, &optional, nodes.iter().map(node_cells))?;
+    let gone = nodes.iter().filter(|node| !node.is_living() && !node.services.is_empty());
+    for node in gone.take(MAX_NOTES) {
+        output::text(&format!("{} served {}", node.name, some_of(&node.services, 8)))?;
+    }
+    if left.is_empty() {
+        return Ok(());
+    }
+    left.sort_by_key(|node| node.gone_seconds);
+    let names = left.iter().map(|node| format!("{} {}", node.name, node.state_text()));
+    output::text(&format!("{} (`--all` lists them)", some_of(&Vec::from_iter(names), 2)))
 }
 
-pub(crate) fn services(node: &Node, output: Output) -> CommandResult {
-    let services = service_rows(node);
+fn node_cells(node: &NodeRow) -> Vec<String> {
+    let machine = node.machine.clone().unwrap_or_else(|| "-".to_owned());
+    let mut row = vec![
+        node.name.clone(),
+        node.state_text(),
+        node.address_text(),
+        machine,
+        node.tags.join(" "),
+    ];
+    row.extend(match &node.figures {
+        Some(figures) => [
+            format!("{} %", figures.cpu_permille / 10),
+            format!("{} MiB", figures.process_memory >> 20),
+            figures.calls_per_second.to_string(),
+            figures.failed_per_second.to_string(),
+            figures.queued.to_string(),
+            latency(figures.p99_us),
+            age(figures.uptime_seconds),
+            figures.version.clone(),
+        ],
+        None => ["-"; 8].map(str::to_owned),
+    });
+    row
+}
+
+pub(crate) async fn services(node: &Node, all: bool, output: Output) -> CommandResult {
+    let (answers, history) = tokio::join!(ask_all(node), node.cluster_history());
+    let mut services = service_rows(served_rows(node), &reports(&answers), &history.departures);
+    services.retain(|row| all || !row.is_retired);
     if output == Output::Json {
         return output::json(&json!(services), output);
     }
     let rows = services.into_iter().map(|row| {
-        let (methods, nodes) = (row.methods.len().to_string(), some_of(&row.nodes, 8));
-        vec![row.service, row.version, methods, nodes]
+        let nodes = match (some_of(&row.nodes, 8), row.problem) {
+            (nodes, None) => nodes,
+            (nodes, Some(problem)) if nodes.is_empty() => problem,
+            (nodes, Some(problem)) => format!("{nodes} ({problem})"),
+        };
+        vec![row.service, row.version, row.methods.len().to_string(), nodes]
     });
-    output::table(&["SERVICE", "VERSION", "METHODS", "NODES"], rows)
+    output::table(&["SERVICE", "VERSION", "METHODS", "NODES"], &["METHODS", "VERSION"], rows)
+}
+
+/// Lists what has happened in this time, about one node or service or about all, the newest last.
+pub(crate) async fn history(
+    node: &Node,
+    (about, since): (Option<&str>, Duration),
+    output: Output,
+) -> CommandResult {
+    let (answers, history) = tokio::join!(ask_all(node), node.cluster_history());
+    let reports = reports(&answers);
+    let mut incidents = incident_rows(&reports, &history);
+    incidents.retain(|it| {
+        let is_about = |name| it.is_about(name) || it.nodes.iter().any(|node| node == name);
+        u128::from(it.last_ms) <= since.as_millis() && about.is_none_or(is_about)
+    });
+    incidents.reverse();
+    if reports.len() < answers.len() {
+        eprintln!("nebula: no answer from {}", count_of(answers.len() - reports.len(), "node"));
+    }
+    if output == Output::Json {
+        return output::json(&json!(incidents), output);
+    }
+    if incidents.is_empty() {
+        return output::line("nothing has happened");
+    }
+    let rows = incidents.into_iter().map(|incident| {
+        let lasted = match incident.first_ms.saturating_sub(incident.last_ms) / 1000 {
+            0 => String::new(),
+            seconds => age(seconds),
+        };
+        let kind = incident.kind.name().replace('_', " ");
+        vec![age(incident.last_ms / 1000), lasted, kind, incident.text]
+    });
+    output::table(&["AGO", "FOR", "KIND", "WHAT"], &["KIND"], rows)
 }
 
 pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> CommandResult {
-    let description = node.describe(service).await.map_err(|error| command_error(error.widen()))?;
+    let description = match node.describe(service).await {
+        Ok(description) => description,
+        Err(error @ CallError::NoProvider(_)) => {
+            return Err(not_served(node, service, &error).await);
+        }
+        Err(error) => return Err(command_error(error.widen())),
+    };
     match output {
         Output::Json => output::json(&json!(description), output),
         Output::Table => output::line(&description.to_string()),
     }
 }
 
-/// Why a method may be a typing error: no node serves it, but perhaps one that looks like it.
-pub(crate) async fn not_served(node: &Node, name: &MethodName) -> Option<String> {
-    let service = match node.describe(&name.service).await {
-        Ok(service) => service,
-        Err(error @ CallError::NoProvider(_)) => return Some(error.to_string()),
-        // It is served, and cannot be described.
-        Err(_) => return None,
-    };
-    let methods: Vec<_> = service.methods.into_iter().map(|method| method.name).collect();
-    let (MethodName { service, method }, known) = (name, some_of(&methods, 20));
-    (!methods.contains(method))
-        .then(|| format!("`{service}` has no method `{method}`, but these: {known}"))
-}
-
-pub(crate) async fn why(node: &Node, method: &MethodName, output: Output) -> CommandResult {
-    let name = format!("{}.{}", method.service, method.method);
-    let report = node.why(&method.service, &method.method);
-    let locks = node.held_locks().await.unwrap_or_default();
-    let lock = locks.into_iter().find(|lock| lock.name == method.service);
-    let standing_by = lock.map_or_else(Vec::new, |lock| lock.waiting_nodes);
-    let (asked, mut others): (Vec<_>, Vec<_>) =
-        report.nodes().partition(|(_, reason)| *reason == "can be asked");
-    for (_, reason) in
-        others.iter_mut().filter(|(node, _)| standing_by.iter().any(|one| one == node))
-    {
-        *reason = "stands by for the lock of this singleton";
-    }
-    if output == Output::Json {
-        let nodes = |nodes: &[(&str, &str)]| -> Vec<_> {
-            nodes.iter().map(|(node, reason)| json!({ "node": node, "reason": reason })).collect()
-        };
-        let value = json!({
-            "method": name,
-            "can_be_asked": asked.iter().map(|(node, _)| node).collect::<Vec<_>>(),
-            "others": nodes(&others),
-        });
-        return output::json(&value, output);
-    }
-    if asked.is_empty() {
-        if let Some(text) = not_served(node, method).await {
-            return Err(CommandError::NotRun(text));
+/// The error for a service that no node serves, with the last one that did.
+pub(crate) async fn not_served(node: &Node, service: &str, error: &CallError) -> CommandError {
+    let departures = node.cluster_history().await.departures;
+    let served = departures.iter().filter(|gone| gone.services.iter().any(|name| name == service));
+    CommandError::NotRun(match served.min_by_key(|gone| gone.ago).map(NodeRow::gone) {
+        Some(last) => {
+            let (name, state, place) = (&last.name, last.state_text(), last.place());
+            format!("`{service}` has no node. The last one was {name} at {place}: {state}")
         }
-        // It also says what the call would wait for, and which seeds were tried.
-        return output::line(&report.to_string());
-    }
-    let count = asked.len() + others.len();
-    output::line(&format!(
-        "{} of {count} nodes can be asked for {}",
-        asked.len(),
-        cut(&name, 200)
-    ))?;
-    let rows = asked.into_iter().chain(others);
-    let rows = rows.map(|(node, reason)| vec![node.to_owned(), reason.to_owned()]);
-    output::table(&["NODE", "REASON"], rows)
+        None => error.to_string(),
+    })
 }

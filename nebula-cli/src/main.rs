@@ -5,28 +5,37 @@
 mod arguments;
 mod call;
 mod cli;
-mod cluster;
+mod complete;
 mod connect;
 mod dashboard;
 mod doctor;
+mod drain;
 mod events;
 mod inspect;
-mod leaders;
+mod lock;
 mod output;
 mod own_host;
-mod reports;
 mod routes;
+mod rows;
 mod screen;
 mod serve;
+mod survey;
+mod table;
+mod target;
 mod top;
+mod voters;
+mod why;
+mod words;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser};
+use clap::Parser;
 use nebula::Node;
 
 use self::cli::{Cli, Command, CookieCommand};
+use self::connect::connect;
 use self::output::Output;
+use self::target::Target;
 
 /// Why a command has no result.
 pub(crate) enum CommandError {
@@ -40,6 +49,8 @@ pub(crate) enum CommandError {
     NotRun(String),
     /// The method ran, or may have run.
     MayHaveRun(String),
+    /// The command of `lock` has ended with this status.
+    Status(u8),
     /// The reader of the output is gone.
     Unread,
 }
@@ -56,6 +67,7 @@ impl CommandError {
             Self::Alone(_) => 3,
             Self::NotRun(_) => 4,
             Self::MayHaveRun(_) => 5,
+            Self::Status(status) => *status,
         }
     }
 
@@ -66,15 +78,14 @@ impl CommandError {
             | Self::Alone(text)
             | Self::NotRun(text)
             | Self::MayHaveRun(text) => Some(text),
-            Self::Unread => None,
+            Self::Status(_) | Self::Unread => None,
         }
     }
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
-    let cli = Cli::parse();
-    let error = match run(&cli).await {
+fn main() -> ExitCode {
+    complete::answer_shell();
+    let error = match run(&Cli::parse()) {
         Ok(()) => return ExitCode::SUCCESS,
         Err(error) => error,
     };
@@ -84,52 +95,73 @@ async fn main() -> ExitCode {
     ExitCode::from(error.status())
 }
 
+#[tokio::main]
 async fn run(cli: &Cli) -> CommandResult {
     let output = Output::new(cli.json, cli.table);
     match &cli.command {
         Command::Cookie { command: CookieCommand::New } => return new_cookie(),
-        Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(*shell, &mut Cli::command(), "nebula", &mut script);
-            return output::line(String::from_utf8_lossy(&script).trim_end());
+        Command::Completions { shell } => return complete::print_script(*shell),
+        Command::Context { command } => {
+            return target::context::run(command.as_ref(), &cli.cluster, output);
         }
         Command::Doctor => return doctor::doctor(&cli.cluster, output).await,
         Command::Relay(relay) => return serve::relay(&cli.cluster, relay).await,
         Command::Gateway(gateway) => return serve::gateway(&cli.cluster, gateway).await,
         _ => {}
     }
-    let node = connect::connect(&cli.cluster).await?;
-    let result = tokio::select! {
-        result = ask(&node, &cli.command, output) => result,
-        // The node leaves in order, and ends what it has begun.
-        Ok(()) = tokio::signal::ctrl_c() => interrupted(&cli.command, output),
+    let target = Target::find(&cli.cluster)?;
+    let (node, result) = match &cli.command {
+        // It passes signals on to its command.
+        Command::Lock(options) => {
+            let node = connect(&target, &lock::node_name()).await?;
+            let result = lock::run(&node, options).await;
+            (node, result)
+        }
+        command => {
+            let node = connect(&target, "nebula-cli").await?;
+            let result = tokio::select! {
+                result = ask(&node, &target, command, output) => result,
+                // The node leaves in order, and ends what it has begun.
+                Ok(()) = tokio::signal::ctrl_c() => interrupted(command, output),
+            };
+            (node, result)
+        }
     };
     // The answer is there: what can still fail concerns nobody.
     let _ = node.shutdown().await;
     result
 }
 
-/// Runs a command that looks at the cluster or calls a method.
-async fn ask(node: &Node, command: &Command, output: Output) -> CommandResult {
+/// Runs a command that looks at the cluster, changes it, or calls a method.
+async fn ask(node: &Node, target: &Target, command: &Command, output: Output) -> CommandResult {
     match command {
-        Command::Nodes => inspect::nodes(node, output).await,
-        Command::Services => inspect::services(node, output),
+        Command::Nodes { all } => inspect::nodes(node, *all, output).await,
+        Command::Services { all } => inspect::services(node, *all, output).await,
         Command::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
         Command::Routes { .. } => routes::routes(node, output),
         Command::Describe { service } => inspect::describe(node, service, output).await,
-        Command::Why { method } => inspect::why(node, method, output).await,
+        Command::Why { method } => why::why(node, method, output).await,
         Command::Call(call) => call::call(node, call, output).await,
         Command::Events { name: Some(name), key } => {
             events::follow(node, name, key.as_deref(), output).await
         }
         Command::Events { name: None, .. } => events::list(node, output).await,
-        Command::Leaders => leaders::leaders(node, output).await,
+        Command::Leaders => voters::leaders(node, output).await,
+        Command::Voters { command } => voters::voters(node, command.as_ref(), output).await,
+        Command::History { about, since } => {
+            inspect::history(node, (about.as_deref(), *since), output).await
+        }
+        Command::Drain(options) => drain::drain(node, options, output).await,
+        Command::Resume { node: name } => drain::resume(node, name, output).await,
+        Command::Forget { nodes } => drain::forget(node, nodes, output).await,
         Command::Top if output == Output::Table => top::top(node).await,
         // Once, for scripts.
-        Command::Top => inspect::nodes(node, output).await,
-        Command::Dashboard(dashboard) => dashboard::dashboard(node, dashboard).await,
+        Command::Top => inspect::nodes(node, false, output).await,
+        Command::Dashboard(dashboard) => dashboard::dashboard(node, &target.realm, dashboard).await,
         // These were handled before.
         Command::Doctor
+        | Command::Lock(_)
+        | Command::Context { .. }
         | Command::Relay(_)
         | Command::Gateway(_)
         | Command::Cookie { .. }
@@ -145,6 +177,12 @@ fn interrupted(command: &Command, output: Output) -> CommandResult {
         Command::Routes { watch: true } | Command::Top if output == Output::Table => Ok(()),
         Command::Call(_) => Err(CommandError::MayHaveRun(
             "ctrl-c has cut the call off, and the method may have run".to_owned(),
+        )),
+        Command::Voters { command: Some(_) }
+        | Command::Drain(_)
+        | Command::Resume { .. }
+        | Command::Forget { .. } => Err(CommandError::MayHaveRun(
+            "ctrl-c has cut the command off, and the change may go on".to_owned(),
         )),
         _ => Err(CommandError::NotRun("ctrl-c has cut the command off".to_owned())),
     }
@@ -164,6 +202,9 @@ mod tests {
         for (args, status) in [
             ("call Mail.send", 5),
             ("leaders", 4),
+            ("voters", 4),
+            ("voters add db-4", 5),
+            ("drain db-1", 5),
             ("describe Mail", 4),
             ("events", 4),
             ("top --json", 4),

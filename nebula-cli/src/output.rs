@@ -2,16 +2,11 @@
 
 use std::io::{self, IsTerminal, Write as _};
 
-use comfy_table::{Table, presets};
 use macula::text::{Safe, is_hidden};
+use ratatui::crossterm::terminal;
 use serde_json::Value;
 
-use crate::{CommandError, CommandResult};
-
-/// The longest cell of a table, in characters, unless it is in the last column.
-const MAX_CELL: usize = 48;
-/// The longest cell of the last column.
-const MAX_LAST_CELL: usize = 400;
+use crate::{CommandError, CommandResult, table};
 
 /// The form of the output.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -30,26 +25,33 @@ impl Output {
     }
 }
 
-/// Prints rows below their headings. The cells may come from other nodes, and stay text.
+/// Prints rows below their headings. In a narrow terminal, the `optional` columns are left out in their order.
 pub(crate) fn table(
     headings: &[&str],
+    optional: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> CommandResult {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_header(headings);
-    for row in rows {
-        let last = row.len().saturating_sub(1);
-        let cells = row.into_iter().enumerate();
-        table.add_row(
-            cells.map(|(at, cell)| cut(&cell, if at == last { MAX_LAST_CELL } else { MAX_CELL })),
-        );
-    }
-    table.column_iter_mut().for_each(|column| {
-        column.set_padding((0, 2));
-    });
-    let text = table.to_string();
-    let lines: Vec<_> = text.lines().map(str::trim_end).collect();
-    line(&lines.join("\n"))
+    line(&table::lay_out(headings, optional, rows, width()).join("\n"))
+}
+
+/// The columns of the terminal, or those that the variable `COLUMNS` names.
+fn width() -> usize {
+    let given = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
+    let of_terminal = || terminal::size().ok().filter(|_| io::stdout().is_terminal());
+    let width = given.or_else(|| of_terminal().map(|(columns, _)| columns.into()));
+    width.filter(|width| *width > 0).unwrap_or(usize::MAX)
+}
+
+/// Whether the output may have colours: see <https://no-color.org>.
+pub(crate) fn has_colours() -> bool {
+    let is_refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    let is_dumb = std::env::var_os("TERM").is_some_and(|terminal| terminal == "dumb");
+    io::stdout().is_terminal() && !is_refused && !is_dumb
+}
+
+/// Prints a line with text from other nodes.
+pub(crate) fn text(text: &str) -> CommandResult {
+    line(&cut(text, 1000))
 }
 
 /// The text without hidden characters, cut to a number of characters.
@@ -60,15 +62,6 @@ pub(crate) fn cut(text: &str, most: usize) -> String {
     match safe.chars().count() > most {
         true => safe.chars().take(most.saturating_sub(1)).chain(['…']).collect(),
         false => safe,
-    }
-}
-
-/// The first names of a list, and the number of the others.
-pub(crate) fn some_of(names: &[String], most: usize) -> String {
-    let shown = names.iter().take(most).map(String::as_str).collect::<Vec<_>>().join(" ");
-    match names.len().saturating_sub(most) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
     }
 }
 
@@ -122,10 +115,5 @@ mod tests {
         assert_eq!(cut("db-12", 4), "db-…");
         assert_eq!(cut("a\u{1b}[2J", 20), "a\\u{1b}[2J");
         assert_eq!(cut(&"é".repeat(1 << 20), 3), "éé…");
-        let names = ["a", "b", "c"].map(str::to_owned);
-        assert_eq!(
-            (some_of(&names, 3), some_of(&names, 1)),
-            ("a b c".into(), "a and 2 more".into())
-        );
     }
 }

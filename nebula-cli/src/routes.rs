@@ -1,7 +1,6 @@
 //! Shows which node serves which method.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal as _;
 
 use nebula::Node;
 use nebula::diagnostics::is_internal_service;
@@ -12,8 +11,9 @@ use ratatui::text::Text;
 use ratatui::widgets::Paragraph;
 
 use crate::CommandResult;
-use crate::output::{self, Output, cut, some_of};
+use crate::output::{self, Output, cut};
 use crate::screen;
+use crate::words::some_of;
 
 /// With more nodes, the map would be wider than a terminal, so that the nodes are listed instead.
 const MAX_COLUMNS: usize = 16;
@@ -28,7 +28,7 @@ pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {
     match output {
         Output::Json => output::line(&routes.to_json()),
         Output::Table if routes.nodes().len() <= MAX_COLUMNS => {
-            let text = match std::io::stdout().is_terminal() {
+            let text = match output::has_colours() {
                 true => routes.coloured().to_string(),
                 false => routes.to_string(),
             };
@@ -115,8 +115,11 @@ mod tests {
         assert_eq!((lines[0].as_str(), lines.len()), ("2000 methods on 500 nodes", 402));
         assert_eq!(
             lines[2],
-            "Service-0  method-0 method-1 method-2 method-3 method-4 method-5 and 4 more"
+            "Service-0  method-0, method-1, method-2, method-3, method-4, method-5 and 4 more"
         );
-        assert_eq!(lines[3], "  ● 5 of 500: node-0@h node-100@h node-200@h node-300@h node-400@h");
+        assert_eq!(
+            lines[3],
+            "  ● 5 of 500: node-0@h, node-100@h, node-200@h, node-300@h, node-400@h"
+        );
     }
 }

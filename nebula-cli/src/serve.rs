@@ -5,18 +5,19 @@ use std::net::SocketAddr;
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use nebula::{Node, RelayLimits};
+use nebula::{Node, NodeBuilder, RelayLimits};
 use nebula_gateway::Gateway;
 use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
 use crate::cli::{self, ClusterOptions, MethodName};
-use crate::cluster::others;
-use crate::connect::join;
+use crate::connect::{address_for_cluster, join};
 use crate::events::is_published;
-use crate::inspect::not_served;
 use crate::output::escaped;
 use crate::own_host::check_host;
+use crate::rows::others;
+use crate::target::Target;
+use crate::why::unknown_method;
 use crate::{CommandError, CommandResult};
 
 pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::Relay) -> CommandResult {
@@ -25,7 +26,8 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::Relay) -> Comma
     if let Some(limit) = relay.limit {
         limits.bytes_per_second = limit;
     }
-    let node = join("relay", options, &relay.node, |builder| {
+    let target = Target::find(options)?;
+    let node = join("relay", &target, &relay.node, |builder| {
         let builder = builder.listen(relay.listen).relay(limits);
         match relay.advertise {
             Some(addr) => builder.advertise(addr),
@@ -52,7 +54,10 @@ pub(crate) async fn gateway(options: &ClusterOptions, gateway: &cli::Gateway) ->
     log_to_stderr();
     // The port may be taken: that is known before the node joins.
     let listener = bind(gateway.listen).await?;
-    let node = join("gateway", options, &gateway.node, |builder| builder).await?;
+    let target = Target::find(options)?;
+    let listen = address_for_cluster(&target).await;
+    let listen_there = |builder| listen.into_iter().fold(builder, NodeBuilder::listen);
+    let node = join("gateway", &target, &gateway.node, listen_there).await?;
     let exposed = gateway
         .expose
         .iter()
@@ -81,8 +86,8 @@ async fn print_unknown(node: &Node, methods: &[MethodName], events: &[String]) {
         return eprintln!("nebula: no other node of this realm was found yet");
     }
     for method in methods {
-        if let Some(text) = not_served(node, method).await {
-            eprintln!("nebula: {}", escaped(&text));
+        if let Some(error) = unknown_method(node, method).await {
+            eprintln!("nebula: {}", escaped(error.text().unwrap_or_default()));
         }
     }
     for name in events {

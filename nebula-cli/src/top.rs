@@ -1,10 +1,9 @@
 //! Shows the load, the calls and the errors of all nodes.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use nebula::diagnostics::{NodeReport, is_internal_service};
+use nebula::diagnostics::NodeReport;
 use nebula::{Node, NodeId};
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
@@ -14,18 +13,22 @@ use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, TableState};
 
 use crate::CommandResult;
-use crate::cluster::{NodeRow, age, latency, node_rows};
 use crate::output::cut;
+use crate::rows::{NodeRow, NodeState, failure_rows, method_rows, node_rows};
 use crate::screen;
+use crate::survey::follow_departures;
+use crate::words::{age, count_of, latency, natural_order};
 
 /// The number of seconds in the history of the calls.
 const HISTORY: usize = 120;
+/// The columns that the totals take beside it.
+const TOTALS_WIDTH: u16 = 40;
 
 /// What a node has answered, or why it has not.
 type ReportResult = Result<NodeReport, String>;
 
 /// The columns, with the narrowest terminal that shows each.
-const COLUMNS: [(&str, u16, u16); 10] = [
+const COLUMNS: [(&str, u16, u16); 11] = [
     ("NODE", 24, 0),
     ("STATE", 9, 70),
     ("CPU", 6, 0),
@@ -36,6 +39,7 @@ const COLUMNS: [(&str, u16, u16); 10] = [
     ("P99", 9, 60),
     ("RUNNING", 8, 100),
     ("UP", 7, 110),
+    ("MACHINE", 20, 132),
 ];
 
 /// What the view remembers between two drawings.
@@ -93,8 +97,7 @@ impl Top {
     }
 
     fn draw(&mut self, frame: &mut Frame<'_>, nodes: &[NodeRow], report: Option<&ReportResult>) {
-        let details =
-            if self.has_details { Constraint::Percentage(45) } else { Constraint::Length(0) };
+        let details = Constraint::Percentage(if self.has_details { 50 } else { 0 });
         let areas = Layout::vertical([
             Constraint::Length(3),
             Constraint::Min(3),
@@ -112,16 +115,19 @@ impl Top {
     }
 
     fn draw_totals(&self, frame: &mut Frame<'_>, area: Rect, nodes: &[NodeRow]) {
+        let width = area.width.saturating_sub(TOTALS_WIDTH).min(HISTORY as u16 / 2);
         let [text, history] =
-            Layout::horizontal([Constraint::Min(20), Constraint::Length(HISTORY as u16 / 2)])
-                .areas(area);
+            Layout::horizontal([Constraint::Fill(1), Constraint::Length(width)]).areas(area);
+        let lost = nodes.iter().filter(|node| node.state == NodeState::Lost).count();
+        let lost = if lost > 0 { format!("   {lost} lost") } else { String::new() };
+        let living = nodes.iter().filter(|node| node.is_living()).count();
         let figures = || nodes.iter().filter_map(|node| node.figures.as_ref());
         let calls: u64 = figures().map(|figures| u64::from(figures.calls_per_second)).sum();
         let failed: u64 = figures().map(|figures| u64::from(figures.failed_per_second)).sum();
         let slowest = figures().map(|figures| figures.p99_us).max().unwrap_or_default();
         let failed_style = if failed > 0 { Style::new().red().bold() } else { Style::new() };
         let lines = vec![
-            Line::from(format!("{} nodes", nodes.len())).bold(),
+            Line::from_iter([count_of(living, "node").bold(), lost.red().bold()]),
             Line::from(format!("{calls} calls/s   highest p99 {}", latency(slowest))),
             Line::from(format!("{failed} failed/s")).style(failed_style),
         ];
@@ -166,18 +172,31 @@ impl Top {
 fn row_style(node: &NodeRow) -> Style {
     let has_failures = node.figures.as_ref().is_some_and(|figures| figures.failed_per_second > 0);
     match node.state {
-        "silent" => Style::new().fg(Color::Red),
-        "draining" => Style::new().fg(Color::Yellow),
+        NodeState::Lost | NodeState::Silent => Style::new().fg(Color::Red),
+        NodeState::Draining | NodeState::Drained => Style::new().fg(Color::Yellow),
         _ if has_failures => Style::new().fg(Color::Yellow),
         _ => Style::new(),
     }
 }
 
-fn cells(node: &NodeRow) -> [String; 10] {
-    let (name, state) = (cut(&node.name, 60), node.state.to_owned());
+fn cells(node: &NodeRow) -> [String; 11] {
+    let (name, state) = (cut(&node.name, 60), node.state.to_string());
+    let machine = cut(node.machine.as_deref().unwrap_or("-"), 60);
     let Some(figures) = &node.figures else {
         let none = || "-".to_owned();
-        return [name, state, none(), none(), none(), none(), none(), none(), none(), none()];
+        return [
+            name,
+            state,
+            none(),
+            none(),
+            none(),
+            none(),
+            none(),
+            none(),
+            none(),
+            none(),
+            machine,
+        ];
     };
     [
         name,
@@ -190,6 +209,7 @@ fn cells(node: &NodeRow) -> [String; 10] {
         latency(figures.p99_us),
         figures.running.to_string(),
         age(figures.uptime_seconds),
+        machine,
     ]
 }
 
@@ -210,62 +230,65 @@ fn sort(nodes: &mut [NodeRow], column: usize) {
         }
     };
     nodes.sort_by(|a, b| {
-        let by_state = if column == 1 { b.state.cmp(a.state) } else { std::cmp::Ordering::Equal };
-        let by_figure = Reverse(figure(a)).cmp(&Reverse(figure(b)));
-        by_state.then(by_figure).then_with(|| a.name.cmp(&b.name))
+        let by_column = match column {
+            1 => a.state.cmp(&b.state),
+            10 => a.machine.cmp(&b.machine),
+            _ => figure(b).cmp(&figure(a)),
+        };
+        by_column.then_with(|| natural_order(&a.name, &b.name))
     });
 }
 
 fn draw_details(frame: &mut Frame<'_>, area: Rect, node: &NodeRow, report: Option<&ReportResult>) {
-    let title = format!(" {} ", cut(&node.name, 60));
+    let title = format!(" {} at {} ", cut(&node.name, 40), cut(&node.place(), 100));
     let block = Block::default().borders(Borders::TOP).title(title.bold());
-    let mut lines = Vec::new();
-    match report {
-        None => lines.push(Line::from("asking …").dim()),
-        Some(Err(error)) => lines.push(Line::from(cut(error, 400)).red()),
-        Some(Ok(report)) => {
-            for method in busiest(report, 8) {
-                lines.push(Line::from(method));
-            }
-            for failed in &report.failed_calls {
-                let text =
-                    format!("{} ago  {}", age(failed.age.as_secs()), cut(&failed.error, 400));
-                lines.push(Line::from(text).red());
-            }
-            if lines.is_empty() {
-                lines.push(Line::from("no calls and no failures").dim());
-            }
+    let lines = match report {
+        _ if !node.is_living() => {
+            let text = format!("{}; it served {}", node.state_text(), node.services.join(", "));
+            vec![Line::from(cut(&text, 400)).red()]
         }
-    }
+        None => vec![Line::from("asking …").dim()],
+        Some(Err(error)) => vec![Line::from(cut(error, 400)).red()],
+        Some(Ok(report)) => report_lines(report, usize::from(area.height.saturating_sub(1))),
+    };
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
-/// The methods with the most calls.
-fn busiest(report: &NodeReport, most: usize) -> Vec<String> {
-    let mut methods: Vec<_> = report.methods.iter().collect();
-    methods.retain(|method| !is_internal_service(&method.service));
-    methods.sort_by_key(|method| Reverse(method.calls));
-    let seconds = report.window.as_secs().max(1);
-    let shown = methods.into_iter().take(most).map(|method| {
-        let name = cut(&format!("{}.{}", method.service, method.method), 40);
-        let p99 = latency(u64::try_from(method.p99.as_micros()).unwrap_or(u64::MAX));
-        let per_second = method.calls / seconds;
-        format!("{name:<40} {per_second:>7} calls/s {:>6} failed   p99 {p99}", method.failed)
+/// The busiest methods of a node, and the causes for which its own calls have failed. Each gets half of the lines if it
+/// needs them.
+fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
+    let reports = [("", report)];
+    let (methods, failures) = (method_rows(&reports, None), failure_rows(&reports, None));
+    let shown = height.saturating_sub(failures.len().min(height / 2));
+    let methods = methods.into_iter().take(shown).map(|row| {
+        let name = cut(&format!("{}.{}", row.service, row.method), 26);
+        let (calls, failed, p99) = (row.per_second, row.failed_per_second, latency(row.p99_us));
+        let cause = if row.refused > row.failed / 2 { " (refused)" } else { "" };
+        Line::from(format!(
+            "{name:<26} {calls:>6.0} calls/s  p99 {p99:<6} {failed:>5.0} failed/s{cause}"
+        ))
     });
-    shown.collect()
+    let failures = failures.into_iter().map(|row| {
+        let (ago, count) = (age(row.age_ms / 1000), row.count);
+        Line::from(cut(&format!("{ago} ago, {count} × {}: {}", row.method, row.error), 400)).red()
+    });
+    let lines: Vec<_> = methods.chain(failures).collect();
+    if lines.is_empty() { vec![Line::from("no calls and no failures").dim()] } else { lines }
 }
 
 /// Shows the nodes until the user ends it.
 pub(crate) async fn top(node: &Node) -> CommandResult {
     let reports = Arc::new(Mutex::new(BTreeMap::<String, ReportResult>::new()));
     let (mut top, mut asked) = (Top::new(), None);
-    let started = std::time::Instant::now();
+    let (started, departures) = (std::time::Instant::now(), follow_departures(node));
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
-        let mut nodes = node_rows(node);
+        let mut nodes = node_rows(node, &departures.borrow());
+        nodes.retain(|node| node.state != NodeState::Left);
         top.update(&mut nodes, key, usize::from(frame.area().height / 2));
         let second = started.elapsed().as_secs();
         top.note(&nodes, second);
-        let selected = nodes.get(top.selected).map(|node| node.id.clone());
+        let selected = nodes.get(top.selected).filter(|node| node.is_living());
+        let selected = selected.map(|node| node.id.clone());
         if top.has_details
             && let Some(id) = &selected
             && asked.replace((id.clone(), second / 2)) != Some((id.clone(), second / 2))
@@ -296,7 +319,8 @@ mod tests {
     use ratatui::backend::TestBackend;
 
     use super::*;
-    use crate::cluster::NodeFigures;
+    use crate::rows::NodeFigures;
+    use crate::survey::samples::{report, seconds};
 
     fn node(number: u32) -> NodeRow {
         let figures = NodeFigures {
@@ -313,8 +337,7 @@ mod tests {
             version: "0.1.0".into(),
         };
         let name = if number == 7 { "a\u{1b}[2Jb".into() } else { format!("node-{number}") };
-        let (id, tags, services) = (number.to_string(), Vec::new(), Vec::new());
-        NodeRow { name, id, state: "up", tags, services, figures: Some(figures) }
+        NodeRow { figures: Some(figures), ..NodeRow::sample(&name, 1) }
     }
 
     fn drawn(top: &mut Top, nodes: &[NodeRow], (width, height): (u16, u16)) -> String {
@@ -337,6 +360,27 @@ mod tests {
         assert!(text.contains(r"a\u{1b}[2Jb"), "{text}");
         let narrow = drawn(&mut top, &nodes, (40, 12));
         assert!(narrow.contains("CALLS/S") && !narrow.contains("MEMORY"), "{narrow}");
+    }
+
+    #[test]
+    fn totals_and_details_are_whole_in_a_terminal_of_80_by_24() {
+        let mut nodes: Vec<_> = (1000..1500).map(node).collect();
+        let mut top = Top::new();
+        top.update(&mut nodes, Some(KeyCode::Enter), 10);
+        (0..200).for_each(|second| top.note(&nodes, second));
+        let method = serde_json::json!({
+            "service": "Slow", "method": "work", "calls": 3000, "failed": 2400, "refused": 2400,
+            "p50": seconds(0), "p99": seconds(1),
+        });
+        let report = Ok(report(serde_json::json!({ "methods": [method] })));
+        let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
+        terminal.draw(|frame| top.draw(frame, &nodes, Some(&report))).unwrap();
+        let text = terminal.backend().to_string();
+        for part in
+            ["624750 calls/s   highest p99 2.0 ms ", "10.0.0.1:9443 on h1", "80 failed/s (refused)"]
+        {
+            assert!(text.contains(part), "{part} is not in\n{text}");
+        }
     }
 
     #[test]

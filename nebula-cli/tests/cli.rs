@@ -1,5 +1,11 @@
 //! Runs the commands against a cluster on this machine.
 
+mod commands {
+    mod finding;
+    #[cfg(unix)]
+    mod lock;
+    mod operate;
+}
 mod common;
 
 use std::io::{BufRead as _, BufReader};
@@ -13,9 +19,19 @@ use tokio::sync::Notify;
 use self::common::{Message, TestCluster, UsersClient};
 
 async fn run(cluster: &TestCluster, args: &[&str]) -> Output {
-    let mut command = cluster.nebula();
+    output(cluster.nebula(), args).await
+}
+
+async fn output(mut command: Command, args: &[&str]) -> Output {
     command.args(args);
     tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
+}
+
+#[track_caller]
+fn assert_says(output: &Output, status: i32, expected: &str) {
+    assert_eq!(output.status.code(), Some(status), "{output:?}");
+    let says = [&output.stdout, &output.stderr].iter().any(|out| text(out).contains(expected));
+    assert!(says, "{expected} is not in {output:?}");
 }
 
 fn text(bytes: &[u8]) -> &str {
@@ -34,7 +50,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
     let lock = cluster.node.lock("mail").await.unwrap();
 
     let cases = [
-        (&["nodes", "--table"][..], "db-1   up     db", 0),
+        (&["nodes", "--table"][..], "db-1   up     127.0.0.1:", 0),
         (&["nodes"], "\"tags\":[\"db\"]", 0),
         (&["services", "--table"], "Users    1.2.0    4        db-1", 0),
         (&["routes", "--table"], "Users.find", 0),
@@ -42,7 +58,13 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["describe", "Users", "--table"], "  // Finds one.\n  find(id: u64) -> Option<User>", 0),
         (&["why", "Users.find"], r#""can_be_asked":["db-1"]"#, 0),
         (&["why", "Users.find", "--table"], "db-1", 0),
-        (&["why", "Users.fnd", "--table"], "but these: find rename names hang", 4),
+        (&["why", "Users.fnd", "--table"], "but these: find, rename, names, hang", 4),
+        (&["why", "Nope.x"], "Nope", 4),
+        (&["nodes", "--realm", "no realm"], "realm", 2),
+        (&["nodes", "--seed", "http://db-1"], "is not a seed", 2),
+        (&["voters", "--table"], "db-1   leads", 0),
+        (&["history", "web-1", "--table"], "came", 0),
+        (&["--help"], "MACULA_COOKIE", 0),
         (&["why", "User.find", "--table"], "did you mean `Users`?", 4),
         (&["call", "Users.find", "id=1"], r#"{"id":1,"name":"Ada\u001b[2J\u202e"}"#, 0),
         (&["call", "Users.find", "2"], "null", 0),
@@ -61,7 +83,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["doctor"], "the clocks of all nodes agree", 0),
         (&["gateway"], "--expose Users.find", 2),
         (&["gateway", "--expose", "Users.find", "--listen", "0.0.0.0:0"], "--public", 2),
-        (&["completions", "bash"], "complete -F _nebula", 0),
+        (&["completions", "bash"], "NEBULA_COMPLETE", 0),
     ];
     for (args, expected, status) in cases {
         let output = run(&cluster, args).await;

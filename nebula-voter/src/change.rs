@@ -76,6 +76,10 @@ impl VoterEngine {
         }
         let added: Voters =
             new.clone().into_iter().filter(|(id, _)| !now.contains_key(id)).collect();
+        let expelled = self.state.borrow().table.expelled().to_vec();
+        if let Some((_, name)) = added.iter().find(|(id, _)| expelled.contains(id)) {
+            return Err(failed(format!("{name} was given up: start it with an empty directory")));
+        }
         let places = listed_voters(&self.node);
         let is_old = |id: &u64| !places.get(id).is_some_and(knows_new_commands);
         if self.state.borrow().table.has_new_commands()

@@ -50,7 +50,8 @@ impl VoterEngine {
     /// Whether this voter would elect another one whose log ends with this entry.
     pub(crate) fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {
         let own = self.raft.data_metrics().borrow().last_log;
-        !self.hears_leader() && (own <= last_entry || cfg!(mutant = "shorter_log_stands"))
+        let may_vote = self.failure.get().is_none() && !self.hears_leader();
+        may_vote && (own <= last_entry || cfg!(mutant = "shorter_log_stands"))
     }
 
     /// Stands for election while this voter hears no leader, and a majority would elect it.

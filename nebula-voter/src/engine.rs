@@ -1,7 +1,7 @@
 //! The agreement of a voter: [`VoterEngine`].
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nebula::Node;
 pub(crate) use nebula::lock::contract::time_of_day;
@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::directory::{knows_new_commands, listed_voters};
 use crate::elections::LastLeaderContact;
-use crate::exchange::VoterInfo;
+use crate::exchange::{DiskUsage, VoterHealth, VoterInfo};
 use crate::leading::Role;
 use crate::session_times::SessionTimes;
-use crate::store::{AgreedState, VoterTypes};
+use crate::store::{AgreedState, LogView, VoterTypes};
 use crate::table::{Command, LeaderId, LockTable, Outcome};
 use crate::waiters::LockWaiters;
 use crate::writer::UnsyncedEntries;
@@ -34,6 +34,7 @@ pub(crate) struct VoterEngine {
     pub(crate) id: u64,
     pub(crate) raft: Raft<VoterTypes>,
     pub(crate) state: Arc<watch::Sender<AgreedState>>,
+    pub(crate) log: LogView,
     pub(crate) waiters: Arc<LockWaiters>,
     pub(crate) node: Node,
     pub(crate) contact: LastLeaderContact,
@@ -48,6 +49,11 @@ pub(crate) struct VoterEngine {
     reads: mpsc::Sender<oneshot::Sender<()>>,
     /// What keeps this voter from granting locks, besides missing voters.
     pub(crate) obstacle: watch::Sender<Option<String>>,
+    /// Why this voter has stopped voting while its node goes on.
+    pub(crate) failure: OnceLock<String>,
+    /// The same of the other voters, by their ids.
+    pub(crate) failures: watch::Sender<BTreeMap<u64, String>>,
+    pub(crate) disk: watch::Sender<DiskUsage>,
     pub(crate) began: Instant,
     pub(crate) times: Mutex<SessionTimes>,
     /// What another voter has told of the last change of the voters.
@@ -65,7 +71,7 @@ pub(crate) struct EngineQueues {
 impl VoterEngine {
     pub(crate) fn new(
         id: u64,
-        raft: Raft<VoterTypes>,
+        (raft, log): (Raft<VoterTypes>, LogView),
         state: Arc<watch::Sender<AgreedState>>,
         waiters: Arc<LockWaiters>,
         unsynced: Arc<UnsyncedEntries>,
@@ -77,6 +83,7 @@ impl VoterEngine {
             id,
             raft,
             state,
+            log,
             waiters,
             node: node.clone(),
             contact: LastLeaderContact::default(),
@@ -87,6 +94,9 @@ impl VoterEngine {
             changing: tokio::sync::Mutex::default(),
             reads,
             obstacle: watch::Sender::default(),
+            failure: OnceLock::new(),
+            failures: watch::Sender::default(),
+            disk: watch::Sender::default(),
             began: Instant::now(),
             times: Mutex::default(),
             last_change: Mutex::default(),
@@ -241,31 +251,61 @@ impl VoterEngine {
 
     /// What it knows of itself, but for the names that it was started with.
     pub(crate) fn describe(&self) -> VoterInfo {
-        let (began, agreed) = {
+        let (began, expelled, agreed) = {
             let state = self.state.borrow();
-            (state.table.began(), *state.membership.log_id())
+            (state.table.began(), state.table.expelled().to_vec(), *state.membership.log_id())
         };
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let changed = agreed.filter(|agreed| Some(*agreed) == *membership.log_id());
         let changed = changed.map_or(0, |entry| entry.index);
-        VoterInfo { id: self.id, among: Vec::new(), voters: names(&membership), began, changed }
+        let (among, voters, health) = (Vec::new(), names(&membership), Some(self.health()));
+        VoterInfo { id: self.id, among, voters, began, changed, expelled, health }
     }
 
-    /// Names the voters that this one does not see.
+    pub(crate) fn health(&self) -> VoterHealth {
+        let last_entry = self.raft.data_metrics().borrow().last_log;
+        let (role, obstacle) = (self.role.borrow().clone(), self.obstacle.borrow().clone());
+        VoterHealth {
+            leads: matches!(role, Role::Leads(_)) && obstacle.is_none(),
+            follows: matches!(role, Role::Follows(_)) && self.hears_leader(),
+            has_stopped: self.failure.get().is_some(),
+            problem: self.failure.get().cloned().or(obstacle),
+            last_entry: last_entry.map_or((0, 0), |entry| (entry.leader_id.term, entry.index)),
+            disk: *self.disk.borrow(),
+        }
+    }
+
+    /// Those of these voters that do not vote, by name. Those that have stopped have a reason, and the others are not seen.
+    pub(crate) fn absent_voters<'v>(
+        &self,
+        voters: &'v BTreeMap<u64, String>,
+    ) -> BTreeMap<&'v str, Option<String>> {
+        let (listed, mut failures) = (listed_voters(&self.node), self.failures.borrow().clone());
+        failures.extend(self.failure.get().map(|reason| (self.id, reason.clone())));
+        let absent = voters.iter().filter_map(|(id, name)| match listed.contains_key(id) {
+            true => Some((name.as_str(), Some(failures.remove(id)?))),
+            false => Some((name.as_str(), None)),
+        });
+        absent.collect()
+    }
+
+    /// Names the voters that do not vote.
     fn missing_voters(&self) -> String {
-        let (voters, listed) = (self.voters(), listed_voters(&self.node));
-        let missing = voters.iter().filter(|(id, _)| !listed.contains_key(id));
-        let missing: BTreeSet<_> = missing.map(|(_, name)| name.as_str()).collect();
-        let needed = voters.len() / 2 + 1;
-        if voters.len() - missing.len() >= needed {
+        let voters = self.voters();
+        let (absent, needed) = (self.absent_voters(&voters), voters.len() / 2 + 1);
+        if voters.len() - absent.len() >= needed {
             return "they are choosing a leader".to_owned();
         }
-        format!(
-            "{needed} of {} voters must reach each other, and {} does not reach {}",
-            voters.len(),
-            self.node.name(),
-            Vec::from_iter(missing).join(", ")
-        )
+        let mut text = format!("{needed} of {} voters must reach each other", voters.len());
+        let unseen = absent.iter().filter(|(_, reason)| reason.is_none()).map(|(name, _)| *name);
+        let unseen = Vec::from_iter(unseen).join(", ");
+        if !unseen.is_empty() {
+            text += &format!(", and {} does not reach {unseen}", self.node.name());
+        }
+        for (name, reason) in absent {
+            text.extend(reason.map(|reason| format!("; {name} does not vote: {reason}")));
+        }
+        text
     }
 
     /// Writes commands to the log. Those that come while an entry is being written share the next one.

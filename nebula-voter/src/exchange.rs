@@ -1,6 +1,6 @@
 //! How voters talk to each other: the service [`VoterExchange`], and the network of `openraft` on top of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -54,10 +54,15 @@ pub(crate) trait VoterExchange {
     /// Changes the voters. Only the one that leads can do this.
     #[api(timeout = "60s")]
     async fn change(&self, change: VoterChange) -> Result<(), ChangeRefused>;
+
+    /// Makes the voters with these ids the only ones: see [`recovery`](crate::recovery). Voters of the release `88b674cd`
+    /// do not know this method.
+    #[api(timeout = "30s")]
+    async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused>;
 }
 
 /// What a voter knows of itself.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct VoterInfo {
     pub(crate) id: u64,
     /// The names that it was started with.
@@ -67,9 +72,42 @@ pub(crate) struct VoterInfo {
     /// The number above which the tokens of these voters have begun, or 0 if it does not know yet.
     pub(crate) began: u64,
     /// The number of the log entry since which these are the voters, or 0 if that is not agreed on yet. Voters of older
-    /// releases do not say it.
+    /// releases say neither this nor what follows.
     #[serde(default)]
     pub(crate) changed: u64,
+    /// The ids of the voters that were given up in a [recovery](crate::recovery).
+    #[serde(default)]
+    pub(crate) expelled: Vec<u64>,
+    #[serde(default)]
+    pub(crate) health: Option<VoterHealth>,
+}
+
+impl VoterInfo {
+    /// The term and the number of the last entry of its log.
+    pub(crate) fn last_entry(&self) -> Option<(u64, u64)> {
+        Some(self.health.as_ref()?.last_entry)
+    }
+}
+
+/// How a voter is.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct VoterHealth {
+    pub(crate) leads: bool,
+    /// Whether it has heard another voter lead a moment ago.
+    pub(crate) follows: bool,
+    pub(crate) has_stopped: bool,
+    /// Why it has stopped, or what keeps it from granting locks.
+    pub(crate) problem: Option<String>,
+    /// The term and the number of the last entry of its log.
+    pub(crate) last_entry: (u64, u64),
+    pub(crate) disk: DiskUsage,
+}
+
+/// The size of a voter's file and the room beside it, in bytes.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct DiskUsage {
+    pub(crate) file_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
 }
 
 /// Other voters than now, by the names of their nodes.
@@ -120,7 +158,16 @@ fn is_successor(raft: &Raft<VoterTypes>, vote: &Vote<u64>) -> bool {
 /// Passes a message of another voter to `openraft`. `None` if it cannot be read, or this voter has stopped.
 pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Bytes> {
     let VoterEngine { raft, contact, .. } = engine;
-    let answer = match postcard::from_bytes(message).ok()? {
+    let request = postcard::from_bytes(message).ok()?;
+    let (RaftRequest::Append(AppendEntriesRequest { vote, .. })
+    | RaftRequest::Vote(VoteRequest { vote, .. })
+    | RaftRequest::Snapshot(vote, ..)) = &request;
+    let is_expelled = engine.state.borrow().table.expelled().contains(&vote.leader_id.node_id);
+    // After a failure, `openraft` would log an error for each message.
+    if is_expelled && !cfg!(mutant = "expelled_voter_is_heard") || engine.failure.get().is_some() {
+        return None;
+    }
+    let answer = match request {
         RaftRequest::Append(request) => {
             // A leader knows all that was agreed on once an entry of its own term is.
             let (term, now) = (request.vote.leader_id.term, Instant::now());

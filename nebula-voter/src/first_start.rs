@@ -26,25 +26,38 @@ const LOG_AFTER: Duration = Duration::from_secs(5);
 pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Vec<String>) {
     let client = VoterExchangeClient::new(&node);
     let began = Instant::now();
-    let (mut logged, mut has_compared) = (None, false);
+    let (mut logged, mut has_compared, mut is_expelled) = (None, false, false);
+    let mut listed = node.watch_nodes_serving(SERVICE);
     // The others are not known before that, if there are any.
     let _ = timeout(JOIN_TIMEOUT, joined(&node)).await;
-    while !engine.stopped.is_cancelled() {
+    while !engine.stopped.is_cancelled() && engine.failure.get().is_none() {
         let Ok(has_begun) = engine.raft.is_initialized().await else { return };
         let others = describe_others(&node, &client, &among).await;
-        others.values().flatten().flatten().for_each(|info| engine.learn_voters(info));
+        let infos = others.values().flatten().flatten();
+        infos.clone().for_each(|info| engine.learn_voters(info));
+        is_expelled |= infos.clone().any(|info| info.expelled.contains(&engine.id));
+        let failures = infos.filter_map(|info| {
+            let health = info.health.as_ref().filter(|health| health.has_stopped)?;
+            Some((info.id, health.problem.clone()?))
+        });
+        engine.failures.send_replace(failures.collect());
         let own = VoterInfo { among: among.clone(), voters: engine.voters(), ..engine.describe() };
         if has_begun && !has_compared {
             has_compared = true;
             let names = names(&own);
             if names != among.join(", ") {
                 tracing::warn!(
-                    "the voters are {names}, and `.among(..)` names {}: `set_voters` changes them",
+                    "the voters are {names}, and `.among(..)` names {}: `nebula voters` or `set_voters` changes them",
                     among.join(", ")
                 );
             }
         }
         let obstacle = match has_begun {
+            true if is_expelled => Some(format!(
+                "the others have gone on without {0}: stop it, delete its directory, start it, and run \
+                 `nebula voters add {0}`",
+                node.name()
+            )),
             true => older_group(&own, &others),
             false => match next_step(node.name(), &own, &others) {
                 Ok(voters) => {
@@ -62,10 +75,15 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
             }
             logged.clone_from(&obstacle);
         }
-        engine
-            .obstacle
-            .send_if_modified(|old| std::mem::replace(old, obstacle.clone()) != obstacle);
-        sleep(if has_begun { WATCH_PERIOD } else { START_PERIOD }).await;
+        if engine.failure.get().is_none() {
+            let replace = |old: &mut _| std::mem::replace(old, obstacle.clone()) != obstacle;
+            engine.obstacle.send_if_modified(replace);
+        }
+        tokio::select! {
+            () = sleep(if has_begun { WATCH_PERIOD } else { START_PERIOD }) => {}
+            // A voter that appears may be of another group.
+            Some(_) = listed.changed(), if has_begun => {}
+        }
     }
 }
 
@@ -96,11 +114,14 @@ async fn describe_others(
 fn older_group(own: &VoterInfo, others: &FoundVoters) -> Option<String> {
     let infos = others.values().flatten().flatten();
     let older = infos
-        .filter(|info| own.began > info.began && info.began > 0)
+        // After a recovery, those that go on get the earlier beginning with the log.
+        .filter(|info| {
+            own.began > info.began && info.began > 0 && !info.voters.contains_key(&own.id)
+        })
         .min_by_key(|info| info.began)?;
     Some(format!(
         "the cluster has other voters, which are older: {}. Stop this one, \
-         delete its directory, and add it by `set_voters`",
+         delete its directory, and add it by `nebula voters add` or `set_voters`",
         names(older)
     ))
 }
@@ -124,9 +145,13 @@ fn next_step(
         return Err(match info.voters.get(&own.id) {
             Some(_) => format!("{name} waits for the log of the other voters"),
             None => format!(
-                "{name} is no voter yet, because its directory is new and the voters {} exist already: call \
-                 `set_voters` on one of them, with the names of all that shall vote",
-                names(info)
+                "{name} is no voter yet, because its directory is new and the voters {} exist already: run \
+                 `nebula voters {}`, or call `set_voters` on one of them",
+                names(info),
+                match info.voters.values().any(|voter| voter == name) {
+                    true => format!("replace {name} {name}"),
+                    false => format!("add {name}"),
+                }
             ),
         });
     }
@@ -172,7 +197,7 @@ mod tests {
     fn info(id: u64, among: &[&str], voters: &[(u64, &str)]) -> VoterInfo {
         let among = among.iter().map(ToString::to_string).collect();
         let voters = voters.iter().map(|(id, name)| (*id, name.to_string())).collect();
-        VoterInfo { id, among, voters, began: 0, changed: 0 }
+        VoterInfo { id, among, voters, began: 0, changed: 0, expelled: Vec::new(), health: None }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::engine::{VoterEngine, time_of_day};
 use crate::table::{Command, LeaderId};
+use crate::writer::DISK_FULL;
 
 /// After this time, a leader writes the first command that `88b674cd` does not know. Voters of that release cannot be
 /// added afterwards, and one may be starting beside the first voter.
@@ -70,11 +71,13 @@ impl VoterEngine {
             let state = self.raft.metrics().borrow().running_state.clone();
             if has_stopped || state.is_err() {
                 // For example, its disk is full. Nobody knows then what it has promised.
-                let error = state.err().map_or_else(String::new, |error| format!(": {error}"));
+                let error = state.err().map_or_else(String::new, |error| error.to_string());
                 let name = self.node.name();
-                tracing::error!("{name} has stopped voting{error}");
-                let reason = format!("{name} has stopped voting, and its log has the reason");
-                self.obstacle.send_replace(Some(reason));
+                tracing::error!("{name} has stopped voting: {error}");
+                let reason = if error.contains(DISK_FULL) { DISK_FULL } else { &error };
+                self.obstacle.send_replace(Some(format!("{name} has stopped voting: {reason}")));
+                // Only this task sets it, and ends now.
+                let _ = self.failure.set(reason.to_owned());
                 return;
             }
         }

@@ -35,24 +35,30 @@ mod handover;
 mod journal;
 mod leading;
 mod locks;
+mod monitor;
 #[cfg(test)]
 mod power_loss;
 mod readiness;
+mod recovery;
 #[cfg(test)]
 mod restarts;
 mod running;
 mod runs;
 mod runtime;
 mod session_times;
+mod status;
 mod store;
 mod table;
 mod voter;
+mod voters;
 mod waiters;
 mod writer;
 
 pub use error::VoterError;
 pub use running::RunningVoter;
+pub use status::{VoterState, VoterStatus};
 pub use voter::Voter;
+pub use voters::Voters;
 
 /// Tests the code in the guide.
 #[cfg(doctest)]

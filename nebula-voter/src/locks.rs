@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use nebula::Context;
 use nebula::lock::contract::{
-    Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_WAIT, NotLeading,
-    SessionId,
+    Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_WAIT, NAME_HEADER,
+    NotLeading, SessionId,
 };
 use tokio::time::{Instant, timeout};
 
@@ -13,6 +13,9 @@ use crate::engine::{VoterEngine, time_of_day};
 use crate::runs::KeptRun;
 use crate::table::{Command, LockTable, Outcome};
 use crate::waiters::WaitFor;
+
+/// The longest name of a node, in bytes.
+const MAX_NODE_NAME_BYTES: usize = 255;
 
 /// The service of a voter.
 pub(crate) struct VoterLocks(pub(crate) Arc<VoterEngine>);
@@ -40,7 +43,9 @@ impl VoterLocks {
 
 impl LockVoters for VoterLocks {
     async fn open(&self, cx: &Context, session: SessionId) -> Result<bool, NotLeading> {
-        let node = cx.caller().map(|caller| caller.name.to_string()).unwrap_or_default();
+        let known = cx.caller().map(|caller| &*caller.name).filter(|name| !name.is_empty());
+        let name = known.or_else(|| cx.header(NAME_HEADER)).unwrap_or_default();
+        let node = name[..name.floor_char_boundary(MAX_NODE_NAME_BYTES)].to_owned();
         let outcome = self.0.apply(Command::Open { session, node }).await?;
         Ok(outcome == Outcome::Done)
     }

@@ -5,19 +5,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::{CallError, Executed, Node};
+use nebula::Node;
 use tokio::time::{Instant, sleep};
 
-use crate::VoterError;
 use crate::engine::VoterEngine;
-use crate::exchange::{ChangeRefused, REFUSAL_TIME, SERVICE, VoterChange, VoterExchangeClient};
+use crate::exchange::VoterChange;
 use crate::voter::check_names;
+use crate::{VoterError, Voters};
 
 /// The pause before the state of the voters is looked at again.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a change of the voters looks for the voter that leads, and how long it may take with all its attempts.
-const FIND_LEADER: Duration = Duration::from_secs(10);
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A voter that runs on a node of this process. Dropping this does not stop it: it runs until its node stops.
 #[derive(Clone)]
@@ -111,46 +108,11 @@ impl RunningVoter {
     }
 
     async fn change(&self, change: VoterChange) -> Result<(), VoterError> {
-        let client = VoterExchangeClient::new(&self.node);
-        let until = Instant::now() + CHANGE_TIMEOUT;
-        let (mut without_leader, mut reason) = (Instant::now(), "no voter leads".to_owned());
-        let mut may_have_run = false;
-        while without_leader.elapsed() < FIND_LEADER && Instant::now() < until {
-            // One of them leads. The others do nothing.
-            for voter in self.node.instances(SERVICE) {
-                let asked = Instant::now();
-                let left = until.saturating_duration_since(asked);
-                match client.change(change.clone()).to(voter.node).no_wait().timeout(left).await {
-                    Ok(()) => {
-                        // This voter may be removed now.
-                        if let Ok(info) = client.describe().to(voter.node).no_wait().await {
-                            self.engine.learn_voters(&info);
-                        }
-                        return Ok(());
-                    }
-                    Err(CallError::App(ChangeRefused::NotLeading)) => {
-                        if asked.elapsed() >= REFUSAL_TIME {
-                            (without_leader, may_have_run) = (Instant::now(), true);
-                        }
-                    }
-                    Err(CallError::App(refused)) => {
-                        return Err(VoterError::NotChanged(refused.to_string()));
-                    }
-                    Err(error) => {
-                        if error.executed() != Executed::No {
-                            // It may have led until now, and the others need a while to choose another one.
-                            (without_leader, may_have_run) = (Instant::now(), true);
-                        }
-                        reason = error.to_string();
-                    }
-                }
-            }
-            sleep(PAUSE).await;
+        // This voter may be removed now.
+        if let Some(info) = Voters::of(&self.node).change(change).await? {
+            self.engine.learn_voters(&info);
         }
-        Err(match may_have_run {
-            true => VoterError::Unconfirmed(reason),
-            false => VoterError::NotChanged(reason),
-        })
+        Ok(())
     }
 }
 

@@ -161,6 +161,37 @@ fn stores(
     (log, TableStore { state, waiters: Arc::default(), snapshot, unsynced, disk })
 }
 
+/// Reads the log of a voter. Unlike the store, it does not keep the file open.
+#[derive(Debug)]
+pub(crate) struct LogView(Arc<Mutex<LogMemory>>);
+
+impl VoterLogStore {
+    pub(crate) fn view(&self) -> LogView {
+        LogView(Arc::clone(&self.memory))
+    }
+}
+
+impl LogView {
+    /// The table as it would be if the whole log were agreed on.
+    pub(crate) fn whole_table(&self, state: &AgreedState) -> LockTable {
+        let (mut table, next) =
+            (state.table.clone(), state.applied.map_or(0, |last| last.index + 1));
+        for (_, Entry { log_id, payload }) in lock(&self.0).entries.range(next..) {
+            if let EntryPayload::Normal(commands) = payload {
+                for command in commands {
+                    table.apply(leader_of(log_id), command, &mut Vec::new());
+                }
+            }
+        }
+        table
+    }
+}
+
+/// Who has written an entry.
+fn leader_of(entry: &LogId<u64>) -> LeaderId {
+    LeaderId { term: entry.leader_id.term, voter: entry.leader_id.node_id }
+}
+
 impl LogMemory {
     fn last(&self) -> Option<LogId<u64>> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
@@ -305,8 +336,7 @@ impl RaftStateMachine<VoterTypes> for TableStore {
         self.state.send_modify(|state| {
             for Entry { log_id, payload } in entries {
                 state.applied = Some(log_id);
-                let leader =
-                    LeaderId { term: log_id.leader_id.term, voter: log_id.leader_id.node_id };
+                let leader = leader_of(&log_id);
                 let outcomes = match payload {
                     EntryPayload::Normal(commands) => {
                         let AgreedState { table, run_times, .. } = state;

@@ -151,6 +151,9 @@ pub(crate) struct LockTable {
     /// The last runs of jobs.
     #[serde(deserialize_with = "missing_in_old_tables")]
     runs: BTreeMap<String, KeptRun>,
+    /// The ids of the voters that were given up in a [recovery](crate::recovery).
+    #[serde(deserialize_with = "missing_in_old_tables")]
+    expelled: Vec<u64>,
 }
 
 /// Reads a field that older releases do not write. Only the last fields can be such ones. Older releases ignore them.
@@ -200,6 +203,28 @@ impl LockTable {
             }
         }
         Outcome::Done
+    }
+
+    /// Goes on without these voters. They may know of locks and tokens that this table lacks, so all locks are free, and
+    /// later tokens are greater than `now`.
+    pub(crate) fn expel(&mut self, voters: impl Iterator<Item = u64>, now: u64) {
+        self.expelled.extend(voters);
+        self.sessions.clear();
+        self.locks.clear();
+        self.token = self.token.max(now);
+        // Voters of all releases stop when they meet a group that began earlier.
+        self.began = self.began.saturating_sub(1);
+    }
+
+    /// The ids of the voters that were given up.
+    pub(crate) fn expelled(&self) -> &[u64] {
+        &self.expelled
+    }
+
+    /// The number of locks that are held, and of claims that wait.
+    #[allow(dead_code, reason = "only the feature `metrics` uses it")]
+    pub(crate) fn counts(&self) -> (usize, usize) {
+        (self.locks.len(), self.locks.values().map(|lock| lock.waiting.len()).sum())
     }
 
     /// The last run of a job.

@@ -1,5 +1,6 @@
 //! Starts a voter on a node: [`Voter`].
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo
 use crate::first_start::watch_others;
 use crate::journal::Journal;
 use crate::locks::VoterLocks;
+use crate::monitor::monitor;
 use crate::readiness::announce;
 use crate::store::{self, TableStore, VoterLogStore};
 use crate::writer::JournalWriter;
@@ -83,7 +85,7 @@ impl Voter {
     /// Names the nodes that vote, this one included. All of them must be started with the same names. Without it,
     /// this node votes alone.
     ///
-    /// The names matter at the first start only. Later, [`RunningVoter::replace`] changes the voters. A new voter for
+    /// The names matter at the first start only. Later, [`Voters`](crate::Voters) changes the voters. A new voter for
     /// that is started with the names that the voters will have.
     pub fn among(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.among = Some(nodes.into_iter().map(Into::into).collect());
@@ -105,6 +107,10 @@ impl Voter {
         let is_old = matches!(self.storage, Storage::Simulated { is_old: true, .. });
         #[cfg(not(test))]
         let is_old = false;
+        let file = match &self.storage {
+            Storage::Directory(dir) => Some(dir.join(FILE)),
+            _ => None,
+        };
         let (id, log, table) = match self.storage {
             Storage::Directory(dir) => open(dir, new_id).await?,
             Storage::Memory => {
@@ -115,14 +121,14 @@ impl Voter {
             Storage::Simulated { disk, .. } => crate::power_loss::open(disk, new_id),
         };
         let (state, waiters) = (Arc::clone(&table.state), Arc::clone(&table.waiters));
-        let unsynced = Arc::clone(&log.unsynced);
+        let (unsynced, view) = (Arc::clone(&log.unsynced), log.view());
         let network = VoterNetwork::new(node, Arc::clone(&unsynced));
         let raft = Raft::new(id, Arc::new(self.config), network, log, table);
         let raft = raft
             .with_subscriber(NoSubscriber::new())
             .await
             .map_err(|error| VoterError::Service(error.to_string()))?;
-        let (engine, queues) = VoterEngine::new(id, raft, state, waiters, unsynced, node);
+        let (engine, queues) = VoterEngine::new(id, (raft, view), state, waiters, unsynced, node);
         let exchange = VoterService { engine: Arc::clone(&engine), among: among.clone() };
         let exchange = directory::metadata(id)
             .into_iter()
@@ -133,6 +139,7 @@ impl Voter {
         node.runtime().spawn(Arc::clone(&engine).run(queues));
         node.runtime().spawn(stop_after(exchange, Arc::clone(&engine)));
         node.runtime().spawn(watch_others(Arc::clone(&engine), node.clone(), among));
+        node.runtime().spawn(monitor(Arc::clone(&engine), file));
         Service::new(VoterLocks(Arc::clone(&engine))).start_on(node).await?;
         announce(&engine, node).await?;
         Ok(RunningVoter::new(engine, node))
@@ -236,6 +243,10 @@ impl VoterExchange for VoterService {
 
     async fn change(&self, change: VoterChange) -> Result<(), ChangeRefused> {
         change_voters(&self.engine, change).await
+    }
+
+    async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused> {
+        self.engine.recover(&kept).await
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use openraft::LogId;
@@ -19,6 +19,8 @@ use crate::journal::{Change, Journal};
 const SLOW_WRITE_TIME: Duration = Duration::from_millis(250);
 /// A disk that has not written an entry after this time hangs.
 const MAX_WRITE_TIME: Duration = Duration::from_secs(1);
+/// What the error of a write begins with if there is no room.
+pub(crate) const DISK_FULL: &str = "its disk is full";
 /// The number of writes that share a sync.
 const MAX_WRITES: usize = 256;
 
@@ -123,7 +125,12 @@ impl<D: Disk> JournalWriteQueue<D> {
             callbacks.push(call);
         }
         if self.failed.is_none() {
-            self.failed = self.journal.write(changes).err().map(|error| error.to_string());
+            self.failed = self.journal.write(changes).err().map(|error| match error.kind() {
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                    format!("{DISK_FULL}: {error}")
+                }
+                _ => error.to_string(),
+            });
         }
         for call in callbacks {
             call(self.failed.clone().map_or(Ok(()), |error| Err(io::Error::other(error))));

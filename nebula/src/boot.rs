@@ -3,8 +3,9 @@
 //! Promise: a build never runs silently as a node whose services it leaves out.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::BTreeSet;
 use std::fmt;
+
+use macula::sorted::SortedSet;
 
 use crate::cluster::selector::short_name;
 
@@ -81,7 +82,7 @@ pub(crate) fn boot(
     let Some(roles) = roles.filter(|roles| !roles.is_whole()) else {
         return NodeStartDecision::Serve;
     };
-    let own: BTreeSet<&str> = tags.iter().map(String::as_str).chain([short_name(name)]).collect();
+    let own: SortedSet<&str> = tags.iter().map(String::as_str).chain([short_name(name)]).collect();
     let missing: Vec<_> = roles.left_out().filter(|role| own.contains(role)).collect();
     let fits = roles.carried().any(|role| own.contains(role));
     // A node without any role, such as a client or a job, needs a build without any role.

@@ -9,6 +9,7 @@ mod gauges;
 mod inspect;
 mod instances;
 mod lock;
+mod monitor;
 mod routes;
 mod services;
 mod shared;
@@ -29,6 +30,7 @@ use crate::client::cast::counts::CastCounts;
 use crate::client::runtime::CallingNodeState;
 use crate::cluster::Nodes;
 use crate::cluster::live::ClusterStateCache;
+use crate::diagnostics::NodeHistory;
 use crate::node::builder::NodeBuilder;
 use crate::registry::Registry;
 use crate::service::contracts::ContractRegistry;
@@ -55,6 +57,7 @@ pub(crate) struct SharedNodeState {
     pub(crate) generic: bool,
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
+    history: Arc<NodeHistory>,
     signals: signal::ReceivedSignals,
 }
 

@@ -4,6 +4,7 @@
 mod introspect {
     pub(crate) mod calls;
     mod diagnostics;
+    mod history;
     pub(crate) mod info;
     pub(crate) mod routes;
     pub(crate) mod site;

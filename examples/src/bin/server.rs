@@ -6,12 +6,22 @@
 //! | `HOSTNAME` | name of the node; containers have it | `server` |
 //! | `NODE__LISTEN`, `NODE__REALM`, … | [settings](../../../docs/guide/configuration.md#environment-variables) of the node | |
 //! | `MACULA_COOKIE`, `MACULA_SEEDS` | the cookie, and nodes to join by | |
-//! | `PROBES` | address for `/live` and `/ready` | `127.0.0.1:8081` |
+//! | `PROBES` | address for `/live`, `/ready` and `/metrics` | `127.0.0.1:8081` |
+//! | `VOTERS` | names of the nodes that vote on locks, this one among them, separated by commas | it does not vote |
+//! | `VOTES` | directory of the voter | `votes` |
 //! | `RUST_LOG` | what is logged | `info` |
 
 use std::env;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
+use axum::routing::get;
+use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
+use nebula::Service;
+use nebula::intercept::ClientMetrics;
+use nebula::plugins::Metrics;
 use nebula::prelude::*;
+use nebula_voter::Voter;
 use tokio::net::TcpListener;
 use tracing_subscriber::EnvFilter;
 
@@ -37,13 +47,48 @@ async fn main() -> nebula::Result<()> {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt().with_env_filter(filter).init();
     let name = env::var("HOSTNAME").unwrap_or_else(|_| "server".to_owned());
-    let probes = env::var("PROBES").unwrap_or_else(|_| "127.0.0.1:8081".to_owned());
     // A port that is taken is known before the node joins.
-    let probes = TcpListener::bind(&probes).await?;
+    let probes =
+        listen(&env::var("PROBES").unwrap_or_else(|_| "127.0.0.1:8081".to_owned())).await?;
+    // Nodes and services register their metrics when they start.
+    let metrics = record_metrics().map_err(std::io::Error::other)?;
 
-    let service = English(name.clone());
-    let node = Node::builder(name).config_env("NODE").serve(service).start().await?;
-    let router = nebula_gateway::probes(&node);
+    let service = Service::new(English(name.clone())).plugin(Metrics::new());
+    let node = Node::builder(name).config_env("NODE").intercept(ClientMetrics::new());
+    let node = node.start().await?;
+    service.start_on(&node).await?;
+    if let Some(voters) = env::var("VOTERS").ok().filter(|names| !names.trim().is_empty()) {
+        let voter = Voter::new(env::var_os("VOTES").unwrap_or_else(|| "votes".into()));
+        voter.among(voters.split(',').map(str::trim)).start_on(&node).await?;
+    }
+    let router =
+        nebula_gateway::probes(&node).route("/metrics", get(async move || metrics.render()));
     tokio::spawn(async move { axum::serve(probes, router).await });
     node.run_until_signal().await
+}
+
+/// Like a node, takes `[::]` for `0.0.0.0` on a kernel without IPv6.
+async fn listen(addr: &str) -> std::io::Result<TcpListener> {
+    let listener = TcpListener::bind(addr).await;
+    match addr.parse() {
+        Ok(SocketAddr::V6(any)) if listener.is_err() && any.ip().is_unspecified() => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, any.port())).await
+        }
+        _ => listener,
+    }
+}
+
+fn record_metrics() -> Result<PrometheusHandle, BuildError> {
+    // Without buckets a histogram is exported as quantiles, which cannot be added up over nodes.
+    let seconds = [0.0001, 0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 1.0, 10.0];
+    let metrics = PrometheusBuilder::new().set_buckets(&seconds)?.install_recorder()?;
+    // Times pile up until somebody sorts them into the buckets.
+    let upkeep = metrics.clone();
+    tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            upkeep.run_upkeep();
+        }
+    });
+    Ok(metrics)
 }

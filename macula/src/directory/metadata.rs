@@ -1,7 +1,6 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::de::{Error as _, MapAccess, Visitor};
@@ -9,6 +8,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::record::MAX_METADATA;
+use crate::sorted::SortedMap;
 
 /// Information about a service from its operator, as pairs of key and value: `zone`, `eu-1`.
 ///
@@ -73,7 +73,7 @@ impl MetadataBuilder {
 impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Metadata {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(pairs: I) -> Self {
         let pairs: Vec<(K, V)> = pairs.into_iter().collect();
-        let by_key: BTreeMap<&str, &str> =
+        let by_key: SortedMap<&str, &str> =
             pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())).collect();
         let mut making = MetadataBuilder::default();
         for (key, value) in by_key {
@@ -140,6 +140,8 @@ impl<'de> Visitor<'de> for MetadataVisitor {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::record::{NodeRecord, NodeStatus};
 use crate::identity::NodeId;
+use crate::sorted::SortedMap;
 
 /// A snapshot of the cluster as one node knows it: the live members and their records.
 ///
@@ -15,7 +16,7 @@ use crate::identity::NodeId;
 pub struct View {
     nodes: Vec<NodeView>,
     /// The providers of each method. A list is shared until a record of one of its nodes changes.
-    providers: BTreeMap<u64, Arc<[Provider]>>,
+    providers: SortedMap<u64, Arc<[Provider]>>,
     /// The number of live nodes whose records have not arrived.
     lacking: usize,
 }
@@ -47,7 +48,7 @@ impl View {
     /// Returns a new view with these changes. It copies the list of nodes, and the lists of those
     /// methods that the changed nodes serve or served. All other lists are shared.
     pub fn after(&self, changes: Changes) -> Self {
-        let mut touched: BTreeMap<u64, Vec<Provider>> = BTreeMap::new();
+        let mut touched: SortedMap<u64, Vec<Provider>> = SortedMap::new();
         for (id, after) in &changes {
             let before = self.node(id);
             let record = |node: &NodeView| node.record.clone();

@@ -209,13 +209,18 @@ impl fmt::Debug for Cookie {
     }
 }
 
-/// Returns the directory for the files of this user's nodes: `$MACULA_CONFIG_DIR`, else `macula` in
-/// `$XDG_CONFIG_HOME`, else in `$HOME/.config`.
+/// Returns the directory for the files of this user's nodes.
 pub(crate) fn default_config_dir() -> Option<PathBuf> {
     config_dir(|name| env::var_os(name))
 }
 
-fn config_dir(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+/// Returns the directory for the files of nodes whose environment has these variables: `$MACULA_CONFIG_DIR`, else
+/// `macula` in `$XDG_CONFIG_HOME`, else in `$HOME/.config`.
+///
+/// ```
+/// let dir = macula::identity::config_dir(|name| std::env::var_os(name));
+/// ```
+pub fn config_dir(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let var = |name| var(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     // The XDG base directory specification requires that relative paths are ignored.
     let xdg = || var("XDG_CONFIG_HOME").filter(|path| path.is_absolute());

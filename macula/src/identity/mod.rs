@@ -11,7 +11,7 @@ mod member;
 pub(crate) mod realm;
 pub(crate) mod tls;
 
-pub use cookie::{Cookie, CookieError};
+pub use cookie::{Cookie, CookieError, config_dir};
 pub use file::FileError;
 pub use id::{NodeId, ParseNodeIdError};
 pub use key::{KeyError, SecretKey, next_generation};

@@ -3,13 +3,14 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The first and the longest pause between attempts for a seed at which no member is known.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
@@ -18,7 +19,7 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::fro
 const RECHECK: Duration = Duration::from_secs(30);
 
 /// The addresses of one seed or local node, with the node that last answered at each.
-pub(crate) type LastResponderByAddr = BTreeMap<SocketAddr, Option<NodeId>>;
+pub(crate) type LastResponderByAddr = SortedMap<SocketAddr, Option<NodeId>>;
 
 /// The state of the attempts for a seed or a local node.
 #[derive(Debug)]
@@ -60,7 +61,7 @@ pub(crate) struct JoinAttemptResult {
 pub(crate) struct MembersAtJoinTargets {
     pub(crate) me: NodeId,
     pub(crate) nodes: BTreeSet<NodeId>,
-    pub(crate) addrs: BTreeSet<SocketAddr>,
+    pub(crate) addrs: SortedSet<SocketAddr>,
 }
 
 /// Whether members are known at none, some or all of the addresses.
@@ -135,6 +136,11 @@ impl JoinTargetRetryState {
     pub(crate) fn progress(&self, live_nodes: &MembersAtJoinTargets) -> Option<&str> {
         let is_tried = self.in_progress && self.coverage(live_nodes) == AddrMemberCoverage::None;
         self.outcome().or(is_tried.then_some("no answer yet"))
+    }
+
+    /// Returns the reason of the last failure, while no member is known there. One that has dialled this node since is.
+    pub(crate) fn silence(&self, live_nodes: &MembersAtJoinTargets) -> Option<&str> {
+        self.outcome().filter(|_| self.coverage(live_nodes) == AddrMemberCoverage::None)
     }
 
     /// Returns whether this node itself is at all of the addresses.

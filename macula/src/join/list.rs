@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Seed, SeedError};
 use crate::limits::{SEED_FILE, SEEDS};
+use crate::sorted::SortedSet;
 use crate::text::{NoText, decode};
 
 /// The environment variable that holds seeds.
@@ -60,7 +61,7 @@ impl SeedLists {
     /// Returns each seed once, in the order of the lists.
     pub(crate) fn seeds(&self) -> Vec<Seed> {
         let all = self.fixed.iter().chain(self.files.iter().flat_map(|(_, seeds)| seeds));
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = SortedSet::new();
         all.filter(|seed| seen.insert(seed.text())).cloned().collect()
     }
 

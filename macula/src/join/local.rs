@@ -11,7 +11,6 @@
 //! Limits: at most 4096 files are read. An address is a hint, because the node may have ended
 //! since. On systems where a lock prevents reading (Windows), no node is found.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -24,6 +23,7 @@ use super::programs::{self, ProgramNameFileGuard};
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
 use crate::identity::{FileError, NodeId};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The number of files that are read.
 const ENTRY_LIMIT: usize = 4096;
@@ -36,9 +36,9 @@ const ATTEMPTS: usize = 16;
 #[derive(Debug)]
 pub(crate) struct RealmAddressFileDir {
     path: PathBuf,
-    published: Mutex<BTreeSet<NodeId>>,
+    published: Mutex<SortedSet<NodeId>>,
     /// The node and the address in each file, by its name. No file changes, and no name is used twice.
-    read: Mutex<BTreeMap<OsString, (NodeId, SocketAddr)>>,
+    read: Mutex<SortedMap<OsString, (NodeId, SocketAddr)>>,
 }
 
 /// The address file of a node. It is removed when this value is dropped.
@@ -145,12 +145,12 @@ impl RealmAddressFileDir {
             Some((name, found?))
         });
         *read = found.collect();
-        let found: BTreeSet<_> = read.values().filter(|(id, _)| !own.contains(id)).collect();
+        let found: SortedSet<_> = read.values().filter(|(id, _)| !own.contains(id)).collect();
         Ok(found.into_iter().copied().collect())
     }
 
     /// Returns the known programs of the nodes in this directory.
-    pub(crate) fn programs(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn programs(&self) -> SortedMap<NodeId, String> {
         programs::list(&self.path)
     }
 
@@ -269,7 +269,7 @@ pub fn local_realms(runtime_dir: Option<PathBuf>) -> Vec<String> {
             peers.is_some_and(|peers| !peers.is_empty())
         })
     });
-    let names: BTreeSet<String> = names.collect();
+    let names: SortedSet<String> = names.collect();
     names.into_iter().collect()
 }
 

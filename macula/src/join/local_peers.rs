@@ -4,7 +4,6 @@
 //! works. A directory may be removed, for example at the end of a login session, and created again.
 //! Then the node publishes its address there again.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,6 +13,7 @@ use super::local::{AddressFileGuard, LocalError, RealmAddressFileDir, RuntimeBas
 use super::programs::own_program;
 use crate::identity::realm::DEFAULT_REALM;
 use crate::identity::{FileError, NodeId};
+use crate::sorted::SortedMap;
 use crate::text::Safe;
 use crate::util::lock;
 
@@ -26,7 +26,7 @@ pub(crate) struct OwnAddressFiles(Mutex<OwnAddressFilesState>);
 
 #[derive(Debug, Default)]
 struct OwnAddressFilesState {
-    published: BTreeMap<RuntimeBaseDir, AddressFileGuard>,
+    published: SortedMap<RuntimeBaseDir, AddressFileGuard>,
     /// The node has stopped.
     has_left: bool,
 }
@@ -34,7 +34,7 @@ struct OwnAddressFilesState {
 impl OwnAddressFiles {
     /// Removes the files. No more are published afterwards.
     pub(crate) fn leave(&self) {
-        *lock(&self.0) = OwnAddressFilesState { published: BTreeMap::new(), has_left: true };
+        *lock(&self.0) = OwnAddressFilesState { published: SortedMap::new(), has_left: true };
     }
 
     /// Returns whether the file in this directory is in place.
@@ -59,7 +59,7 @@ pub(crate) struct LocalPeerDiscovery {
     /// None if this node is hidden.
     itself: Option<(NodeId, SocketAddr)>,
     place: Arc<OwnAddressFiles>,
-    directories: BTreeMap<RuntimeBaseDir, RealmAddressFileDir>,
+    directories: SortedMap<RuntimeBaseDir, RealmAddressFileDir>,
     /// The reason why no directory can be used, after it was logged.
     fault: Option<String>,
     /// The realm is the default one, and no node of another program has been found in it yet.
@@ -73,7 +73,7 @@ impl LocalPeerDiscovery {
         itself: Option<(NodeId, SocketAddr)>,
         place: Arc<OwnAddressFiles>,
     ) -> Self {
-        let (realm, directories) = (realm.to_owned(), BTreeMap::new());
+        let (realm, directories) = (realm.to_owned(), SortedMap::new());
         let checks_programs = realm == DEFAULT_REALM && itself.is_some();
         Self { given, realm, itself, place, directories, fault: None, checks_programs }
     }
@@ -84,7 +84,11 @@ impl LocalPeerDiscovery {
         &mut self,
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Vec<(NodeId, SocketAddr)> {
-        let (mut peers, mut fault, mut is_seen) = (BTreeMap::new(), None, false);
+        // Its directory may be gone.
+        if lock(&self.place.0).has_left {
+            return Vec::new();
+        }
+        let (mut peers, mut fault, mut is_seen) = (SortedMap::new(), None, false);
         let bases = RuntimeBaseDir::all(self.given.clone());
         for base in bases.unwrap_or_else(|error| {
             fault = Some(error);
@@ -204,7 +208,7 @@ mod tests {
         place.leave();
         assert_eq!(
             (live(&mut b).len(), live(&mut a).len()),
-            (1, 0),
+            (0, 0),
             "who has left is not published again"
         );
         assert_eq!(fs::read_dir(base.join("r")).unwrap().count(), 1);

@@ -52,6 +52,6 @@ mod tests;
 pub use local::{LocalError, local_realms};
 pub use own_addr::{AddrError, parse_advertise, parse_listen};
 pub use progress::{Joining, Tried};
-pub use seed::{DEFAULT_PORT, SeedError};
+pub use seed::{DEFAULT_PORT, SeedError, check_seed};
 
 pub(crate) use seed::Seed;

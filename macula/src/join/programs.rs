@@ -4,12 +4,12 @@
 //! The file has the name of the address file of the node, but ends in `.program`. Older releases
 //! write no such file, and ignore those of others.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use crate::identity::NodeId;
+use crate::sorted::SortedMap;
 
 pub(super) const KIND: &str = "program";
 /// The longest name of a file on most systems.
@@ -53,7 +53,7 @@ pub(super) fn own_program() -> Option<String> {
 }
 
 /// Returns the programs of the nodes in this directory. Removes the files of nodes that have ended.
-pub(super) fn list(directory: &Path) -> BTreeMap<NodeId, String> {
+pub(super) fn list(directory: &Path) -> SortedMap<NodeId, String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());
     files.filter_map(|path| read_or_remove(&path)).collect()
@@ -87,7 +87,7 @@ mod tests {
         // A killed node leaves both files, and any reader removes the first.
         std::mem::forget(published);
         fs::remove_file(&address).unwrap();
-        assert_eq!(list(dir.path()), BTreeMap::new());
+        assert_eq!(list(dir.path()), SortedMap::new());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -5,7 +5,6 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -21,6 +20,7 @@ use super::lookups::SharedHostLookups;
 use super::seed::{DEFAULT_PORT, SeedLocation, named};
 use super::srv::{SrvRecord, in_order};
 use crate::limits::MAX_SEED_ADDRS;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::text::Safe;
 
 /// The time for all lookups of one seed.
@@ -133,7 +133,7 @@ pub(crate) async fn look_up(
     let found = timeout(LOOKUP_TIMEOUT, found).await;
     let ResolvedSeedAddrs { addrs, is_complete } =
         found.map_err(|_| timeout_error(resolver, host))??;
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     let addrs = addrs.into_iter().filter(|addr| addr.port() > 0 && seen.insert(*addr));
     let addrs: Vec<_> = addrs.take(MAX_SEED_ADDRS).collect();
     if addrs.is_empty() {
@@ -191,7 +191,7 @@ async fn hosts(
     let targets: Vec<_> = records.iter().map(|record| record.target.clone()).collect();
     let lookups: Vec<_> = records.into_iter().enumerate().map(lookup).collect();
     let mut lookups = pin!(stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_HOSTS));
-    let (mut found, mut fault) = (BTreeMap::new(), SeedLookupError::NoAddress);
+    let (mut found, mut fault) = (SortedMap::new(), SeedLookupError::NoAddress);
     let until = Instant::now() + HOSTS_TIMEOUT;
     loop {
         match timeout_at(until, lookups.next()).await {

@@ -96,6 +96,20 @@ pub enum SeedError {
     TooMany(usize),
 }
 
+/// Checks that `text` has the form of a seed, for programs that store seeds. Names are not looked up.
+///
+/// ```
+/// assert!(macula::check_seed("db.example.com:9443").is_ok());
+/// assert!(macula::check_seed("http://db.example.com").is_err());
+/// ```
+///
+/// # Errors
+///
+/// [`SeedError::Form`], which lists the forms.
+pub fn check_seed(text: &str) -> Result<(), SeedError> {
+    Seed::parse(text, "").map(drop)
+}
+
 struct ErrorLocationPrefix<'a>(&'a str);
 
 impl fmt::Display for ErrorLocationPrefix<'_> {

@@ -34,30 +34,32 @@ impl MeshInner {
     }
 }
 
-/// Returns the default address to listen on, and a second one in case that is not available. A node
+/// Returns the default address to listen on. A node
 /// is only reachable from its own machine, unless a seed is on another machine or may be later, as
-/// in a file.
-pub(super) fn default_listen(
-    lists: &SeedLists,
-    is_in_lan: bool,
-) -> (SocketAddr, Option<SocketAddr>) {
+/// in a file, or the node `looks_further` than its seeds.
+pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAddr {
     let any = |ip: IpAddr| SocketAddr::new(ip, 0);
-    let (seeds, may_change) = (lists.seeds(), lists.has_files() || is_in_lan);
+    let (seeds, may_change) = (lists.seeds(), lists.has_files() || looks_further);
     let all = |six: bool| {
         let family = |addr: SocketAddr| addr.is_ipv6() == six;
         !seeds.is_empty() && seeds.iter().all(|seed| seed.literal().is_some_and(family))
     };
     if !may_change && seeds.iter().all(Seed::is_local) {
         let local = if all(true) { Ipv6Addr::LOCALHOST.into() } else { Ipv4Addr::LOCALHOST.into() };
-        return (any(local), None);
+        return any(local);
     }
-    let four = any(Ipv4Addr::UNSPECIFIED.into());
     // A name may have addresses of either family.
-    if !may_change && all(false) {
-        (four, None)
-    } else {
-        (any(Ipv6Addr::UNSPECIFIED.into()), Some(four))
+    match !may_change && all(false) {
+        true => any(Ipv4Addr::UNSPECIFIED.into()),
+        false => any(Ipv6Addr::UNSPECIFIED.into()),
     }
+}
+
+/// Returns all IPv4 addresses in place of all addresses, if this system has no IPv6.
+pub(super) fn without_ipv6(listen: SocketAddr) -> Option<SocketAddr> {
+    let has_none = || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err();
+    (listen.ip() == Ipv6Addr::UNSPECIFIED && has_none())
+        .then(|| (Ipv4Addr::UNSPECIFIED, listen.port()).into())
 }
 
 /// Returns the address to advertise. A node that listens on all addresses advertises the one that
@@ -93,6 +95,11 @@ fn is_global(ip: IpAddr) -> bool {
 }
 
 pub(super) fn source_towards(target: SocketAddr) -> Option<IpAddr> {
+    // A socket for both families names its IPv4 peers by mapped IPv6 addresses.
+    let target = match target.ip().to_canonical() {
+        IpAddr::V4(ip) => SocketAddr::from((ip, target.port())),
+        IpAddr::V6(_) => target,
+    };
     let any: SocketAddr = match target {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -114,9 +121,7 @@ mod tests {
             let seeds: Vec<_> = seeds.iter().map(|seed| (*seed).to_owned()).collect();
             let files = files.iter().map(|file| file.to_path_buf()).collect();
             let lists = SeedLists::read(&seeds, None, files).unwrap();
-            let (listen, otherwise) = default_listen(&lists, false);
-            let otherwise = otherwise.map(|addr| format!(" or {addr}")).unwrap_or_default();
-            format!("{listen}{otherwise}")
+            default_listen(&lists, false).to_string()
         };
         let listens = |seeds: &[&str]| listens_with(seeds, &[]);
         assert_eq!(listens(&[]), "127.0.0.1:0");
@@ -125,13 +130,19 @@ mod tests {
         assert_eq!(listens(&["[::1]:1", "127.0.0.1:1"]), "127.0.0.1:0");
         assert_eq!(listens(&["10.0.0.1:1", "127.0.0.1:1"]), "0.0.0.0:0");
         for seed in ["[2001:db8::1]:1", "site:1", "site", "users@site"] {
-            assert_eq!(listens(&["10.0.0.1:1", seed]), "[::]:0 or 0.0.0.0:0", "{seed}");
+            assert_eq!(listens(&["10.0.0.1:1", seed]), "[::]:0", "{seed}");
         }
         // A file may contain a seed on another machine later.
         let file = tempfile::NamedTempFile::new().unwrap();
         for seeds in [&[][..], &["127.0.0.1:1"], &["10.0.0.1:1"]] {
-            assert_eq!(listens_with(seeds, &[file.path()]), "[::]:0 or 0.0.0.0:0", "{seeds:?}");
+            assert_eq!(listens_with(seeds, &[file.path()]), "[::]:0", "{seeds:?}");
         }
+    }
+
+    #[test]
+    fn source_address_is_of_ipv4_when_the_peer_has_a_mapped_one() {
+        let mapped = "[::ffff:127.0.0.1]:9".parse().unwrap();
+        assert_eq!(source_towards(mapped), Some(Ipv4Addr::LOCALHOST.into()));
     }
 
     #[test]

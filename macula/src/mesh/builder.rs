@@ -143,7 +143,7 @@ impl MeshBuilder {
     /// Sets the address to listen on. Port 0 selects any free port. By default the node listens on
     /// `127.0.0.1:0` (on `[::1]:0`, if all its seeds are IPv6 addresses on this machine), or on all
     /// addresses if a seed is on another machine or there are seed files, which may later contain
-    /// one. `[::]` means all addresses of both families. `0.0.0.0` means all IPv4 addresses, and
+    /// one. `[::]` means all addresses of both families, or of IPv4 on a system without IPv6. `0.0.0.0` means all IPv4 addresses, and
     /// such a node cannot reach nodes that only have an IPv6 address.
     pub fn listen(mut self, addr: SocketAddr) -> Self {
         self.listen = Some(addr);
@@ -259,8 +259,8 @@ impl MeshBuilder {
     }
 
     /// Sets whether the node is hidden: it sees the cluster and calls its nodes, but no node lists it, calls it or logs
-    /// that it comes and goes. It serves nothing, and creates neither a cookie nor a key file. For tools. The default is
-    /// false.
+    /// that it comes and goes. It serves nothing, and creates neither a cookie nor a key file. It accepts no connections,
+    /// and makes its own from all addresses of the machine, wherever its seeds are. For tools. The default is false.
     pub fn hidden(mut self, on: bool) -> Self {
         self.hidden = on;
         self

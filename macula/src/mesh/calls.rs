@@ -108,7 +108,7 @@ impl Mesh {
     }
 
     /// Counts the calls of other nodes that each method of this node has ended since its service was
-    /// registered. Calls that were [refused](Self::refused_calls) before their handler ran are not included.
+    /// registered. Calls that were [refused](Self::refused_calls) before their handler ran count as `refused` only.
     pub fn served_calls(&self) -> Vec<MethodCalls> {
         let services = self.0.server.services.load();
         let methods = services.services().iter().flat_map(|service| {
@@ -121,8 +121,8 @@ impl Mesh {
         methods.collect()
     }
 
-    /// Counts the calls of other nodes that this node has refused, or ended in the services that
-    /// `is_counted` accepts by name. Cheaper than the sum of [`served_calls`](Self::served_calls).
+    /// Counts the calls of other nodes to the services that `is_counted` accepts by name, and those for no known method.
+    /// Refused calls count as `ended` and `failed` too. Cheaper than the sum of [`served_calls`](Self::served_calls).
     pub fn all_served_calls(&self, is_counted: impl Fn(&str) -> bool) -> CallCounts {
         let mut counts = CallCounts::default();
         let services = self.0.server.services.load();
@@ -130,9 +130,9 @@ impl Mesh {
         for method in counted.flat_map(|service| &service.methods) {
             method.counters.add_to(&mut counts);
         }
-        let refused = self.0.server.refused.load(Ordering::Relaxed);
-        counts.ended += refused;
-        counts.failed += refused;
+        counts.refused += self.0.server.refused.load(Ordering::Relaxed);
+        counts.ended += counts.refused;
+        counts.failed += counts.refused;
         counts
     }
 

@@ -58,8 +58,9 @@ impl MeshInner {
                 let mut connection = None;
                 let admitted = timeout(time, inner.admit(incoming, &mut connection)).await;
                 drop(permit);
+                let is_tool = connection.as_ref().is_some_and(has_hidden_node);
                 let reason = match (admitted, connection) {
-                    (Ok(Ok(admitted)), Some(connection)) if has_hidden_node(&connection) => {
+                    (Ok(Ok(admitted)), Some(connection)) if is_tool => {
                         return inner.serve_hidden_node(inner.link(connection, admitted, false));
                     }
                     (Ok(Ok(admitted)), Some(connection)) => {
@@ -81,7 +82,7 @@ impl MeshInner {
                     AdmissionError::Leaving | AdmissionError::GaveUp | AdmissionError::Ending => {
                         tracing::debug!(%addr, %reason, "a peer did not stay");
                     }
-                    _ => inner.refused(addr, reason.to_string()),
+                    _ => inner.not_admitted(addr, &reason, is_tool),
                 }
             });
         }

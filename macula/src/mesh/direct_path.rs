@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MeshInner;
+use super::advertised_addr::source_towards;
 use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
 use crate::transport::relay::node_addr::NodeIdPrefix;
@@ -92,7 +93,10 @@ impl MeshInner {
         let is_real = |addr: &&SocketAddr| {
             !addr.ip().is_unspecified() && addr.port() != 0 && NodeIdPrefix::at(addr).is_none()
         };
-        for addr in candidates.iter().take(MAX_CANDIDATES).filter(is_real) {
+        // Most addresses in other private networks have no route, and `quinn` would log a warning for each.
+        let has_route =
+            |addr: &&SocketAddr| !self.endpoint.is_udp() || source_towards(**addr).is_some();
+        for addr in candidates.iter().take(MAX_CANDIDATES).filter(is_real).filter(has_route) {
             socket.probe(channel.link.token, *addr);
         }
         if asks {

@@ -188,12 +188,22 @@ impl MeshInner {
     fn raise_incarnation(&self, theirs: &NodeRecord) {
         let ours = self.state().own.record().clone();
         if theirs.stamp() > ours.stamp() {
-            match lock(&self.shared_key).judge(theirs.addrs != ours.addrs, Instant::now()) {
+            let verdict = {
+                let mut detector = lock(&self.shared_key);
+                if !theirs.needs_relay() && theirs.addr() != ours.addr() {
+                    detector.suspect = theirs.addr();
+                }
+                detector.judge(theirs.addrs != ours.addrs, Instant::now())
+            };
+            match verdict {
                 DuplicateNodeKeyVerdict::EarlierRun => {
                     tracing::warn!("others know a newer record of this node than its own");
                 }
                 verdict => {
                     let (name, addr) = (Safe(&theirs.name), theirs.addrs.first());
+                    if let Some(addr) = addr {
+                        self.note_same_key(*addr);
+                    }
                     if let Some(left_out) =
                         self.may_log(LogEventKind::SharedKey, LogSubject::ThisNode)
                     {

@@ -3,7 +3,6 @@
 
 mod ask;
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use self::ask::{dial_local_node, dial_seed_addrs};
 use super::MeshInner;
 use crate::identity::NodeId;
+use crate::incidents::IncidentKind;
 use crate::join::attempt::{
     JoinAttemptResult, JoinTargetRetryState, LastResponderByAddr, MembersAtJoinTargets,
 };
@@ -29,6 +29,7 @@ use crate::join::local_peers::LocalPeerDiscovery;
 use crate::join::resolve::NameResolver;
 use crate::join::{Joining, Seed, SeedError, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
+use crate::sorted::SortedMap;
 use crate::text::Safe;
 
 /// The interval at which the runtime directory is read and due attempts begin.
@@ -37,6 +38,8 @@ const ROUND: Duration = Duration::from_secs(1);
 const LOG_AFTER: Duration = Duration::from_millis(500);
 /// The interval at which seed files are read.
 const SEED_FILE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of silent seeds that operators are told.
+const NOTED_SEEDS: usize = 8;
 
 /// The sources of addresses at which a node may find others.
 #[derive(Debug)]
@@ -69,7 +72,7 @@ pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_
         sources,
         read: Instant::now(),
         errors: Vec::new(),
-        attempts: BTreeMap::new(),
+        attempts: SortedMap::new(),
         met: false,
     };
     inner.spawn(joiner.run());
@@ -92,7 +95,7 @@ struct ClusterJoinTask {
     read: Instant,
     /// The errors in the files at that time.
     errors: Vec<String>,
-    attempts: BTreeMap<JoinTarget, JoinTargetRetryState>,
+    attempts: SortedMap<JoinTarget, JoinTargetRetryState>,
     /// A member has joined or left.
     met: bool,
 }
@@ -111,6 +114,7 @@ impl ClusterJoinTask {
         loop {
             self.read_files().await;
             self.update_targets();
+            self.note_silent_seeds();
             // An attempt may take seconds to fail, so others run at the same time.
             let round = tokio::time::sleep(ROUND);
             tokio::pin!(round);
@@ -167,7 +171,7 @@ impl ClusterJoinTask {
         let lan = self.sources.lan_seeds();
         let seeds = self.seeds.iter().chain(&lan);
         let seeds = seeds.map(|seed| (JoinTarget::Seed(seed.clone()), seed.literal()));
-        let mut targets: BTreeMap<JoinTarget, Option<SocketAddr>> = seeds.collect();
+        let mut targets: SortedMap<JoinTarget, Option<SocketAddr>> = seeds.collect();
         // A node that was restarted has another address, and a new file.
         let is_member = |node: &NodeId, addr| {
             self.inner.state().alive.get(node).is_some_and(|member| member.addr == addr)
@@ -246,6 +250,20 @@ impl ClusterJoinTask {
 
     fn live_nodes(&self) -> MembersAtJoinTargets {
         self.inner.live_nodes(self.attempts.values().flat_map(JoinTargetRetryState::known_addrs))
+    }
+
+    fn note_silent_seeds(&self) {
+        let (live_nodes, me) = (self.live_nodes(), self.inner.me().id);
+        let attempts = |seed: &Seed| self.attempts.get(&JoinTarget::Seed(seed.clone()));
+        let others = self.seeds.iter().filter_map(attempts).filter(|seed| !seed.is_only(me));
+        let kind = match others.clone().all(|seed| seed.silence(&live_nodes).is_some()) {
+            true => IncidentKind::NoSeed,
+            false => IncidentKind::SilentSeed,
+        };
+        let silent = others.filter_map(|seed| Some((seed.name(), seed.silence(&live_nodes)?)));
+        for (seed, reason) in silent.take(NOTED_SEEDS) {
+            self.inner.note_incident(kind, seed, reason);
+        }
     }
 
     fn publish_progress(&self) {

@@ -1,6 +1,6 @@
 //! Finds out whether this node is behind a NAT, and keeps its connections to relays.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,11 +12,12 @@ use tokio::time::{sleep, timeout};
 
 use super::MeshInner;
 use super::advertised_addr::source_towards;
-use super::reach::{ObservedAddr, is_relay, needs_relay, relays_of};
+use super::reach::{ObservedAddr, needs_relay, relays_of};
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::membership::MembershipInput;
 use crate::rpc::channel::Channel;
+use crate::sorted::SortedMap;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 
 /// The number of relays to which a node keeps connections.
@@ -73,7 +74,6 @@ impl MeshInner {
         if !self.endpoint.is_udp() || !bound.ip().is_unspecified() {
             return Some(bound);
         }
-        let other = SocketAddr::new(other.ip().to_canonical(), other.port());
         Some(SocketAddr::new(source_towards(other)?, bound.port()))
     }
 
@@ -124,15 +124,15 @@ impl MeshInner {
     }
 
     /// The relays among the live nodes.
-    pub(super) fn known_relays(&self) -> BTreeMap<NodeId, SocketAddr> {
+    pub(super) fn known_relays(&self) -> SortedMap<NodeId, SocketAddr> {
         let (view, me) = (self.view.load(), self.me().id);
         let nodes = view.nodes().iter().filter(|node| node.id != me);
-        let relays = nodes.filter(|node| node.record.as_deref().is_some_and(is_relay));
+        let relays = nodes.filter(|node| node.record.as_deref().is_some_and(NodeRecord::is_relay));
         relays.map(|node| (node.id, node.addr)).collect()
     }
 
-    async fn update_relays(self: &Arc<Self>, known: &BTreeMap<NodeId, SocketAddr>) {
-        let (former, mut relays) = (self.reach.relays(), BTreeMap::new());
+    async fn update_relays(self: &Arc<Self>, known: &SortedMap<NodeId, SocketAddr>) {
+        let (former, mut relays) = (self.reach.relays(), SortedMap::new());
         for (relay, addr) in self.choose_relays(known) {
             let Ok(channel) = self.channel_to(relay, addr).await else { continue };
             // A packet of QUIC, so that the relay follows if a NAT has given this node another address.
@@ -163,7 +163,7 @@ impl MeshInner {
 
     /// The relays that this node should be connected to: those that it has a connection to, and others in an order that
     /// differs from node to node.
-    fn choose_relays(&self, known: &BTreeMap<NodeId, SocketAddr>) -> Vec<(NodeId, SocketAddr)> {
+    fn choose_relays(&self, known: &SortedMap<NodeId, SocketAddr>) -> Vec<(NodeId, SocketAddr)> {
         let me = self.me().id;
         let rank = |relay: &NodeId| {
             let is_connected = self.channel(relay).is_some_and(|channel| !channel.is_silent());

@@ -1,6 +1,5 @@
 //! The reachability of a node: its settings, and the relays and addresses that it has found.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::membership::Member;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::util::lock;
 
@@ -57,9 +57,9 @@ pub(crate) struct ReachabilityState {
     /// Some nodes have relays. Read for each call.
     has_relayed_nodes: AtomicBool,
     /// The relays that this node is connected to, and its address as each of them sees it.
-    relays: Mutex<BTreeMap<NodeId, ObservedAddr>>,
+    relays: Mutex<SortedMap<NodeId, ObservedAddr>>,
     /// The last known addresses in its own network.
-    own: Mutex<BTreeSet<SocketAddr>>,
+    own: Mutex<SortedSet<SocketAddr>>,
 }
 
 /// The address of a node as a relay sees it, and as the node has it.
@@ -103,13 +103,13 @@ impl ReachabilityState {
         self.has_relayed_nodes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn relays(&self) -> BTreeMap<NodeId, ObservedAddr> {
+    pub(super) fn relays(&self) -> SortedMap<NodeId, ObservedAddr> {
         lock(&self.relays).clone()
     }
 
     /// Returns whether other relays are connected than before.
-    pub(super) fn set_relays(&self, new: BTreeMap<NodeId, ObservedAddr>) -> bool {
-        let own: BTreeSet<_> = new.values().filter_map(|addr| addr.own).collect();
+    pub(super) fn set_relays(&self, new: SortedMap<NodeId, ObservedAddr>) -> bool {
+        let own: SortedSet<_> = new.values().filter_map(|addr| addr.own).collect();
         if !own.is_empty() {
             *lock(&self.own) = own;
         }
@@ -128,7 +128,7 @@ impl ReachabilityState {
     }
 
     /// Where another node may reach this one directly.
-    pub(super) fn candidates(&self, me: &Member) -> BTreeSet<SocketAddr> {
+    pub(super) fn candidates(&self, me: &Member) -> SortedSet<SocketAddr> {
         let relays = self.relays();
         let observed = relays.values().flat_map(|addr| [Some(addr.seen), addr.own]).flatten();
         observed.chain((!needs_relay(me)).then_some(me.addr)).collect()
@@ -146,7 +146,23 @@ pub(super) fn relays_of(record: &NodeRecord) -> impl Iterator<Item = NodeIdPrefi
     record.addrs.iter().filter_map(NodeIdPrefix::relay_at).filter(move |relay| *relay != itself)
 }
 
-/// Whether a node with this record is a relay.
-pub(super) fn is_relay(record: &NodeRecord) -> bool {
-    record.addrs.contains(&NodeIdPrefix::of(&record.node).relay_addr())
+impl NodeRecord {
+    /// The address that people know the node by. That of a node behind a NAT is the one in its own network, and `None`
+    /// until a relay has answered.
+    pub fn addr(&self) -> Option<SocketAddr> {
+        let is_real = |addr: &SocketAddr| {
+            NodeIdPrefix::at(addr).is_none() && NodeIdPrefix::relay_at(addr).is_none()
+        };
+        self.addrs.iter().copied().find(is_real)
+    }
+
+    /// Whether the node is behind a NAT, so that others reach it through a relay at first.
+    pub fn needs_relay(&self) -> bool {
+        self.addrs.first().is_some_and(|addr| NodeIdPrefix::at(addr).is_some())
+    }
+
+    /// Whether the node is a relay.
+    pub fn is_relay(&self) -> bool {
+        self.addrs.contains(&NodeIdPrefix::of(&self.node).relay_addr())
+    }
 }

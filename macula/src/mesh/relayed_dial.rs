@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::MeshInner;
 use super::own_relays::spread;
-use super::reach::{is_relay, relays_of};
+use super::reach::relays_of;
 use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
@@ -98,7 +98,7 @@ impl MeshInner {
     /// Whether the peer may be dialled through relays: not if it is one itself, or may be one.
     fn may_use_relays(&self, node: &NodeId) -> bool {
         let view = self.view.load();
-        view.node(node).and_then(|node| node.record.as_deref()).is_some_and(|it| !is_relay(it))
+        view.node(node).and_then(|node| node.record.as_deref()).is_some_and(|it| !it.is_relay())
     }
 
     /// Whether the record of this node names relays.

@@ -5,6 +5,7 @@
 //! once. A running node signs a new record again.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -23,6 +24,8 @@ pub(super) struct DuplicateNodeKeyDetector {
     /// The start of the counting period. `seen` counts the records since then.
     since: Option<Instant>,
     seen: u32,
+    /// Where a node may run that has the key.
+    pub(super) suspect: Option<SocketAddr>,
 }
 
 /// The result of the check of a newer record of this node.

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use rand::Rng as _;
 
 use super::addr_finality::AdvertisedAddrState;
-use super::advertised_addr::{default_listen, reachable};
+use super::advertised_addr::{default_listen, reachable, without_ipv6};
 use super::builder::{MeshBuilder, NodeKeySource};
 use super::join::{DiscoverySources, join};
 use super::reach::{Reach, ReachabilityState};
@@ -88,9 +88,9 @@ pub(crate) fn start(
         let is_in_lan = builder.lan;
         #[cfg(not(feature = "lan"))]
         let is_in_lan = false;
-        let (listen, otherwise) = builder
-            .listen
-            .map_or_else(|| default_listen(&lists, is_in_lan), |listen| (listen, None));
+        // A hidden node accepts no connections, and the node beside it may name others anywhere.
+        let looks_further = is_in_lan || builder.hidden;
+        let listen = builder.listen.unwrap_or_else(|| default_listen(&lists, looks_further));
         let place = |addr| match &builder.memory {
             Some(network) => ListenAddr::Memory(network.clone(), addr),
             None => ListenAddr::Udp(addr),
@@ -119,7 +119,7 @@ pub(crate) fn start(
             let _entered = io.as_ref().map(|thread| thread.handle().enter());
             Endpoint::bind(&place(addr), &tls, &builder.limits, relays)
         };
-        let endpoint = bind(listen).or_else(|error| bind(otherwise.ok_or(error)?))?;
+        let endpoint = bind(listen).or_else(|error| bind(without_ipv6(listen).ok_or(error)?))?;
         let bound = endpoint.local_addr().map_err(|source| StartError::Bind {
             addr: builder.listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             source,
@@ -242,6 +242,7 @@ fn launch(parts: NodeLaunchParts) -> Arc<MeshInner> {
         inner.announce();
         inner.spawn(inner.clone().accept_peers());
         inner.spawn(inner.clone().keep_directory());
+        inner.spawn(inner.clone().note_troubles());
     }
     inner.spawn(inner.clone().keep_published());
     inner.spawn(inner.clone().watch_health());

@@ -15,6 +15,9 @@ const BUCKETS: usize = 26 * PER_DOUBLING;
 pub(crate) struct CallCounters {
     ended: AtomicU64,
     failed: AtomicU64,
+    refused: AtomicU64,
+    /// The calls that found the method overloaded, since that was last noted.
+    overloads: AtomicU64,
     /// The number of calls by duration.
     times: [AtomicU32; BUCKETS],
 }
@@ -24,6 +27,8 @@ impl Default for CallCounters {
         Self {
             ended: AtomicU64::new(0),
             failed: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            overloads: AtomicU64::new(0),
             times: std::array::from_fn(|_| AtomicU32::new(0)),
         }
     }
@@ -40,6 +45,21 @@ impl CallCounters {
         }
     }
 
+    /// Counts a call whose handler has not run.
+    pub(crate) fn note_refused(&self) {
+        self.refused.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a call that has failed because there were too many.
+    pub(crate) fn note_overload(&self) {
+        self.overloads.fetch_add(1, Relaxed);
+    }
+
+    /// Returns the number of those since the last call of this.
+    pub(crate) fn take_overloads(&self) -> u64 {
+        self.overloads.swap(0, Relaxed)
+    }
+
     pub(crate) fn read(&self) -> CallCounts {
         let mut counts = CallCounts::default();
         self.add_to(&mut counts);
@@ -50,6 +70,7 @@ impl CallCounters {
     pub(crate) fn add_to(&self, counts: &mut CallCounts) {
         counts.ended += self.ended.load(Relaxed);
         counts.failed += self.failed.load(Relaxed);
+        counts.refused += self.refused.load(Relaxed);
         counts.times.resize(BUCKETS, 0);
         for (count, more) in counts.times.iter_mut().zip(&self.times) {
             *count += u64::from(more.load(Relaxed));
@@ -66,13 +87,15 @@ pub struct CallCounts {
     /// Those among them that have no result: their handler panicked, took too long, or refused them.
     /// A method's own error is a result.
     pub failed: u64,
+    /// The calls that were refused before their handler ran, for example because there were too many.
+    pub refused: u64,
     times: Vec<u64>,
 }
 
 impl CallCounts {
     /// The calls that have ended since an earlier count of the same method.
     pub fn since(&self, before: &Self) -> Self {
-        if self.ended < before.ended {
+        if self.ended < before.ended || self.refused < before.refused {
             // The service was registered again, and its counts began at zero.
             return self.clone();
         }
@@ -84,6 +107,7 @@ impl CallCounts {
         Self {
             ended: self.ended - before.ended,
             failed: self.failed.saturating_sub(before.failed),
+            refused: self.refused - before.refused,
             times: self.times.iter().enumerate().map(since).collect(),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::sorted::SortedMap;
 use crate::wire::ReplyStatus;
 
 /// All values that [`reason`] returns.
@@ -19,7 +20,7 @@ const REASONS: [&str; 8] = [
 
 /// A counter for each reason.
 #[derive(Debug)]
-pub(crate) struct RejectionCounters(BTreeMap<&'static str, AtomicU64>);
+pub(crate) struct RejectionCounters(SortedMap<&'static str, AtomicU64>);
 
 impl RejectionCounters {
     /// Counts a reply with this status, if it means that the request has not run.

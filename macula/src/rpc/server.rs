@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 pub(super) use self::request::Requested;
+use super::Method;
 use super::rejections::RejectionCounters;
 use super::services::ServiceRegistry;
 use crate::io::CallTaskSpawner;
@@ -24,7 +25,7 @@ pub(crate) struct SharedServerState {
     pub(crate) limits: Limits,
     pub(crate) services: ServiceRegistry,
     pub(crate) rejections: RejectionCounters,
-    /// The number of requests that were refused before their handler ran.
+    /// The number of requests that were refused before their method was known.
     pub(crate) refused: AtomicU64,
     /// Limits what is logged about peers.
     pub(super) log: Arc<LogThrottle>,
@@ -88,8 +89,11 @@ impl SharedServerState {
     }
 
     /// Counts a request that is refused before its handler runs.
-    pub(super) fn note_refused(&self, status: ReplyStatus) {
-        self.refused.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn note_refused(&self, status: ReplyStatus, method: Option<&Method>) {
+        match method {
+            Some(method) => method.counters.note_refused(),
+            None => drop(self.refused.fetch_add(1, Ordering::Relaxed)),
+        }
         self.rejections.note(status);
     }
 

@@ -5,7 +5,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 
@@ -14,6 +14,7 @@ use arc_swap::{ArcSwap, Guard};
 use super::{Method, Service};
 use crate::directory::{MAX_RECORD_BYTES, ServiceRecord};
 use crate::error::ServeError;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The current table and the state of its changes.
 pub(crate) struct ServiceRegistry {
@@ -69,11 +70,11 @@ impl ServiceTable {
     /// Refuses two services of one name, two methods of one wire id, and a service that no record
     /// could name.
     pub(crate) fn with(&self, services: &[Arc<Service>]) -> Result<Self, ServeError> {
-        let known: BTreeMap<_, _> =
+        let known: SortedMap<_, _> =
             self.services.iter().map(Arc::as_ptr).zip(self.sizes.iter().copied()).collect();
         let mut sizes = Vec::with_capacity(services.len());
         let mut methods: BTreeMap<u64, (Arc<Service>, usize)> = BTreeMap::new();
-        let mut names = BTreeSet::new();
+        let mut names = SortedSet::new();
         for service in services {
             if !names.insert(&service.name) {
                 return Err(ServeError::DuplicateService(service.name.clone()));

@@ -17,7 +17,7 @@ mod inbox;
 mod nat;
 mod runtime;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -36,6 +36,7 @@ use self::inbox::{Datagram, Inbox};
 use self::nat::Nat;
 pub use self::nat::NatMapping;
 pub(crate) use self::runtime::MemoryNetworkRuntime;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::traffic::TrafficCount;
 
 /// The first port that is assigned for port 0, from the dynamic range of IANA.
@@ -56,13 +57,13 @@ pub struct MemoryNetwork {
 
 struct MemoryNetworkState {
     seed: u64,
-    inboxes: BTreeMap<SocketAddr, Arc<Inbox>>,
+    inboxes: SortedMap<SocketAddr, Arc<Inbox>>,
     next_port: u16,
     nats: Vec<Nat>,
-    cuts: BTreeSet<DirectedAddrPair>,
+    cuts: SortedSet<DirectedAddrPair>,
     faults: Faults,
     /// The faults of directions that have their own.
-    link_faults: BTreeMap<DirectedAddrPair, Faults>,
+    link_faults: SortedMap<DirectedAddrPair, Faults>,
     paths: BTreeMap<DirectedAddrPair, SimulatedOneWayPath>,
     sent: TrafficCount,
 }
@@ -73,12 +74,12 @@ impl MemoryNetwork {
     pub fn new(seed: u64) -> Self {
         let state = MemoryNetworkState {
             seed,
-            inboxes: BTreeMap::new(),
+            inboxes: SortedMap::new(),
             next_port: FIRST_FREE_PORT,
             nats: Vec::new(),
-            cuts: BTreeSet::new(),
+            cuts: SortedSet::new(),
             faults: Faults::none(),
-            link_faults: BTreeMap::new(),
+            link_faults: SortedMap::new(),
             paths: BTreeMap::new(),
             sent: TrafficCount::default(),
         };
@@ -229,7 +230,7 @@ impl fmt::Debug for MemoryNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.lock();
         f.debug_struct("MemoryNetwork")
-            .field("sockets", &state.inboxes.keys())
+            .field("sockets", &Vec::from_iter(state.inboxes.keys()))
             .field("cuts", &state.cuts)
             .field("faults", &state.faults)
             .field("link_faults", &state.link_faults)

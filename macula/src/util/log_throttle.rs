@@ -6,7 +6,6 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -14,6 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
+use crate::sorted::SortedMap;
 
 /// The period in which lines are counted.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -71,12 +71,12 @@ impl LogEventKind {
 
 /// Decides which lines are written.
 #[derive(Debug, Default)]
-pub(crate) struct LogThrottle(Mutex<BTreeMap<LogEventKind, KindLogLineCounts>>);
+pub(crate) struct LogThrottle(Mutex<SortedMap<LogEventKind, KindLogLineCounts>>);
 
 /// The lines of one kind.
 #[derive(Debug, Default)]
 struct KindLogLineCounts {
-    peers: BTreeMap<LogSubject, PeerLogLineCounts>,
+    peers: SortedMap<LogSubject, PeerLogLineCounts>,
     /// The number of omitted lines about all other peers.
     others: u64,
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::Dashboard;
-use crate::cluster::{node_rows, service_rows};
+use crate::rows::{node_rows, served_rows};
 
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -23,8 +23,9 @@ pub(super) async fn nodes(
     let first = (dashboard, ticks, Value::Null);
     let messages = stream::unfold(first, |(dashboard, mut ticks, known)| async move {
         ticks.tick().await;
-        let services = json!(service_rows(&dashboard.node));
-        let mut message = json!({ "nodes": node_rows(&dashboard.node) });
+        let services = json!(served_rows(&dashboard.node));
+        let nodes = node_rows(&dashboard.node, &dashboard.departures.borrow());
+        let mut message = json!({ "nodes": nodes });
         // They rarely change, and are as long as the rest.
         if services != known {
             message["services"] = services.clone();

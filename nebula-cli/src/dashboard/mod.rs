@@ -1,37 +1,56 @@
 //! Serves a page with the state of the cluster.
 
 mod access;
+mod history;
 mod live;
 mod summary;
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Json, Router};
+use nebula::diagnostics::Departure;
 use nebula::{Node, NodeId};
 use serde_json::Value;
+use tokio::sync::watch;
 
 use self::access::Access;
-use self::summary::{SummaryCache, report_of};
+use self::history::ClusterFigures;
+use self::summary::SurveyCache;
 use crate::cli;
 use crate::serve::bind;
+use crate::survey::follow_departures;
 use crate::{CommandError, CommandResult};
 
 /// The page loads nothing from elsewhere, and runs no code but its own.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
+/// Each with its path.
+macro_rules! scripts {
+    ($($name:literal),*) => {
+        [$((concat!("/", $name, ".js"), include_str!(concat!("page/", $name, ".js")))),*]
+    };
+}
+const SCRIPTS: &[(&str, &str)] = &scripts!(
+    "app", "charts", "data", "dom", "event", "format", "links", "node", "nodes", "overview",
+    "parts", "problems", "route", "search", "service", "tables"
+);
+
 /// What all requests share.
 struct Dashboard {
     node: Node,
-    summary: SummaryCache,
+    realm: String,
+    departures: watch::Receiver<Vec<Departure>>,
+    survey: SurveyCache,
+    figures: ClusterFigures,
 }
 
-pub(crate) async fn dashboard(node: &Node, options: &cli::Dashboard) -> CommandResult {
+pub(crate) async fn dashboard(node: &Node, realm: &str, options: &cli::Dashboard) -> CommandResult {
     let listener = bind(options.listen).await?;
     let address = listener.local_addr().unwrap_or(options.listen);
     let access = Access::new(address, options.token.clone());
@@ -39,21 +58,34 @@ pub(crate) async fn dashboard(node: &Node, options: &cli::Dashboard) -> CommandR
     if address.ip().is_unspecified() {
         eprintln!("nebula: on other machines, write the name of this one instead of `localhost`");
     }
-    let served = axum::serve(listener, router(node, access)).await;
+    let served = axum::serve(listener, router(node, realm, access)).await;
     served.map_err(|error| CommandError::NotRun(format!("the server has failed: {error}")))
 }
 
-fn router(node: &Node, access: Access) -> Router {
-    let summary = SummaryCache::new(node.clone());
-    let dashboard = Arc::new(Dashboard { node: node.clone(), summary });
-    Router::new()
+fn router(node: &Node, realm: &str, access: Access) -> Router {
+    let dashboard = Arc::new(Dashboard {
+        node: node.clone(),
+        realm: realm.to_owned(),
+        departures: follow_departures(node),
+        survey: SurveyCache::default(),
+        figures: ClusterFigures::default(),
+    });
+    let add_script = |router: Router<_>, (path, script): &(&str, &'static str)| {
+        let script = *script;
+        router.route(path, get(move || file("text/javascript", script)))
+    };
+    SCRIPTS
+        .iter()
+        .fold(Router::new(), add_script)
         .route("/", get(|| file("text/html; charset=utf-8", include_str!("page/index.html"))))
-        .route("/app.js", get(|| file("text/javascript", include_str!("page/app.js"))))
         .route("/style.css", get(|| file("text/css", include_str!("page/style.css"))))
         .route("/api/live", get(live::nodes))
         .route("/api/events/{name}", get(live::events))
         .route("/api/summary", get(get_summary))
-        .route("/api/node/{id}", get(get_report))
+        .route("/api/node/{id}", get(get_node))
+        .route("/api/service/{name}", get(get_service))
+        .route("/api/history", get(get_history))
+        .route("/api/history/{id}", get(get_node_history))
         .with_state(dashboard)
         .layer(axum::middleware::from_fn_with_state(Arc::new(access), access::check))
 }
@@ -68,14 +100,36 @@ async fn file(kind: &'static str, content: &'static str) -> Response {
     (headers, content).into_response()
 }
 
-async fn get_summary(State(dashboard): State<Arc<Dashboard>>) -> axum::Json<Arc<Value>> {
-    axum::Json(dashboard.summary.get().await)
+async fn get_summary(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
+    let Dashboard { node, realm, survey, .. } = &*dashboard;
+    Json(summary::of_cluster(node, realm, &*survey.get(node).await))
 }
 
-async fn get_report(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<String>) -> Response {
+async fn get_service(
+    State(dashboard): State<Arc<Dashboard>>,
+    Path(name): Path<String>,
+) -> Json<Value> {
+    let Dashboard { node, survey, .. } = &*dashboard;
+    Json(summary::of_service(node, &name, &*survey.get(node).await).await)
+}
+
+async fn get_history(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
+    Json(dashboard.figures.get(&dashboard.node).await)
+}
+
+async fn get_node(State(dashboard): State<Arc<Dashboard>>, Path(id): Path<String>) -> Response {
     let Ok(id) = id.parse::<NodeId>() else { return StatusCode::NOT_FOUND.into_response() };
-    match report_of(&dashboard.node, id).await {
-        Ok(report) => axum::Json(report).into_response(),
-        Err(error) => (StatusCode::BAD_GATEWAY, error).into_response(),
-    }
+    answer_of_node(summary::of_node(&dashboard.node, id).await)
+}
+
+async fn get_node_history(
+    State(dashboard): State<Arc<Dashboard>>,
+    Path(id): Path<String>,
+) -> Response {
+    let Ok(id) = id.parse::<NodeId>() else { return StatusCode::NOT_FOUND.into_response() };
+    answer_of_node(history::of_node(&dashboard.node, id).await)
+}
+
+fn answer_of_node(answer: Result<Value, String>) -> Response {
+    answer.map(Json).map_err(|error| (StatusCode::BAD_GATEWAY, error)).into_response()
 }

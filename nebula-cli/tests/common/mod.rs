@@ -90,7 +90,7 @@ impl TestCluster {
     pub(crate) fn nebula(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_nebula"));
         command.env("MACULA_RUNTIME_DIR", self.dir.path().join("run"));
-        command.env_remove("MACULA_SEEDS").env_remove("NEBULA_REALM");
+        command.env_remove("MACULA_SEEDS").env_remove("NEBULA_REALM").env_remove("NEBULA_CONTEXT");
         command
     }
 }

@@ -3,5 +3,6 @@
 mod changes;
 mod jobs;
 mod locks;
+mod repairs;
 mod singleton;
 mod voters;

@@ -73,6 +73,29 @@ fn singleton_moves_to_another_node_when_its_own_one_crashes() {
 }
 
 #[test]
+fn singleton_moves_when_its_node_is_drained_and_may_return_when_it_is_resumed() {
+    run(1, async |mut cluster| {
+        start_voters(&mut cluster).await;
+        let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
+        let client = BillingClient::new(&a);
+        serve(&a).await;
+        assert_eq!(client.runner().await.unwrap().0, "a");
+        serve(&b).await;
+        for (drained, other) in [(&a, &b), (&b, &a), (&a, &b)] {
+            assert!(a.drain(drained.id(), 10 * SECOND).await.unwrap().is_empty());
+            assert_eq!(client.runner().await.unwrap().0, other.name());
+            assert!(a.resume(drained.id()).await.unwrap().is_empty());
+            sleep(10 * SECOND).await;
+            assert_eq!(client.runner().await.unwrap().0, other.name());
+        }
+        // A node that only stands by does not take it over.
+        a.drain(a.id(), SECOND).await.unwrap();
+        cluster.shutdown(&b).await.unwrap();
+        assert!(client.runner().timeout(20 * SECOND).await.is_err());
+    });
+}
+
+#[test]
 fn singleton_drops_its_calls_before_another_node_runs_it() {
     run(2, async |mut cluster| {
         let voters = start_voters(&mut cluster).await;

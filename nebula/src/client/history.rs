@@ -1,12 +1,12 @@
 //! The history of the methods that a node calls: their latency, and the encodings that other nodes
 //! take.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use macula::Mesh;
 use macula::identity::NodeId;
+use macula::sorted::SortedMap;
 
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::candidates::call_batcher::CallBatcher;
@@ -16,7 +16,7 @@ use crate::service::types::{MethodTypesFingerprint, NO_KEY};
 /// The histories of all methods for which a node has clients, by wire id. A client keeps those of
 /// its own methods.
 #[derive(Debug, Default)]
-pub(crate) struct LearnedMethodDataTable(Mutex<BTreeMap<u64, Arc<LearnedMethodData>>>);
+pub(crate) struct LearnedMethodDataTable(Mutex<SortedMap<u64, Arc<LearnedMethodData>>>);
 
 impl LearnedMethodDataTable {
     /// Returns the history of this method.
@@ -36,7 +36,7 @@ pub(crate) struct LearnedMethodData {
     /// The encodings of nodes that do not take the first one, each with the incarnation of its
     /// node. Two clients of one method may have different types, so the encodings are kept for each
     /// key of types.
-    encodings: Mutex<BTreeMap<EncodingKey, (u64, NegotiatedEncoding)>>,
+    encodings: Mutex<SortedMap<EncodingKey, (u64, NegotiatedEncoding)>>,
     has_encodings: AtomicBool,
 }
 

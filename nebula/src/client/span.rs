@@ -213,7 +213,11 @@ pub(crate) fn success<T, E>(answer: &Result<T, E>) -> &'static str {
 
 /// Returns the outcome of a call to one node for its span.
 pub(crate) fn outcome<T, E>(answer: &Result<T, CallError<E>>) -> &'static str {
-    let Err(error) = answer else { return "ok" };
+    answer.as_ref().map_or_else(outcome_of_error, |_| "ok")
+}
+
+/// The same for a call that has failed.
+pub(crate) fn outcome_of_error<E>(error: &CallError<E>) -> &'static str {
     match error {
         CallError::App(_) => "error",
         CallError::NoProvider(_) => "no_provider",

@@ -1,12 +1,12 @@
 //! Looks up the names and tags of nodes that call this one, for
 //! [`Context::caller`](crate::Context::caller).
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use macula::directory::NodeRecord;
 use macula::identity::NodeId;
+use macula::sorted::SortedMap;
 
 use crate::context::Caller;
 
@@ -17,7 +17,7 @@ pub(crate) struct CallerDirectory(Arc<CallerDirectoryInner>);
 #[derive(Default)]
 struct CallerDirectoryInner {
     /// The nodes that were live at the last update.
-    known: ArcSwap<BTreeMap<NodeId, Arc<Caller>>>,
+    known: ArcSwap<SortedMap<NodeId, Arc<Caller>>>,
     /// Finds the records of other nodes. It is set when the node has started.
     records: OnceLock<NodeRecordLookupFn>,
 }
@@ -27,7 +27,7 @@ type NodeRecordLookupFn = Box<dyn Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send 
 
 impl CallerDirectory {
     /// Replaces the known nodes by those that are live now.
-    pub(crate) fn store(&self, known: BTreeMap<NodeId, Arc<Caller>>) {
+    pub(crate) fn store(&self, known: SortedMap<NodeId, Arc<Caller>>) {
         self.0.known.store(Arc::new(known));
     }
 
@@ -76,7 +76,7 @@ mod tests {
         let callers = &node.server().callers;
         let known = callers.get(node.id());
         assert_eq!((&*known.name, known.tags.len()), ("a", 1));
-        callers.store(BTreeMap::new());
+        callers.store(SortedMap::new());
         assert_eq!(callers.get(node.id()), known);
         let stranger = NodeId::from_bytes([7; 32]);
         assert_eq!((callers.get(stranger).id, &*callers.get(stranger).name), (stranger, ""));

@@ -5,10 +5,10 @@
 //!
 //! Limits: 4096 counters, and one more for each method beyond those.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 
+use macula::sorted::SortedMap;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -25,7 +25,7 @@ pub(crate) struct CallRandomSource {
     seed: u64,
     calls: AtomicU64,
     ejections: AtomicU64,
-    turns: Mutex<BTreeMap<RoundRobinKey, u64>>,
+    turns: Mutex<SortedMap<RoundRobinKey, u64>>,
 }
 
 /// Identifies a round-robin counter, which the calls of a method with the same selector share. With

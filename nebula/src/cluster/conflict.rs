@@ -2,11 +2,11 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
+use macula::sorted::SortedMap;
 
 use super::topology::TopologyHash;
 use crate::cluster::node_ref::NodeRef;
@@ -57,7 +57,7 @@ pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
 
 /// The conflicts that have been logged: for each node, its hash and that of this node.
 #[derive(Debug, Default)]
-pub(crate) struct LoggedTopologyConflicts(BTreeMap<NodeId, (TopologyHash, TopologyHash)>);
+pub(crate) struct LoggedTopologyConflicts(SortedMap<NodeId, (TopologyHash, TopologyHash)>);
 
 impl LoggedTopologyConflicts {
     /// Returns those of `conflicts`, the complete current list, that have not been logged yet. A
@@ -68,7 +68,7 @@ impl LoggedTopologyConflicts {
         conflicts: &'a [TopologyConflict],
         known: impl Fn(&NodeId) -> bool,
     ) -> Vec<&'a TopologyConflict> {
-        let now: BTreeMap<_, _> =
+        let now: SortedMap<_, _> =
             conflicts.iter().map(|found| (found.node.id, (found.theirs, found.ours))).collect();
         let is_full = self.0.len() + now.len() > REMEMBERED;
         self.0.retain(|node, _| now.contains_key(node) || !is_full && !known(node));

@@ -6,11 +6,12 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use macula::directory::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeStatus, ServiceRecord, View};
 use macula::identity::NodeId;
+use macula::sorted::{SortedMap, SortedSet};
 use macula::text::is_hidden;
 
 use crate::diagnostics::{ContractConflict, is_internal_service};
@@ -49,7 +50,7 @@ pub(crate) struct ContractConflicts {
     contracts: Vec<OwnContract>,
     current: Vec<ContractConflict>,
     /// The service and both modules of each conflict that was returned as new.
-    logged: BTreeSet<[String; 3]>,
+    logged: SortedSet<[String; 3]>,
 }
 
 impl ContractConflicts {
@@ -83,8 +84,8 @@ impl ContractConflicts {
 
 fn find(view: &View, itself: &NodeId, contracts: &[OwnContract]) -> Vec<ContractConflict> {
     // For each name of this node: the modules that others serve, each with one of the nodes.
-    let mut served: BTreeMap<&str, BTreeMap<&str, (&str, &ServiceRecord)>> =
-        contracts.iter().map(|(info, _)| (info.service_name(), BTreeMap::new())).collect();
+    let mut served: SortedMap<&str, SortedMap<&str, (&str, &ServiceRecord)>> =
+        contracts.iter().map(|(info, _)| (info.service_name(), SortedMap::new())).collect();
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     for record in records.filter(|it| it.node != *itself && it.status == NodeStatus::Serving) {
         for service in &record.services {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +47,12 @@ pub struct NodeFacts {
     pub services: BTreeSet<String>,
     /// The way of the present connection to it, if there is one.
     pub path: Option<Path>,
+    /// Its address, or behind a NAT the one in its own network.
+    pub addr: Option<SocketAddr>,
+    /// Whether it is behind a NAT.
+    pub needs_relay: bool,
+    /// Whether it is a relay.
+    pub is_relay: bool,
 }
 
 impl NodeFacts {
@@ -63,6 +70,9 @@ impl NodeFacts {
             load: None,
             services: BTreeSet::new(),
             path: None,
+            addr: None,
+            needs_relay: false,
+            is_relay: false,
         }
     }
 }
@@ -146,6 +156,26 @@ impl NodeInfo {
     /// The way of the present connection to it: direct or through a relay. `None` without a connection.
     pub fn path(&self) -> Option<Path> {
         self.0.path
+    }
+
+    /// The address that it announces. Behind a NAT it is the one in its own network, and `None` until a relay has answered.
+    pub fn addr(&self) -> Option<SocketAddr> {
+        self.0.addr
+    }
+
+    /// Whether it is behind a NAT, so that others reach it through a relay at first.
+    pub fn needs_relay(&self) -> bool {
+        self.0.needs_relay
+    }
+
+    /// Whether it is a relay.
+    pub fn is_relay(&self) -> bool {
+        self.0.is_relay
+    }
+
+    /// The [name of its machine](Runtime::machine). `None` until a sample has come, and for older releases.
+    pub fn machine(&self) -> Option<&str> {
+        Some(&*self.runtime()?.machine).filter(|name| !name.is_empty())
     }
 
     /// The names of the services it announces to the cluster, sorted.

@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::{MAX_METHODS, NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
+use macula::sorted::SortedMap;
 use macula::text::Safe;
 
 use super::callers::{CallerDirectory, caller};
@@ -65,7 +66,7 @@ struct RememberedServingNode {
 struct LastRefresh {
     view: Arc<View>,
     /// The callers, each with the record that it was made from.
-    callers: BTreeMap<NodeId, (Arc<NodeRecord>, Arc<Caller>)>,
+    callers: SortedMap<NodeId, (Arc<NodeRecord>, Arc<Caller>)>,
 }
 
 impl ClusterStateCache {
@@ -262,14 +263,23 @@ fn forget_departed(
     });
 }
 
+/// The parts of a node that [`follow`] keeps up to date.
+pub(crate) trait ClusterObserver {
+    /// Called each second with the sample of this node, to complete it before it is shared.
+    fn sampled(&mut self, mesh: &Mesh, sample: &mut Runtime);
+
+    /// Called with each new snapshot.
+    fn refreshed(&mut self, mesh: &Mesh, nodes: Nodes);
+}
+
 /// Updates the state with each change of the mesh and shares samples of this machine, as long as
-/// the node runs. Each second, `queued` returns the number of queued calls on this node.
+/// the node runs.
 pub(crate) async fn follow(
     live: Arc<ClusterStateCache>,
     mesh: Mesh,
     callers: CallerDirectory,
     contracts: Arc<ContractRegistry>,
-    mut queued: impl FnMut(&Mesh) -> usize,
+    mut observer: impl ClusterObserver,
 ) {
     let mut changed = mesh.watch_view();
     let mut period = tokio::time::interval(PERIOD);
@@ -284,9 +294,9 @@ pub(crate) async fn follow(
             }
             _ = period.tick() => {
                 let serving = u32::try_from(mesh.serving()).unwrap_or(u32::MAX);
-                let queued = u32::try_from(queued(&mesh)).unwrap_or(u32::MAX);
-                let mut sample = sampler.sample(serving, queued);
+                let mut sample = sampler.sample(serving, 0);
                 calls.add_to(&mut sample, &mesh, &live.served_calls);
+                observer.sampled(&mesh, &mut sample);
                 if mesh.share_fact(sample.encode().into()).is_err() {
                     tracing::error!("the sample of this machine is too long to be shared");
                 }
@@ -294,6 +304,7 @@ pub(crate) async fn follow(
         }
         live.refresh(&mesh, &callers);
         live.check_contracts(&mesh, &contracts);
+        observer.refreshed(&mesh, live.nodes());
         // A refresh takes a while in a large cluster, so changes in quick succession are handled
         // together.
         let pause = PAUSE_PER_NODE * u32::try_from(mesh.view().nodes().len()).unwrap_or(u32::MAX);
@@ -312,6 +323,8 @@ pub(crate) fn info(
     let mut facts = NodeFacts::new(record.node, record.name.clone());
     facts.is_self = record.node == mesh.id();
     facts.tags = record.tags.clone();
+    (facts.addr, facts.needs_relay) = (record.addr(), record.needs_relay());
+    facts.is_relay = record.is_relay();
     facts.draining = record.status != NodeStatus::Serving;
     facts.services = record.services.iter().map(|service| service.name.clone()).collect();
     if let Some((bytes, age)) = fact {

@@ -7,10 +7,14 @@
 
 use std::time::Duration;
 
+use macula::text::is_hidden;
+
 /// The longest encoding of a sample, in bytes.
 pub(crate) const MAX_BYTES: usize = 128;
 /// The longest text of a version, in bytes.
 const MAX_VERSION: usize = 32;
+/// The longest name of a machine, in bytes.
+const MAX_MACHINE: usize = 63;
 
 /// A sample of the resource usage of a node: of its machine, its process and its tokio runtime.
 ///
@@ -55,6 +59,13 @@ pub struct Runtime {
     pub latency_p50: Duration,
     /// The time that 99 of 100 of these calls took at most.
     pub latency_p99: Duration,
+    /// The name of the machine: the variable `NEBULA_MACHINE`, or else the host name, cut to 63 bytes or to the room that the
+    /// sample has left. Empty from nodes of the release `88b674cd` and older ones.
+    pub machine: Box<str>,
+    /// Whether an operator has [taken the node out of use](crate::Node::drain).
+    pub is_drained: bool,
+    /// Nodes that know the same departures have the same number. 0 if it knows none.
+    pub(crate) departures: u16,
 }
 
 /// The fields in order, the permille and the uptime in milliseconds. Each integer is a postcard
@@ -65,6 +76,8 @@ type ResourceUsageWireTail<'a> = (u16, &'a str);
 /// The fields that even more versions do not send: the calls and failed calls per second, and two
 /// durations in microseconds. At most 20 bytes.
 type CallFiguresWire = (u32, u32, u32, u32);
+/// The fields that `88b674cd` does not send, before the name of the machine: at most 4 bytes.
+type OperatorWire = (bool, u16);
 
 impl Runtime {
     /// The memory in use, in thousandths of the machine's memory (0 to 1000), or `None` if the
@@ -98,7 +111,13 @@ impl Runtime {
             micros(self.latency_p99),
         );
         // Writing integers and strings into a vector cannot fail.
-        postcard::to_extend(&(wire, tail, calls), Vec::with_capacity(MAX_BYTES)).unwrap_or_default()
+        let operator: OperatorWire = (self.is_drained, self.departures);
+        let fields = (wire, tail, calls, operator);
+        let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
+        // One byte is for the length.
+        let room = (MAX_BYTES - 1).saturating_sub(bytes.len()).min(MAX_MACHINE);
+        let machine = self.machine.get(..self.machine.floor_char_boundary(room));
+        postcard::to_extend(machine.unwrap_or_default(), bytes).unwrap_or_default()
     }
 
     /// Decodes a sample, or returns `None` for invalid input. Bytes after the known fields are
@@ -112,7 +131,10 @@ impl Runtime {
         let tail = postcard::take_from_bytes::<ResourceUsageWireTail<'_>>(rest);
         let ((parallelism, version), rest) = tail.unwrap_or_default();
         let calls = postcard::take_from_bytes::<CallFiguresWire>(rest);
-        let ((calls_per_second, failed_per_second, p50, p99), _) = calls.unwrap_or_default();
+        let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
+        let last = postcard::take_from_bytes::<(OperatorWire, &str)>(rest);
+        let (((is_drained, departures), machine), _) = last.unwrap_or_default();
+        let is_sane = machine.len() <= MAX_MACHINE && !machine.chars().any(is_hidden);
         let micros = |micros: u32| Duration::from_micros(micros.into());
         let sane = version.len() <= MAX_VERSION && version.bytes().all(|b| b.is_ascii_graphic());
         let version = if sane { version } else { "" };
@@ -135,6 +157,9 @@ impl Runtime {
             failed_per_second,
             latency_p50: micros(p50),
             latency_p99: micros(p99),
+            machine: if is_sane { machine } else { "" }.into(),
+            is_drained,
+            departures,
         })
     }
 }
@@ -169,6 +194,9 @@ pub(crate) mod tests {
             failed_per_second: calls.1,
             latency_p50: micros(calls.2),
             latency_p99: micros(calls.3),
+            machine: "m1".into(),
+            is_drained: s.4 % 2 == 0,
+            departures: s.8,
         })
     }
 
@@ -180,7 +208,11 @@ pub(crate) mod tests {
             prop_assert_eq!(Runtime::decode(&bytes), Some(runtime.clone()));
             let newer = [&bytes[..], &[7]].concat();
             prop_assert_eq!(Runtime::decode(&newer), Some(runtime.clone()));
-            // The samples of older versions end with the version, or with the uptime.
+            // The samples of older versions end with the latencies, with the version, or with the uptime.
+            let last = (runtime.is_drained, runtime.departures, &runtime.machine);
+            let bytes = &bytes[..bytes.len() - postcard::to_allocvec(&last).unwrap().len()];
+            let runtime = Runtime { machine: "".into(), is_drained: false, departures: 0, ..runtime };
+            prop_assert_eq!(Runtime::decode(bytes), Some(runtime.clone()));
             let micros = |time: Duration| time.as_micros() as u32;
             let times = (micros(runtime.latency_p50), micros(runtime.latency_p99));
             let calls = (runtime.calls_per_second, runtime.failed_per_second, times);
@@ -231,12 +263,15 @@ pub(crate) mod tests {
             failed_per_second: u32::MAX,
             latency_p50: Duration::MAX,
             latency_p99: Duration::MAX,
+            machine: "é".repeat(100).into(),
+            is_drained: true,
+            departures: u16::MAX,
         };
-        assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20);
+        assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20 + 4 + 3);
         assert!(largest.encode().len() <= MAX_BYTES);
         let read = Runtime::decode(&largest.encode()).unwrap();
         assert_eq!((read.cpu_permille, read.busy_permille, read.tasks), (1000, 1000, u32::MAX));
-        assert_eq!(read.memory_permille(), Some(1000));
+        assert_eq!((read.memory_permille(), &*read.machine), (Some(1000), "é"));
         assert_eq!((read.parallelism, read.version), (u16::MAX, largest.version.clone()));
         let longer = Runtime { version: "v".repeat(MAX_VERSION + 1).into(), ..largest };
         assert_eq!(&*Runtime::decode(&longer.encode()).unwrap().version, "");

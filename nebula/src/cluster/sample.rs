@@ -23,6 +23,7 @@ pub(crate) struct ResourceUsageSampler {
     system: Option<System>,
     quota: CpuQuotaUsageSampler,
     parallelism: u16,
+    machine: Box<str>,
     started: Instant,
     /// The time of the last sample, and the total busy time of the workers until then.
     last: Option<(Instant, Duration)>,
@@ -43,6 +44,7 @@ impl ResourceUsageSampler {
             system: system.ok(),
             quota: CpuQuotaUsageSampler::new(),
             parallelism,
+            machine: machine().into(),
             started: Instant::now(),
             last: None,
         }
@@ -58,6 +60,7 @@ impl ResourceUsageSampler {
             queued,
             uptime: now - self.started,
             parallelism: self.parallelism,
+            machine: self.machine.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             ..Runtime::default()
         };
@@ -92,6 +95,12 @@ impl ResourceUsageSampler {
         }
         sample
     }
+}
+
+/// The name of this machine. In a container, only its operator knows it.
+fn machine() -> String {
+    let given = std::env::var("NEBULA_MACHINE").ok().filter(|name| !name.is_empty());
+    given.or_else(|| System::host_name().ok()).unwrap_or_default()
 }
 
 /// The share of the workers' time that was busy. Workers report their busy time when they park, so

@@ -8,10 +8,12 @@
 //! [`parse`](super::parse()).
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::{BTreeSet, btree_set};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::{BitAnd, BitOr, Not};
 use std::sync::Arc;
+
+use macula::sorted::SortedSet;
 
 /// Chooses nodes by name and tag: `tag("db") & !node("backup")`, or `&db !@backup` in the short
 /// form.
@@ -95,8 +97,8 @@ impl Selector {
     fn collect_leaves(
         &self,
         leaf: fn(&SelectorExpr) -> Option<&String>,
-    ) -> btree_set::IntoIter<&str> {
-        let mut found = BTreeSet::new();
+    ) -> <SortedSet<&str> as IntoIterator>::IntoIter {
+        let mut found = SortedSet::new();
         let mut open = vec![self];
         while let Some(Self(expr)) = open.pop() {
             found.extend(leaf(expr).map(String::as_str));

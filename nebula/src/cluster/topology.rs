@@ -17,6 +17,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
+use macula::sorted::SortedSet;
 use macula::text::{Safe, decode, is_hidden};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -173,7 +174,7 @@ impl Topology {
     /// Returns the first tag or name that is not configured, with the most similar one that is, or
     /// [`NoMatch`](UnknownInSelector::NoMatch).
     pub fn check(&self, selector: &Selector) -> Result<(), UnknownInSelector> {
-        let tags: BTreeSet<&str> = self.nodes.values().flatten().map(String::as_str).collect();
+        let tags: SortedSet<&str> = self.nodes.values().flatten().map(String::as_str).collect();
         if let Some(tag) = selector.tags().find(|tag| !tags.contains(tag)) {
             let close = closest(tag, tags.iter().copied());
             let known = tags.into_iter().map(str::to_owned).collect();

@@ -5,9 +5,13 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use macula::Incident;
+use macula::identity::NodeId;
 use macula::text::Safe;
 use nebula::{Stream, api, service};
 use serde::{Deserialize, Serialize};
+
+use super::{ClusterHistory, PastFigures};
 
 /// The name of the service. Nodes of `ec25fa9`, the first release, do not serve it.
 pub(crate) const SERVICE: &str = "nebula.node";
@@ -24,10 +28,34 @@ pub(crate) trait NodeDiagnostics {
     #[api(timeout = "5s", max_concurrent = 48)]
     async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent>;
 
-    /// The same for all keys, after the last event of each key if the type keeps them. Nodes of the release `88b674cd` do
-    /// not know it.
+    /// The same for all keys, after the last event of each key if the type keeps them. Nodes of the release `88b674cd` know
+    /// neither this method nor the following ones.
     #[api(timeout = "5s", max_concurrent = 48)]
     async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent>;
+
+    /// The report of another node, if this one reaches it.
+    #[api(idempotent, timeout = "5s", max_concurrent = 48)]
+    async fn report_of(&self, node: NodeId) -> Option<NodeReport>;
+
+    /// Which nodes came and went, as far as this one knows.
+    #[api(idempotent, timeout = "5s")]
+    async fn cluster_history(&self) -> ClusterHistory;
+
+    /// Its figures in this time before now, the oldest first.
+    #[api(idempotent, timeout = "5s")]
+    async fn figures(&self, span: Duration) -> Vec<PastFigures>;
+
+    /// Stops missing the node of this name. Returns whether it has a departure of that name.
+    #[api(idempotent, timeout = "5s")]
+    async fn forget(&self, name: String) -> bool;
+
+    /// Takes the node out of use. Returns the services that still have work after this time.
+    #[api(idempotent, max_concurrent = 4)]
+    async fn drain(&self, within: Duration) -> Vec<String>;
+
+    /// Puts the node back into use. Returns what has gone wrong.
+    #[api(idempotent, timeout = "60s", max_concurrent = 4)]
+    async fn resume(&self) -> Vec<String>;
 }
 
 /// What a node has done lately.
@@ -44,7 +72,7 @@ pub struct NodeReport {
     pub refused_calls: BTreeMap<String, u64>,
     /// Its last calls that failed, the newest first: at most 64.
     pub failed_calls: Vec<FailedCall>,
-    /// The last nodes that it has not admitted to the cluster, the newest first.
+    /// The nodes that it has not admitted in the last five minutes, the newest first. Older releases keep them for ever.
     pub refused_peers: Vec<RefusedPeer>,
     /// The types of events that it has published.
     pub events: Vec<PublishedEvents>,
@@ -54,6 +82,40 @@ pub struct NodeReport {
     /// The names for which other nodes serve another contract than it has: at most 64. Older releases do not tell them.
     #[serde(default)]
     pub contract_conflicts: Vec<ContractConflict>,
+    /// What has happened on it in the last day, the newest first. Nodes that came and went are in the
+    /// [history of the cluster](crate::Node::cluster_history) instead. `None` from older releases.
+    #[serde(default)]
+    pub incidents: Option<Vec<Incident>>,
+    /// The services that it has for other nodes, also those that take no calls now. Older releases do not tell them.
+    #[serde(default)]
+    pub services: Vec<ServiceReport>,
+    /// The name of the node that has passed the report on, because the one that asks does not reach this one.
+    #[serde(default)]
+    pub through: Option<String>,
+}
+
+/// A service of a node.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ServiceReport {
+    /// Its name.
+    pub name: String,
+    /// Whether it takes calls.
+    pub takes_calls: bool,
+    /// For people: the name of its [state](crate::ServiceState), `stands by`, `draining` or `not ready`.
+    pub state: String,
+    /// Why it has this state, for people.
+    pub reason: String,
+    /// The time since it has last started or stopped.
+    pub since: Duration,
+    /// The calls that run.
+    pub running: u32,
+    /// The calls that wait.
+    pub queued: u32,
+    /// How many calls may run at once, unless their method has a limit of its own.
+    pub max_concurrent: u32,
+    /// How many of such calls may wait.
+    pub queue: u32,
 }
 
 /// Two traits that have one name in the cluster, so that calls for one may go to the other. `Display` is one sentence with
@@ -102,10 +164,14 @@ pub struct MethodReport {
     pub service: String,
     /// The name of the method.
     pub method: String,
-    /// The calls that have ended.
+    /// The calls that have ended or were refused.
     pub calls: u64,
-    /// Those among them that have no result: they panicked, took too long, or a plugin refused them.
+    /// Those among them that have no result: they panicked, took too long or were refused.
     pub failed: u64,
+    /// Those among the failed ones that were refused before any plugin saw them, for example because there were too many.
+    /// Older releases count them nowhere.
+    #[serde(default)]
+    pub refused: u64,
     /// The time that half of them took at most.
     pub p50: Duration,
     /// The time that 99 of 100 of them took at most.
@@ -124,6 +190,9 @@ pub struct FailedCall {
     pub method: String,
     /// The error: why it failed, where, and whether the method has run.
     pub error: String,
+    /// The kind of the error, such as `overloaded` or `no_provider`: the `outcome` of its span. Empty from older releases.
+    #[serde(default)]
+    pub cause: String,
 }
 
 /// A node that was not admitted.

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::contract::FailedCall;
 use crate::client::error::CallError;
+use crate::client::span::outcome_of_error;
 
 /// The number of calls that are kept.
 const KEPT: usize = 64;
@@ -32,7 +33,8 @@ impl FailedCallLog {
         let mut text = error.to_string();
         text.truncate(text.floor_char_boundary(MAX_ERROR));
         let (service, method) = (service.to_owned(), method.to_owned());
-        let failed = FailedCall { age: Duration::ZERO, service, method, error: text };
+        let cause = outcome_of_error(error).to_owned();
+        let failed = FailedCall { age: Duration::ZERO, service, method, error: text, cause };
         let mut failures = self.lock();
         if failures.len() == KEPT {
             failures.pop_front();

@@ -4,18 +4,22 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, stream};
-use nebula::{Node, Stream};
+use macula::identity::NodeId;
+use nebula::{Node, ServiceHandle, ServiceState, Stream};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::contract::{
-    MethodReport, NodeDiagnostics, NodeReport, PublishedEvents, RefusedPeer, TappedEvent,
-    TimedEvent,
+    MethodReport, NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
+    ServiceReport, TappedEvent, TimedEvent,
 };
+use super::{ClusterHistory, PastFigures, drain, is_internal_service};
 use crate::pubsub::{EventCopy, EventTap, published_events};
 use crate::shared::storage_error;
 
 /// The interval at which a stream of events looks for new types, and whether the node stops.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest reason for the state of a service, in bytes.
+const MAX_REASON: usize = 256;
 
 /// The node, once it has started.
 pub(crate) type NodeCell = Arc<OnceLock<Box<dyn Fn() -> Option<Node> + Send + Sync>>>;
@@ -46,6 +50,36 @@ impl NodeDiagnostics for DiagnosticsService {
     async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent> {
         let events = self.node().map(|node| events(node, name, None, true));
         stream::iter(events).flatten()
+    }
+
+    async fn report_of(&self, node: NodeId) -> Option<NodeReport> {
+        NodeDiagnosticsClient::new(&self.node()?).report().to(node).no_wait().await.ok()
+    }
+
+    async fn cluster_history(&self) -> ClusterHistory {
+        self.node().map(|node| node.history().of_cluster(node.mesh())).unwrap_or_default()
+    }
+
+    async fn figures(&self, span: Duration) -> Vec<PastFigures> {
+        self.node().map(|node| node.history().figure_log().last(span)).unwrap_or_default()
+    }
+
+    async fn forget(&self, name: String) -> bool {
+        self.node().is_some_and(|node| node.history().table().forget(&name))
+    }
+
+    async fn drain(&self, within: Duration) -> Vec<String> {
+        match self.node() {
+            Some(node) => drain::drain(&node, within).await,
+            None => Vec::new(),
+        }
+    }
+
+    async fn resume(&self) -> Vec<String> {
+        match self.node() {
+            Some(node) => drain::resume(&node).await,
+            None => Vec::new(),
+        }
     }
 }
 
@@ -89,25 +123,32 @@ impl NodeReport {
             events: Vec::new(),
             problems: Vec::new(),
             contract_conflicts: Vec::new(),
+            incidents: Some(Vec::new()),
+            services: Vec::new(),
+            through: None,
         }
     }
 }
 
 /// What this node has done lately.
-pub(crate) fn report(node: &Node) -> NodeReport {
+pub(super) fn report(node: &Node) -> NodeReport {
     let (window, methods) = node.live().served_calls().recent(node.mesh());
-    let methods = methods.into_iter().filter(|method| method.counts.ended > 0);
+    let methods =
+        methods.into_iter().filter(|method| method.counts.ended + method.counts.refused > 0);
     let methods = methods.map(|method| MethodReport {
         service: method.service,
         method: method.method,
-        calls: method.counts.ended,
-        failed: method.counts.failed,
+        calls: method.counts.ended + method.counts.refused,
+        failed: method.counts.failed + method.counts.refused,
+        refused: method.counts.refused,
         p50: method.counts.percentile(50),
         p99: method.counts.percentile(99),
     });
     let refused_calls = node.mesh().refused_calls().into_iter().filter(|(_, count)| *count > 0);
     let refused_peers = node.mesh().refusals().into_iter().rev();
     let events = published_events(node).into_iter();
+    let mut incidents = node.mesh().incidents();
+    incidents.retain(|incident| !incident.kind.is_about_members());
     NodeReport {
         window,
         methods: methods.collect(),
@@ -125,6 +166,41 @@ pub(crate) fn report(node: &Node) -> NodeReport {
             .collect(),
         problems: storage_error(node).into_iter().collect(),
         contract_conflicts: node.live().check_contracts(node.mesh(), &node.calls().contracts),
+        incidents: Some(incidents),
+        services: offered_services(node).map(|service| report_service(node, &service)).collect(),
         ..NodeReport::empty()
+    }
+}
+
+/// The services of the program that other nodes call, or would if they ran.
+pub(super) fn offered_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
+    node.local_services().into_iter().filter(|service| {
+        let is_global = node.served(service.name()).is_none_or(|it| it.info().is_global());
+        is_global && !is_internal_service(service.name())
+    })
+}
+
+fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
+    let (status, served) = (service.status(), node.served(service.name()));
+    let state = match status.running {
+        _ if service.stands_by() => "stands by",
+        ServiceState::Running if status.draining => "draining",
+        ServiceState::Running if !service.accepts_calls() => "not ready",
+        state => state.as_str(),
+    };
+    let reason = status.error.as_ref().map_or(&status.reason, |failure| &failure.message);
+    let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    let (calls, queued) = served.as_ref().map_or((0, 0), |it| (it.load(), it.queued()));
+    let (max_concurrent, queue) = served.map_or((0, 0), |served| served.limits());
+    ServiceReport {
+        name: service.name().to_owned(),
+        takes_calls: service.accepts_calls(),
+        state: state.to_owned(),
+        reason: reason[..reason.floor_char_boundary(MAX_REASON)].to_owned(),
+        since: status.since.elapsed().unwrap_or_default(),
+        running: count(calls.saturating_sub(queued)),
+        queued: count(queued),
+        max_concurrent,
+        queue,
     }
 }

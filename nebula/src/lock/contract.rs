@@ -10,6 +10,8 @@ use tokio::time::Instant;
 
 /// The name of the service, which the directory lists for each voter.
 pub const SERVICE: &str = "nebula.locks";
+/// The header of [`LockVoters::open`] in which a hidden node tells its name, which no directory has.
+pub const NAME_HEADER: &str = "nebula-hidden-name";
 /// The maximum length of the name of a lock, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
 /// How long a call of [`LockVoters::acquire`] or [`LockVoters::changed_holder`] stays open.

@@ -69,6 +69,7 @@ where
         };
         logged = None;
         tracing::info!(job = name, token = %lock.token(), "this node runs the job");
+        node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
         let (hub, is_running) = (LockHub::of(&node), AtomicBool::new(false));
         let runs = async {
             let _job = hub.begin_job();

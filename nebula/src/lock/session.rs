@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::LockError;
 use super::clock::LeaseClock;
-use super::contract::{Claim, EXPIRES_AFTER, LEASE_DURATION, SessionId};
+use super::contract::{Claim, EXPIRES_AFTER, LEASE_DURATION, NAME_HEADER, SessionId};
 use super::lease::Lease;
 use super::node_stop::end_with_node;
 use super::voters::VoterClient;
@@ -236,9 +236,14 @@ impl LockHub {
         let id = rand::random();
         // The voters may know of the session from this moment on.
         let lease = Lease::new(self.clock.now());
-        let opened =
-            self.voters.ask(LEASE_DURATION, |voters, to| voters.open(id).to(to).no_wait()).await?;
-        match opened {
+        let opened = self.voters.ask(LEASE_DURATION, |voters, to| {
+            let open = voters.open(id).to(to).no_wait();
+            match self.voters.hidden_name() {
+                Some(name) => open.header(NAME_HEADER, name),
+                None => open,
+            }
+        });
+        match opened.await? {
             true => {
                 let ended = CancellationToken::new();
                 Ok(Arc::new(Session { id, lease: Mutex::new(lease), ended }))

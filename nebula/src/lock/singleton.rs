@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use nebula::diagnostics::IncidentKind;
 use nebula::plugin::{Around, Host, Plugin, Refusal};
 use nebula::{Children, DesiredState, Error, Node, Service, ServiceHandle, ServiceStatus, plugin};
 use tokio::sync::watch;
@@ -77,7 +78,7 @@ impl Election {
                 _ = status.wait_for(|status| status.admin != DesiredState::Paused) => continue,
             };
             match acquired {
-                Ok(lock) => self.run_service(&service, lock).await,
+                Ok(lock) => self.run_service(&node, &service, lock).await,
                 Err(LockError::NodeStopped) => return,
                 Err(error) => {
                     // It is tried again and again, mostly with the same result.
@@ -92,12 +93,13 @@ impl Election {
     }
 
     /// Runs the service until the lock is lost, or the service ends.
-    async fn run_service(&self, service: &ServiceHandle, lock: Lock) {
+    async fn run_service(&self, node: &Node, service: &ServiceHandle, lock: Lock) {
         let (lock, mut status) = (Arc::new(lock), service.watch());
         tracing::info!(service = service.name(), token = %lock.token(), "this node runs the singleton");
         self.lock.send_replace(Some(Arc::clone(&lock)));
         let has_started = service.activate(ELECTED).await.is_ok();
         if has_started {
+            node.mesh().note_incident(IncidentKind::Moved, service.name(), "");
             set_standby(service, false);
             tokio::select! {
                 () = lock.lost() => {}

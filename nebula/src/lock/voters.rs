@@ -31,6 +31,11 @@ impl VoterClient {
         Self { node: node.clone(), client, leader, has_known_voters: AtomicBool::new(false) }
     }
 
+    /// The name of this node, if the voters cannot look it up.
+    pub(super) fn hidden_name(&self) -> Option<&str> {
+        self.node.mesh().is_hidden().then(|| self.node.name())
+    }
+
     /// Makes a call to the voter that leads. If it does not lead any more or does not answer, looks for another one for
     /// `limit`. Meanwhile the call may be made several times.
     pub(super) async fn ask<'c, T, C>(

@@ -1,27 +1,125 @@
 //! Questions of operators.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 
 use crate::client::error::CallError;
+use crate::client::outside::in_runtime;
 #[cfg(feature = "json")]
 use crate::diagnostics::EventWatch;
-use crate::diagnostics::{self, NodeDiagnosticsClient, NodeReport};
+use crate::diagnostics::{ClusterHistory, NodeHistory, NodeReport, PastFigures, ask};
 use crate::node::Node;
 
 impl Node {
-    /// Asks a node what it has done lately: the calls that it has served, those of its own that failed, and the events
-    /// that it has published. See [`diagnostics`].
+    /// Asks a node what it has done lately: the calls that it has served, those of its own that failed, the events that it
+    /// has published, and what is wrong with it. If this node cannot connect to it, another one is asked to pass the report
+    /// on. See [`diagnostics`](crate::diagnostics).
     ///
     /// # Errors
     ///
     /// Returns the errors of any call. Nodes of the release `ec25fa9` do not answer.
     pub async fn report(&self, node: NodeId) -> Result<NodeReport, CallError> {
-        if node == self.id() {
-            return Ok(diagnostics::report(self));
-        }
-        NodeDiagnosticsClient::new(self).report().to(node).no_wait().await
+        ask::report(self, node).await
+    }
+
+    /// Returns which nodes came, left and were lost in the last day, as this node and up to three others know it. Those
+    /// that do not answer within 5 s, or have the release `88b674cd` or an older one, add nothing.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) {
+    /// for gone in node.cluster_history().await.departures {
+    ///     if gone.is_missed() {
+    ///         println!("{} was lost {:?} ago", gone.name, gone.ago);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub async fn cluster_history(&self) -> ClusterHistory {
+        self.on_own_runtime(ask::cluster_history(self).boxed()).await
+    }
+
+    /// Tells all nodes that the lost node of this name is not expected back, so that it is no longer
+    /// [missed](crate::diagnostics::Departure::is_missed). Returns whether any of them knew of its departure.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) {
+    /// assert!(node.forget("db-3").await);
+    /// # }
+    /// ```
+    pub async fn forget(&self, name: &str) -> bool {
+        ask::forget(self, name).await
+    }
+
+    /// Asks a node for its figures in this time before now, up to four hours: one value for each
+    /// [step](PastFigures::STEP), the oldest first. The last step has not ended yet.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let hour = node.figures(node.id(), Duration::from_secs(3600)).await?;
+    /// let failing = hour.iter().filter(|step| step.failed_per_second > 0.0).count();
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of any call. Nodes of the release `88b674cd` and older ones do not answer.
+    pub async fn figures(
+        &self,
+        node: NodeId,
+        span: Duration,
+    ) -> Result<Vec<PastFigures>, CallError> {
+        ask::figures(self, node, span).await
+    }
+
+    /// Takes a node out of use until it is [resumed](Self::resume) or restarted: its `global` services refuse new calls,
+    /// which go to other nodes, and its singletons move. Its own calls, events, shared state, locks, jobs and votes go on.
+    ///
+    /// It waits until the running calls have ended, at most for `within` and for an hour, and returns the names of the
+    /// services that still have work then. It can be repeated.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(node: &nebula::Node, other: nebula::NodeId) -> nebula::Result<()> {
+    /// let busy = node.drain(other, Duration::from_secs(30)).await?;
+    /// assert!(busy.is_empty());
+    /// node.resume(other).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of any call. Nodes of the release `88b674cd` and older ones cannot be drained.
+    pub async fn drain(&self, node: NodeId, within: Duration) -> Result<Vec<String>, CallError> {
+        self.on_own_runtime(ask::drain(self, node, within).boxed()).await
+    }
+
+    /// Puts a [drained](Self::drain) node back into use. Returns a sentence for each service that does not run again.
+    ///
+    /// # Errors
+    ///
+    /// As for `drain`.
+    pub async fn resume(&self, node: NodeId) -> Result<Vec<String>, CallError> {
+        self.on_own_runtime(ask::resume(self, node).boxed()).await
+    }
+
+    /// Gives work the timers of this node, wherever it is awaited.
+    fn on_own_runtime<'n, T: 'n>(
+        &self,
+        work: BoxFuture<'n, T>,
+    ) -> impl Future<Output = T> + use<'n, T> {
+        in_runtime(Some(Arc::clone(self.calls())), work)
+    }
+
+    /// What this node remembers for operators.
+    pub(crate) fn history(&self) -> &NodeHistory {
+        &self.shared.history
     }
 
     /// Follows the events of this name that other nodes publish from now on, as JSON. It is no subscription: publishers

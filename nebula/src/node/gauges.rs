@@ -1,25 +1,31 @@
 //! Reports the metrics of a node through the crate `metrics`. Their names are listed in the guide:
 //! `docs/guide/observability.md`.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
-use macula::Mesh;
+use macula::sorted::SortedMap;
+use macula::{IncidentKind, Mesh};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
 use crate::service::slot::ServiceSlotMap;
+
+/// An incident counts as a warning for this time after it has last happened.
+const RECENT: Duration = Duration::from_secs(60);
 
 /// The metrics that are updated every second.
 pub(crate) struct PeriodicNodeMetrics {
     node: String,
     members: Gauge,
     connections: Gauge,
+    lost_nodes: Gauge,
+    warnings: Vec<(IncidentKind, Gauge)>,
     /// Sent bytes and messages, by kind.
     sent: [(Counter, Counter); 3],
     dials: Counter,
     /// Refused calls, by reason.
-    refused: BTreeMap<&'static str, Counter>,
+    refused: SortedMap<&'static str, Counter>,
     /// All calls and queued calls, by service.
-    services: BTreeMap<&'static str, (Gauge, Gauge)>,
+    services: SortedMap<&'static str, (Gauge, Gauge)>,
 }
 
 impl PeriodicNodeMetrics {
@@ -34,18 +40,30 @@ impl PeriodicNodeMetrics {
                 counter!("nebula_gossip_messages_total", "node" => node.clone(), "kind" => kind);
             (bytes, messages)
         });
+        let kinds = IncidentKind::ALL.iter().filter(|kind| **kind != IncidentKind::Other);
+        let warnings = kinds.filter(|kind| kind.is_warning()).map(|kind| {
+            (*kind, gauge!("nebula_warnings", "node" => node.clone(), "kind" => kind.name()))
+        });
         Self {
+            warnings: warnings.collect(),
+            lost_nodes: gauge!("nebula_nodes_lost", "node" => node.clone()),
             members: gauge!("nebula_members", "node" => node.clone()),
             connections: gauge!("nebula_connections", "node" => node.clone()),
             dials: counter!("nebula_dials_total", "node" => node.clone()),
-            refused: BTreeMap::new(),
-            services: BTreeMap::new(),
+            refused: SortedMap::new(),
+            services: SortedMap::new(),
             sent,
             node,
         }
     }
 
-    pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlotMap) {
+    pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlotMap, lost_nodes: usize) {
+        self.lost_nodes.set(lost_nodes as f64);
+        let incidents = mesh.incidents();
+        let recent = incidents.iter().take_while(|incident| incident.last < RECENT);
+        for (kind, gauge) in &self.warnings {
+            gauge.set(recent.clone().filter(|incident| incident.kind == *kind).count() as f64);
+        }
         self.members.set(mesh.view().nodes().len() as f64);
         self.connections.set(mesh.connections() as f64);
         let traffic = mesh.traffic();
@@ -70,7 +88,7 @@ impl PeriodicNodeMetrics {
     }
 
     /// Updates the numbers of all calls and of queued calls of each service.
-    fn set_services(&mut self, here: &BTreeMap<&'static str, (f64, f64)>) {
+    fn set_services(&mut self, here: &SortedMap<&'static str, (f64, f64)>) {
         for service in here.keys() {
             let node = || self.node.clone();
             self.services.entry(service).or_insert_with(|| {
@@ -93,12 +111,16 @@ impl Drop for PeriodicNodeMetrics {
     fn drop(&mut self) {
         self.members.set(0.0);
         self.connections.set(0.0);
-        self.set_services(&BTreeMap::new());
+        self.lost_nodes.set(0.0);
+        self.warnings.iter().for_each(|(_, gauge)| gauge.set(0.0));
+        self.set_services(&SortedMap::new());
     }
 }
 
 fn describe() {
     describe_gauge!("nebula_members", "nodes of the cluster that are alive, as far as is known");
+    describe_gauge!("nebula_nodes_lost", "nodes that were lost in the last day, and are missed");
+    describe_gauge!("nebula_warnings", "things that went wrong on the node in the last minute");
     describe_gauge!("nebula_connections", "connections to other nodes");
     describe_gauge!("nebula_calls_here", "calls of a service that run or wait for their turn");
     describe_gauge!("nebula_calls_queued", "calls of a service that wait for their turn");

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use macula::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{PluginSettings, require_methods};
@@ -72,7 +73,7 @@ impl ConcurrencyLimitConfig {
 #[derive(Debug, Default)]
 struct RunningCallCounts {
     all: u32,
-    by_method: BTreeMap<&'static str, u32>,
+    by_method: SortedMap<&'static str, u32>,
 }
 
 /// Counts a call as running until dropped.

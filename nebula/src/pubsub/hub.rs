@@ -1,12 +1,12 @@
 //! All types of events that a node publishes or subscribes to.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use macula::sorted::SortedMap;
 use nebula::call::NodeRef;
 use nebula::diagnostics::is_internal_service;
 use nebula::plugin::{Host, Plugin};
@@ -37,7 +37,7 @@ const STOP_PERIOD: Duration = Duration::from_millis(5);
 /// The events of a node.
 #[derive(Default)]
 pub(super) struct Hub {
-    topics: RwLock<BTreeMap<(&'static str, u32), Arc<Topic>>>,
+    topics: RwLock<SortedMap<(&'static str, u32), Arc<Topic>>>,
     /// Whether the service for publishers runs. Locked while it starts.
     is_publishing: tokio::sync::Mutex<bool>,
     follows_publishers: AtomicBool,

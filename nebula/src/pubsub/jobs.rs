@@ -8,7 +8,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+
+use macula::sorted::SortedSet;
 
 use super::contract::HandleReply;
 use super::frames::EncodedEvent;
@@ -29,7 +31,7 @@ pub(super) struct Job {
     /// How many workers were lost while they handled it.
     pub(super) failures: u32,
     /// The workers that could not read it.
-    unable: BTreeSet<WorkerId>,
+    unable: SortedSet<WorkerId>,
     /// Why the last of them could not.
     pub(super) error: String,
     /// Whether a worker may have handled it.
@@ -52,7 +54,7 @@ impl Job {
             event,
             receipt,
             failures: 0,
-            unable: BTreeSet::new(),
+            unable: SortedSet::new(),
             error: String::new(),
             may_have_run: false,
         }

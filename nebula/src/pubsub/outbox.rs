@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use macula::sorted::SortedMap;
 use nebula::NodeId;
 use nebula::call::NodeRef;
 use tokio::sync::Notify;
@@ -32,7 +33,7 @@ pub(super) struct Outbox {
     /// The number of the next event.
     next: u64,
     pub(super) peers: BTreeMap<NodeId, Peer>,
-    pub(super) groups: BTreeMap<String, Group>,
+    pub(super) groups: SortedMap<String, Group>,
     /// The last events, if the type keeps them.
     last: Option<LastEvents>,
     /// Copies of all events, for operators.
@@ -125,7 +126,7 @@ impl Outbox {
             run,
             next: 1,
             peers: BTreeMap::new(),
-            groups: BTreeMap::new(),
+            groups: SortedMap::new(),
             last: keeps_last.then(LastEvents::default),
             taps: Vec::new(),
             needed: NeededEncodings { compact: false, named: keeps_last },

@@ -3,13 +3,13 @@
 //! Events wait for a slot as long as others begin and end. If none has for [`BUSY_AFTER`], the worker is busy, and the
 //! publishers give their events to others. A publisher may also ask for a slot before it sends an event.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::sorted::SortedMap;
 use nebula::NodeId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
@@ -35,7 +35,7 @@ pub(super) struct WorkerSlots {
     /// Notified when none has for some time.
     stalled: Notify,
     /// Those that are kept for nodes that have asked for one, each until some time.
-    kept: Mutex<BTreeMap<NodeId, (Instant, OwnedSemaphorePermit)>>,
+    kept: Mutex<SortedMap<NodeId, (Instant, OwnedSemaphorePermit)>>,
 }
 
 /// The slot of an event until this is dropped.

@@ -10,9 +10,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use macula::sorted::{SortedMap, SortedSet};
 use nebula::NodeId;
 
 /// How many more events of this node a worker may have than it handles at once.
@@ -29,7 +29,7 @@ pub(super) struct WorkerId {
 /// The workers of a group, one on each node.
 #[derive(Debug, Default)]
 pub(super) struct Workers {
-    all: BTreeMap<WorkerId, Worker>,
+    all: SortedMap<WorkerId, Worker>,
     /// The number of events that were given to them.
     given: u64,
 }
@@ -59,7 +59,7 @@ enum WorkerState {
 
 impl Workers {
     /// Sets which workers there are, and how many events each handles at once: `None` for an older release.
-    pub(super) fn set(&mut self, now: &BTreeMap<WorkerId, Option<usize>>) {
+    pub(super) fn set(&mut self, now: &SortedMap<WorkerId, Option<usize>>) {
         self.all.retain(|id, worker| now.get(id) == Some(&worker.at_once));
         for (id, &at_once) in now {
             let state = if at_once.is_none() { WorkerState::Busy } else { WorkerState::Free };
@@ -75,11 +75,11 @@ impl Workers {
 
     /// The worker that gets the next event; `None` if all are busy.
     pub(super) fn next(&mut self) -> Option<WorkerId> {
-        self.next_except(&BTreeSet::new())
+        self.next_except(&SortedSet::new())
     }
 
     /// The same for an event that some workers cannot read.
-    pub(super) fn next_except(&mut self, unable: &BTreeSet<WorkerId>) -> Option<WorkerId> {
+    pub(super) fn next_except(&mut self, unable: &SortedSet<WorkerId>) -> Option<WorkerId> {
         let free = self.all.iter_mut().filter(|(id, worker)| {
             let can_read = !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
             can_read && worker.has_room()
@@ -100,7 +100,7 @@ impl Workers {
     }
 
     /// Whether there are workers, and all are among these.
-    pub(super) fn are_all_among(&self, unable: &BTreeSet<WorkerId>) -> bool {
+    pub(super) fn are_all_among(&self, unable: &SortedSet<WorkerId>) -> bool {
         !self.all.is_empty() && self.all.keys().all(|id| unable.contains(id))
     }
 
@@ -222,7 +222,7 @@ mod tests {
         assert!(!workers.are_all_among(&[id(1), id(0)].into()));
         assert!(workers.are_all_among(&[id(2), id(1), id(0)].into()));
         assert_eq!(workers.next(), Some(id(0)));
-        workers.set(&BTreeMap::new());
+        workers.set(&SortedMap::new());
         assert!(!workers.are_all_among(&[id(0)].into()));
     }
 
@@ -240,9 +240,9 @@ mod tests {
     #[test]
     fn worker_that_is_updated_or_has_left_is_forgotten() {
         let mut workers = workers(&[None, Some(1)]);
-        workers.set(&BTreeMap::from([(id(0), Some(4))]));
+        workers.set(&SortedMap::from([(id(0), Some(4))]));
         assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(0))));
-        workers.set(&BTreeMap::new());
+        workers.set(&SortedMap::new());
         workers.finished(id(0), true);
         assert_eq!(workers.next(), None);
     }

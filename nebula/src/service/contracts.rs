@@ -2,8 +2,9 @@
 //! clients.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use macula::sorted::SortedMap;
 
 use super::info::{MethodInfo, ServiceInfo};
 
@@ -19,7 +20,7 @@ struct ServedAndCalledContracts {
     called: ContractsByName,
 }
 
-type ContractsByName = BTreeMap<&'static str, &'static ServiceInfo>;
+type ContractsByName = SortedMap<&'static str, &'static ServiceInfo>;
 
 impl ContractRegistry {
     /// Creates the registry with the contracts of the services of a node.
@@ -67,7 +68,7 @@ impl ContractRegistry {
     pub(crate) fn all(&self) -> Vec<&'static ServiceInfo> {
         let known = self.lock();
         let mut all = known.called.clone();
-        all.extend(&known.served);
+        all.extend(known.served.clone());
         all.into_values().collect()
     }
 

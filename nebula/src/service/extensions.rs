@@ -1,13 +1,14 @@
 //! A map of values by type, shared by a service and its plugins.
 
 use std::any::{Any, TypeId, type_name};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use macula::sorted::SortedMap;
+
 use super::lifecycle::hooks::log_panic;
 
-type ExtensionsByType = BTreeMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>;
+type ExtensionsByType = SortedMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>;
 
 /// A map with one value of each type, shared by a service and its plugins. Use your own types as
 /// keys to avoid conflicts.

@@ -11,9 +11,8 @@
     clippy::unwrap_used
 )]
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
+use macula::sorted::SortedSet;
 
 use super::values::cbor::{self, CborToken, put_head};
 
@@ -26,7 +25,7 @@ const MAX_BYTES: usize = 64 * 1024;
 /// Encodes the list of samples, without duplicates.
 pub(super) fn write(samples: Vec<Vec<u8>>) -> Bytes {
     let mut bytes = 0;
-    let mut samples: BTreeSet<_> = samples.into_iter().collect();
+    let mut samples: SortedSet<_> = samples.into_iter().collect();
     samples.retain(|sample| {
         bytes += sample.len();
         bytes <= MAX_BYTES

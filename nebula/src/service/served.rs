@@ -204,6 +204,12 @@ impl ServedService {
         others.fold(load(shared, shared.running()), usize::saturating_add)
     }
 
+    /// How many calls may run at once and how many may wait, unless their method has limits of its own.
+    pub(crate) fn limits(&self) -> (u32, u32) {
+        let running = self.info.concurrency().unwrap_or(DEFAULT_CONCURRENT);
+        (running, self.info.queue_len().unwrap_or(DEFAULT_QUEUE))
+    }
+
     /// Waits until no call is running or queued.
     pub(crate) async fn idle(&self) {
         self.gates.shared.idle().await;

@@ -1,7 +1,8 @@
 //! The services that run on a node, by name.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use macula::sorted::SortedMap;
 
 use super::instance::{ServiceError, ServiceHandle};
 
@@ -12,7 +13,7 @@ pub(crate) struct LocalServiceRegistry(Mutex<ServiceRegistryState>);
 
 #[derive(Debug, Default)]
 struct ServiceRegistryState {
-    taken: BTreeMap<Arc<str>, Option<ServiceHandle>>,
+    taken: SortedMap<Arc<str>, Option<ServiceHandle>>,
     /// The node is shutting down, and accepts no new services.
     closed: bool,
 }

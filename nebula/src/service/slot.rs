@@ -4,13 +4,13 @@
 //! so it is found with one atomic load. Later ones can be replaced while they are in use, so
 //! reading them also costs a reference count.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arc_swap::ArcSwapOption;
+use macula::sorted::SortedMap;
 
 use super::served::ServedService;
 
@@ -102,7 +102,7 @@ impl Deref for ServedServiceRef<'_> {
 
 /// All slots of a node, by wire name. A slot is never removed.
 #[derive(Debug, Default)]
-pub(crate) struct ServiceSlotMap(Mutex<BTreeMap<String, Arc<ServiceSlot>>>);
+pub(crate) struct ServiceSlotMap(Mutex<SortedMap<String, Arc<ServiceSlot>>>);
 
 impl ServiceSlotMap {
     /// Returns the slot of this name, and creates it if necessary. The number of slots is bounded

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwapOption;
 use macula::Mesh;
+use macula::sorted::SortedSet;
 use tokio::runtime::Handle;
 
 use crate::cluster::topology::{Topology, TopologyHash};
@@ -33,7 +34,7 @@ pub(crate) struct TopologyCell {
     replacing: Mutex<()>,
     /// The services of clients whose attributes were checked, each with the hash of the topology
     /// that was current at the time.
-    clients: Mutex<BTreeSet<(TopologyHash, &'static str)>>,
+    clients: Mutex<SortedSet<(TopologyHash, &'static str)>>,
     /// The runtime of the node. A reload may be called from any thread.
     runtime: Handle,
 }

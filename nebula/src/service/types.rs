@@ -6,8 +6,9 @@
 //! types.
 
 use std::any::TypeId;
-use std::collections::BTreeMap;
 use std::sync::{PoisonError, RwLock};
+
+use macula::sorted::SortedMap;
 
 use super::args::Args as _;
 use super::info::MethodInfo;
@@ -64,7 +65,7 @@ pub(crate) fn key_text(key: [u8; 8]) -> String {
 }
 
 /// The cached result for each method.
-static FOUND: RwLock<BTreeMap<TypeId, MethodTypesFingerprint>> = RwLock::new(BTreeMap::new());
+static FOUND: RwLock<SortedMap<TypeId, MethodTypesFingerprint>> = RwLock::new(SortedMap::new());
 
 /// Returns the key of the types of `M`. The first call takes some microseconds for each type, and
 /// runs the application's `Deserialize` and `Serialize` with samples.

@@ -9,7 +9,7 @@
     clippy::unwrap_used
 )]
 
-use std::collections::BTreeSet;
+use macula::sorted::SortedSet;
 
 const MEMBERS: usize = 32;
 const KEY: usize = 256;
@@ -17,7 +17,7 @@ const VALUE: usize = 256;
 
 /// Whether the header is valid and may be passed on.
 pub(super) fn is_valid(text: &str) -> bool {
-    let (mut keys, mut members) = (BTreeSet::new(), 0);
+    let (mut keys, mut members) = (SortedSet::new(), 0);
     for member in text.split(',') {
         members += 1;
         let member = member.trim_matches([' ', '\t']);

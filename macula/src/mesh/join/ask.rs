@@ -17,6 +17,7 @@ use crate::join::resolve::{NameResolver, ResolvedSeedAddrs, look_up};
 use crate::limits::MAX_SEED_ADDRS;
 use crate::mesh::MeshInner;
 use crate::rpc::channel::Channel;
+use crate::sorted::SortedSet;
 use crate::transport::DialError;
 
 /// The delay before the next address of a seed is dialled while the previous ones have not
@@ -150,7 +151,7 @@ impl MeshInner {
         &self,
         known_addrs: impl IntoIterator<Item = (&'a SocketAddr, &'a Option<NodeId>)>,
     ) -> MembersAtJoinTargets {
-        let (mut addrs, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let (mut addrs, mut nodes) = (SortedSet::new(), BTreeSet::new());
         for (addr, node) in known_addrs {
             addrs.insert(*addr);
             nodes.extend(*node);

@@ -71,7 +71,7 @@ impl<C: ControlMessageHandler> LinkHandler for InboundMessageDispatcher<C> {
         match call {
             Ok(request) => {
                 let status = ReplyStatus::RequestTooLarge { limit: limit as u64 };
-                channel.reject(request, status, Answer::default())?;
+                channel.reject(request, None, status, Answer::default())?;
             }
             Err(reply) => {
                 let too_large = Err(RpcError::ReplyTooLarge { limit });

@@ -83,8 +83,8 @@ impl IncomingCall {
         }
         match polled {
             Ok(ran) => {
-                let has_failed = self.finish(ran);
-                method.counters.note(*now - began, has_failed);
+                let status = self.finish(ran);
+                count(&method.counters, *now - began, status);
             }
             Err(run) => {
                 self.register()?;
@@ -112,12 +112,16 @@ impl IncomingCall {
         let last_turn = deadline - time_to_refuse(left, channel.link.last_round_trip());
         channel.server.executor.spawn_handler(watch.run(async move {
             let (lease, drains) = (self.lease.clone(), self.channel.server.drains.clone());
+            let method = service.methods.get(incoming.method);
             tokio::select! {
                 // If the call ends at the moment of its turn, the handler does not run.
                 biased;
                 () = lease.cancelled().cancelled() => self.dismiss(),
-                () = drains.cancelled() => self.refuse(ReplyStatus::Draining),
-                () = sleep_until(last_turn) => self.refuse(ReplyStatus::Expired),
+                () = drains.cancelled() => self.refuse(ReplyStatus::Draining, method),
+                () = sleep_until(last_turn) => {
+                    method.inspect(|method| method.counters.note_overload());
+                    self.refuse(ReplyStatus::Expired, method);
+                }
                 permit = turn => self.run(&service, incoming, permit).await,
             }
         }));
@@ -136,16 +140,13 @@ impl IncomingCall {
             return self.dismiss();
         }
         let began = Instant::now();
-        if self.lease.deadline() <= began {
-            return self.refuse(ReplyStatus::Expired);
-        }
         let Some(method) = service.methods.get(incoming.method) else { return };
+        if self.lease.deadline() <= began {
+            return self.refuse(ReplyStatus::Expired, Some(method));
+        }
         let timer = CallTimer { counters: Arc::clone(&method.counters), began };
         match first_poll(service, incoming, self.key) {
-            Ok(ran) => {
-                let has_failed = self.finish(ran);
-                timer.end(has_failed);
-            }
+            Ok(ran) => timer.end(self.finish(ran)),
             Err(run) => self.run_on(run, permit, timer).await,
         }
     }
@@ -155,46 +156,38 @@ impl IncomingCall {
         let lease = self.lease.clone();
         tokio::select! {
             biased;
-            ran = run => {
-                let has_failed = self.finish(ran);
-                timer.end(has_failed);
-            }
+            ran = run => timer.end(self.finish(ran)),
             // A handler that uses up the task's budget at every poll is stopped all the same.
             () = unconstrained(lease.cancelled().cancelled()) => self.dismiss(),
             () = unconstrained(lease.expired()) => {
                 lease.cancel();
                 self.channel.leave_unanswered(lease.deadline());
                 self.dismiss();
-                timer.end(true);
+                timer.end(ReplyStatus::Overran);
             }
         }
         drop(permit);
     }
 
-    /// Sends the reply. Returns whether it is a failure.
-    fn finish(self, ran: HandlerResultOrPanic) -> bool {
+    /// Sends the reply. Returns its status.
+    fn finish(self, ran: HandlerResultOrPanic) -> ReplyStatus {
         self.lease.end();
         let limit = self.channel.server.limits.max_body;
         let ran = ran.unwrap_or_else(|panic| Err(HandlerError::Panicked(panic_text(&*panic))));
-        match ran {
+        let (status, answer) = match ran {
             Ok(answer) if answer.body.len() > limit => {
-                self.reply(ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default());
-                true
+                (ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default())
             }
             // The caller knows their end.
             Ok(_) if self.lease.replies_with_items() => {
                 self.dismiss();
-                false
+                return ReplyStatus::Done;
             }
             Ok(answer) if !self.channel.link.takes(&answer.headers) => {
                 let reason = Bytes::from(HeaderError::OldRelease.to_string());
-                self.reply(ReplyStatus::ReplyUnwritable, reason.into());
-                true
+                (ReplyStatus::ReplyUnwritable, reason.into())
             }
-            Ok(answer) => {
-                self.reply(ReplyStatus::Done, answer);
-                false
-            }
+            Ok(answer) => (ReplyStatus::Done, answer),
             Err(fault) => {
                 if matches!(fault, HandlerError::Panicked(_)) {
                     self.lease.cancel();
@@ -206,15 +199,16 @@ impl IncomingCall {
                     None => status_of(fault),
                 };
                 self.channel.server.rejections.note(status);
-                self.reply(status, body.into());
-                true
+                (status, body.into())
             }
-        }
+        };
+        self.reply(status, answer);
+        status
     }
 
     /// Rejects the call before its handler runs.
-    pub(super) fn refuse(self, status: ReplyStatus) {
-        self.channel.server.note_refused(status);
+    pub(super) fn refuse(self, status: ReplyStatus, method: Option<&Method>) {
+        self.channel.server.note_refused(status, method);
         self.reply(status, Answer::default());
     }
 
@@ -300,8 +294,16 @@ struct CallTimer {
 }
 
 impl CallTimer {
-    fn end(self, has_failed: bool) {
-        self.counters.note(self.began.elapsed(), has_failed);
+    fn end(self, status: ReplyStatus) {
+        count(&self.counters, self.began.elapsed(), status);
+    }
+}
+
+/// Counts a call whose handler has ended with this status.
+fn count(counters: &CallCounters, took: Duration, status: ReplyStatus) {
+    counters.note(took, !matches!(status, ReplyStatus::Done));
+    if let ReplyStatus::Overloaded { .. } = status {
+        counters.note_overload();
     }
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct BlockingPollHistory {
     blocking_next: AtomicU32,
     /// The longest poll that was logged, in milliseconds.
     logged: AtomicU64,
+    /// The longest poll for which other calls waited, in milliseconds, since that was last noted.
+    longest_hold: AtomicU64,
 }
 
 impl BlockingPollHistory {
@@ -45,6 +47,11 @@ impl BlockingPollHistory {
             self.blocking_next.store(next - 1, Relaxed);
         }
         next > 0
+    }
+
+    /// Returns the longest poll for which other calls waited since the last call of this, in milliseconds, or 0.
+    pub(crate) fn take_longest_hold(&self) -> u64 {
+        self.longest_hold.swap(0, Relaxed)
     }
 
     fn may_block(&self) -> bool {
@@ -168,8 +175,19 @@ fn has_several_threads() -> bool {
 
 /// Remembers a poll of the method that took so long, in which other tasks went on or did not.
 pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, gave_way: bool) {
-    let Some(method) = method.filter(|method| method.polls.note(took)) else { return };
+    let Some(method) = method else { return };
+    let is_news = method.polls.note(took);
+    if took < LOG_THRESHOLD {
+        return;
+    }
     let is_internal = service.handler.is_internal() && !cfg!(mutant = "warns_of_internal_services");
+    if !is_internal && !gave_way {
+        let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        method.polls.longest_hold.fetch_max(millis, Relaxed);
+    }
+    if !is_news {
+        return;
+    }
     let (service, method) = (&service.name, &method.name);
     match gave_way {
         _ if is_internal => tracing::debug!(

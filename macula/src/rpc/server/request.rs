@@ -12,7 +12,7 @@ use crate::limits::{LANE_THRESHOLD, MAX_TIME_LEFT};
 use crate::rpc::admission::Entry;
 use crate::rpc::channel::Channel;
 use crate::rpc::{
-    Answer, CallControl, Caller, DeadlineBudget, HandlerError, Headers, Incoming, Service,
+    Answer, CallControl, Caller, DeadlineBudget, HandlerError, Headers, Incoming, Method, Service,
 };
 use crate::transport::link::ProtocolViolation;
 use crate::wire::ReplyStatus;
@@ -40,7 +40,7 @@ impl Channel {
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
         let Requested { method, key, remaining, room, extensions, headers, body } = request;
-        let reject = |status| self.reject(id, status, Answer::default());
+        let reject = |status| self.reject(id, None, status, Answer::default());
         let server = &*self.server;
         if self.running.take_cancelled(id) {
             return Ok(());
@@ -52,6 +52,7 @@ impl Channel {
         let Some((service, position, method)) = services.find(method) else {
             return reject(ReplyStatus::UnknownMethod);
         };
+        let reject = |status| self.reject(id, Some(method), status, Answer::default());
         if method.key != key && !method.more_keys.contains(&key) {
             let types = types_key(service, position);
             if types != Some(key) {
@@ -70,7 +71,7 @@ impl Channel {
         }
         if let Some(fault) = refusal(service, position) {
             let (status, body) = status_of(fault);
-            return self.reject(id, status, body.into());
+            return self.reject(id, Some(method), status, body.into());
         }
         let entry = match method.gate.enter_for(|| remaining) {
             Entry::Refused { retry_after } => {
@@ -91,7 +92,7 @@ impl Channel {
         let call = IncomingCall::new(self.clone(), id, key, lease);
         if let Some(status) = self.draining_status() {
             // The node or the connection began to drain while this call was not counted yet.
-            call.refuse(status);
+            call.refuse(status, Some(method));
             return Ok(());
         }
         match entry {
@@ -105,10 +106,14 @@ impl Channel {
     pub(in crate::rpc) fn reject(
         &self,
         id: u64,
+        method: Option<&Method>,
         status: ReplyStatus,
         answer: Answer,
     ) -> Result<(), ProtocolViolation> {
-        self.server.note_refused(status);
+        self.server.note_refused(status, method);
+        if let (Some(method), ReplyStatus::Overloaded { .. }) = (method, status) {
+            method.counters.note_overload();
+        }
         self.link.answer(&answer.reply(id, self.server.load(), status))
     }
 

@@ -10,7 +10,6 @@ mod credit;
 mod receiver;
 mod sender;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -23,6 +22,7 @@ use self::credit::{SendCredit, WindowBudget};
 pub use self::receiver::ItemReader;
 pub use self::sender::ItemWriter;
 use crate::limits::STREAMING_CALLS;
+use crate::sorted::SortedMap;
 use crate::util::lock;
 use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 
@@ -72,8 +72,8 @@ pub(crate) struct ItemStreamTable {
 
 #[derive(Debug, Default)]
 struct ItemStreamTableState {
-    sending: BTreeMap<ItemStreamId, Arc<SendCredit>>,
-    receiving: BTreeMap<ItemStreamId, ExpectedItems>,
+    sending: SortedMap<ItemStreamId, Arc<SendCredit>>,
+    receiving: SortedMap<ItemStreamId, ExpectedItems>,
     /// The number of calls of this node whose results may come.
     calls: usize,
     /// The connection has ended.

@@ -1,16 +1,16 @@
-use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Mutex;
 
 use tokio::sync::Notify;
 
+use crate::sorted::SortedSet;
 use crate::util::lock;
 
 /// The pings that a peer has not answered yet, by number. Several may be open at once, and their
 /// answers may come together. Pings of the number zero ask for any sign of life, and are not here.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPings {
-    open: Mutex<BTreeSet<u64>>,
+    open: Mutex<SortedSet<u64>>,
     answered: Notify,
 }
 

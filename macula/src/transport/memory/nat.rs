@@ -1,8 +1,9 @@
 //! Network address translation in a network in memory.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The first port that a NAT uses for its own side.
 const FIRST_PORT: u16 = 20_000;
@@ -22,15 +23,15 @@ pub enum NatMapping {
 #[derive(Debug)]
 pub(super) struct Nat {
     outside: IpAddr,
-    inside: BTreeSet<SocketAddr>,
+    inside: SortedSet<SocketAddr>,
     mapping: NatMapping,
     keeps_addrs: bool,
     /// The ports of inner addresses, for all destinations or for each one.
-    ports: BTreeMap<(SocketAddr, Option<SocketAddr>), u16>,
+    ports: SortedMap<(SocketAddr, Option<SocketAddr>), u16>,
     /// The inner address behind each port.
-    inner: BTreeMap<u16, SocketAddr>,
+    inner: SortedMap<u16, SocketAddr>,
     /// Where packets have gone out to, by port.
-    permitted: BTreeSet<(u16, SocketAddr)>,
+    permitted: SortedSet<(u16, SocketAddr)>,
     next_port: u16,
 }
 
@@ -41,9 +42,9 @@ impl Nat {
             inside: inside.iter().copied().collect(),
             mapping,
             keeps_addrs: false,
-            ports: BTreeMap::new(),
-            inner: BTreeMap::new(),
-            permitted: BTreeSet::new(),
+            ports: SortedMap::new(),
+            inner: SortedMap::new(),
+            permitted: SortedSet::new(),
             next_port: FIRST_PORT,
         }
     }

@@ -1,3 +1,4 @@
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 
 use quinn::udp::EcnCodepoint;

@@ -2,20 +2,20 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tokio::sync::{oneshot, watch};
 
 use super::frame::LinkToken;
 use super::node_addr::NodeIdPrefix;
+use crate::sorted::SortedMap;
 
 /// What this node has asked others, and what they may ask it.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     /// The searches for a direct way to the other end of a connection.
-    searches: BTreeMap<LinkToken, HolePunch>,
-    addr_requests: BTreeMap<[u8; 8], oneshot::Sender<SocketAddr>>,
+    searches: SortedMap<LinkToken, HolePunch>,
+    addr_requests: SortedMap<[u8; 8], oneshot::Sender<SocketAddr>>,
 }
 
 /// The probes that one search may send, since the peer names the addresses.

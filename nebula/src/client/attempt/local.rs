@@ -300,6 +300,9 @@ impl NewCall {
             Entry::Refused { retry_after } => {
                 if let Some(runtime) = &self.runtime {
                     runtime.mesh.note_overloaded();
+                    let (service, method) = self.method.names();
+                    let name = format!("{service}.{method}");
+                    runtime.mesh.note_incident(macula::IncidentKind::Overloaded, &name, "");
                 }
                 return Err(RpcError::Overloaded { retry_after }.into());
             }

@@ -1,10 +1,10 @@
 //! Caches the nodes that serve a method, as long as none of them changes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use macula::directory::{Provider, View};
+use macula::sorted::SortedMap;
 
 use crate::client::reply::NodeRef;
 
@@ -15,7 +15,7 @@ type MethodIdAndShape = (u64, [u8; 8]);
 /// selector use it.
 #[derive(Debug, Default)]
 pub(crate) struct MethodProviderCache(
-    ArcSwap<BTreeMap<MethodIdAndShape, MethodProviderCacheEntry>>,
+    ArcSwap<SortedMap<MethodIdAndShape, MethodProviderCacheEntry>>,
 );
 
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl MethodProviderCache {
     /// found again.
     pub(crate) fn put(&self, view: &View, key: MethodIdAndShape, nodes: &Arc<[NodeRef]>) {
         let Some(providers) = view.provider_list(key.0).cloned() else { return };
-        let mut next = BTreeMap::clone(&self.0.load());
+        let mut next = SortedMap::clone(&self.0.load());
         // Entries of methods without a provider are removed.
         next.retain(|(method, _), _| view.provider_list(*method).is_some());
         next.insert(key, MethodProviderCacheEntry { providers, nodes: nodes.clone() });

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::identity::NodeId;
+use macula::sorted::{SortedMap, SortedSet};
 
 use super::{NodeState, Route, RouteCell, RouteMethod, RouteNode, Routes, RoutesSource};
 use crate::cluster::{Selector, Topology};
@@ -73,7 +74,7 @@ pub(crate) fn configured(
         ids: BTreeSet::new(),
     });
     let nodes: Vec<RouteNode> = columns.collect();
-    let methods: BTreeMap<_, _> = methods
+    let methods: SortedMap<_, _> = methods
         .into_iter()
         .map(|method| ((method.service, method.method), method.selector))
         .collect();
@@ -103,7 +104,7 @@ pub(crate) fn configured(
 struct NodeColumn<'a> {
     members: Vec<&'a LiveNode>,
     /// The type hashes of the methods that its nodes serve, by wire id.
-    serving: BTreeMap<u64, BTreeSet<[u8; 8]>>,
+    serving: SortedMap<u64, SortedSet<[u8; 8]>>,
 }
 
 /// A row of the map.
@@ -153,8 +154,8 @@ pub(crate) fn without_unlisted(mut routes: Routes, node: &str) -> Routes {
 }
 
 /// Returns the nodes by full name, and the number of those left out.
-fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (BTreeMap<String, NodeColumn<'a>>, usize) {
-    let mut columns: BTreeMap<String, NodeColumn<'a>> = BTreeMap::new();
+fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (SortedMap<String, NodeColumn<'a>>, usize) {
+    let mut columns: SortedMap<String, NodeColumn<'a>> = SortedMap::new();
     let mut left_out = 0;
     columns.entry(input.node.to_owned()).or_default();
     for name in input.topology.iter().flat_map(|topology| topology.names()) {
@@ -186,8 +187,8 @@ fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (BTreeMap<String, NodeColumn<'
 /// Returns the methods by service and name, and the number of those left out.
 fn rows<'a>(
     input: &'a LiveRoutesInput<'_>,
-) -> (BTreeMap<(&'a str, &'a str), MethodRow<'a>>, usize) {
-    let mut rows: BTreeMap<(&'a str, &'a str), MethodRow<'a>> = BTreeMap::new();
+) -> (SortedMap<(&'a str, &'a str), MethodRow<'a>>, usize) {
+    let mut rows: SortedMap<(&'a str, &'a str), MethodRow<'a>> = SortedMap::new();
     let mut left_out = BTreeSet::new();
     for known in &input.methods {
         let names = (known.service.as_str(), known.method.as_str());
@@ -217,7 +218,7 @@ fn rows<'a>(
 impl LiveRoutesInput<'_> {
     fn node_of(&self, name: &str, column: &NodeColumn<'_>) -> RouteNode {
         let declared = self.topology.and_then(|topology| topology.tags_of(name));
-        let mut states: BTreeSet<_> = column.members.iter().map(|m| self.state(m)).collect();
+        let mut states: SortedSet<_> = column.members.iter().map(|m| self.state(m)).collect();
         if column.members.is_empty() && name == self.node {
             states.insert(NodeState::Itself);
         }
@@ -228,7 +229,7 @@ impl LiveRoutesInput<'_> {
         RouteNode {
             name: name.to_owned(),
             tags: tags.cloned().unwrap_or_default(),
-            state: states.last().copied().unwrap_or(absent),
+            state: states.iter().next_back().copied().unwrap_or(absent),
             declared: self.topology.map(|_| declared.is_some()),
             ids: column.members.iter().map(|member| member.id).collect(),
         }

@@ -2,9 +2,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeSet;
 use std::fmt;
 
+use macula::sorted::SortedSet;
 use macula::text::Safe;
 
 use super::{NodeState, Route, RouteCell, RouteNode, Routes, RoutesSource};
@@ -130,8 +130,8 @@ fn headers(
     styler: AnsiStyler,
     idle: &[bool],
 ) -> fmt::Result {
-    let mut once = BTreeSet::new();
-    let shared: BTreeSet<&str> =
+    let mut once = SortedSet::new();
+    let shared: SortedSet<&str> =
         map.nodes.iter().map(RouteNode::short_name).filter(|name| !once.insert(*name)).collect();
     let rail =
         |idle: &bool| styler.text(if *idle { AnsiStyle::Dim } else { AnsiStyle::Plain }, RAIL);
@@ -212,7 +212,7 @@ fn rows(
 
 /// Explains the symbols that occur in the map.
 fn legend(map: &Routes, f: &mut fmt::Formatter<'_>, styler: AnsiStyler) -> fmt::Result {
-    let occurring: BTreeSet<RouteCell> =
+    let occurring: SortedSet<RouteCell> =
         map.methods.iter().flat_map(|route| &route.cells).copied().collect();
     let unknown = occurring.contains(&RouteCell::Unknown).then_some(match map.joined {
         true => "unknown: a node has not said yet what it serves",

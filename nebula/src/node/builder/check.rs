@@ -1,9 +1,9 @@
 //! Checks the settings of a node before anything starts.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
+use macula::sorted::SortedSet;
 use macula::text::Safe;
 
 use super::NodeSettings;
@@ -36,7 +36,7 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
             return Err(Error::msg(format!("a node cannot have the tag `{}`: {why}", Safe(tag))));
         }
     }
-    let tags = settings.tags.iter().collect::<BTreeSet<_>>().len();
+    let tags = settings.tags.iter().collect::<SortedSet<_>>().len();
     if tags > MAX_TAGS {
         return Err(Error::msg(format!("a node has at most {MAX_TAGS} tags, and this one {tags}")));
     }

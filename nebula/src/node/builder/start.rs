@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::Mesh;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -24,9 +23,12 @@ use crate::cluster::callers::CallerDirectory;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::{ClusterStateCache, follow};
 use crate::context::Caller;
-use crate::diagnostics::{DiagnosticsService, FailedCallLog, NodeCell};
+use crate::diagnostics::{
+    DiagnosticsService, FailedCallLog, HistoryRecorder, NodeCell, NodeHistory,
+};
 use crate::error::Error;
 use crate::error::Result;
+use crate::node::monitor::NodeMonitor;
 use crate::node::signal::ReceivedSignals;
 use crate::node::{Node, SharedNodeState};
 use crate::registry::Registry;
@@ -132,12 +134,16 @@ impl NodeBuilder {
             live.refresh(&mesh, &callers);
             let contracts =
                 Arc::new(ContractRegistry::new(services.values().map(|served| served.info())));
+            let history = Arc::new(NodeHistory::new());
+            let (node, key_file) = (Arc::clone(&diagnostics), settings.identity.as_deref());
+            let recorder = HistoryRecorder::start(Arc::clone(&history), node, &mesh, key_file);
+            let monitor = NodeMonitor::new(&settings.name, Arc::clone(&slots), recorder);
             let following = follow(
                 live.clone(),
                 mesh.clone(),
                 callers.clone(),
                 Arc::clone(&contracts),
-                queued_calls(&settings.name, Arc::clone(&slots)),
+                monitor,
             );
             let follower = tokio::spawn(following.boxed());
             let tags = settings.tags.iter().map(|tag| tag.as_str().into()).collect();
@@ -192,6 +198,7 @@ impl NodeBuilder {
                 generic,
                 registry: Registry::default(),
                 extensions: Extensions::default(),
+                history,
                 signals,
             });
             let _ = diagnostics.set(node.weak());
@@ -203,18 +210,5 @@ impl NodeBuilder {
             }
             Ok(node)
         })
-    }
-}
-
-/// Returns a function that counts the queued calls on this node and updates the metrics.
-fn queued_calls(node: &str, slots: Arc<ServiceSlotMap>) -> impl FnMut(&Mesh) -> usize + use<> {
-    #[cfg(feature = "metrics")]
-    let mut gauges = crate::node::gauges::PeriodicNodeMetrics::new(node);
-    let _ = node;
-    move |mesh| {
-        #[cfg(feature = "metrics")]
-        gauges.refresh(mesh, &slots);
-        let _ = mesh;
-        slots.all().iter().map(|served| served.queued()).sum()
     }
 }

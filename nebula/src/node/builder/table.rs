@@ -1,7 +1,8 @@
 //! Builds the table of services of a node and checks for conflicts.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use macula::sorted::SortedMap;
 
 use crate::error::Error;
 use crate::error::Result;
@@ -13,8 +14,8 @@ use crate::service::served::ServedService;
 pub(super) fn table(
     services: Vec<Arc<dyn Dispatch>>,
     node: &str,
-) -> Result<BTreeMap<&'static str, Arc<ServedService>>> {
-    let mut table = BTreeMap::new();
+) -> Result<SortedMap<&'static str, Arc<ServedService>>> {
+    let mut table = SortedMap::new();
     for service in services {
         let info = service.info();
         check_ids(info)?;
@@ -32,7 +33,7 @@ pub(super) fn table(
 
 /// Returns an error if two methods of a service have the same wire id.
 fn check_ids(info: &'static ServiceInfo) -> Result<()> {
-    let mut seen = BTreeMap::new();
+    let mut seen = SortedMap::new();
     for method in info.methods() {
         if let Some(other) = seen.insert(method.wire_id(), method.method_name()) {
             return Err(Error::msg(format!(

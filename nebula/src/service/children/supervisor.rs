@@ -1,10 +1,10 @@
 //! Decides what happens after a child has ended.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use macula::sorted::SortedMap;
 use macula::text::Safe;
 use tokio::time::Instant;
 
@@ -50,7 +50,7 @@ pub(crate) struct SupervisorStateMachine {
     intensity: RestartLimiter,
     gave_up: bool,
     /// The time of the next start of each child that waits for a restart.
-    waiting: BTreeMap<usize, Instant>,
+    waiting: SortedMap<usize, Instant>,
 }
 
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl SupervisorStateMachine {
     ) -> Self {
         let children =
             children.into_iter().map(|(name, restart)| NamedRestartPolicy { name, restart });
-        let (children, waiting) = (children.collect(), BTreeMap::new());
+        let (children, waiting) = (children.collect(), SortedMap::new());
         Self { children, strategy, intensity, gave_up: false, waiting }
     }
 

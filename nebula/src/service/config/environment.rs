@@ -13,10 +13,10 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 
+use macula::sorted::SortedMap;
 use toml::Value;
 
 use super::error::ConfigError;
@@ -36,7 +36,7 @@ pub(super) fn parse(
     check_prefix(prefix)?;
     let begin = format!("{prefix}{SEPARATOR}");
     // Sorted, so that the error about conflicting variables is deterministic.
-    let mut matching = BTreeMap::new();
+    let mut matching = SortedMap::new();
     for (name, value) in variables {
         if name.to_string_lossy().starts_with(&begin) {
             matching.insert(name, value);
@@ -90,7 +90,7 @@ fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ValueWithOrigin,
         Err(bound) => return Err(ConfigError::of_bound(bound, origin)),
     };
     Ok(keys.into_iter().rev().fold(leaf, |inner, key| {
-        ValueWithOrigin::new(ValueContent::Table(BTreeMap::from([(key, inner)])), origin.clone())
+        ValueWithOrigin::new(ValueContent::Table(SortedMap::from([(key, inner)])), origin.clone())
     }))
 }
 

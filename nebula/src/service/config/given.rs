@@ -2,10 +2,11 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
+
+use macula::sorted::SortedMap;
 
 use super::environment;
 use super::error::{ConfigError, SectionId};
@@ -29,7 +30,7 @@ pub(crate) struct LayerValues {
     pub(super) layer: Layer,
     /// Whether the values were given with an added plugin, and are removed with it.
     pub(super) added: bool,
-    pub(super) parts: BTreeMap<SectionId, ValueWithOrigin>,
+    pub(super) parts: SortedMap<SectionId, ValueWithOrigin>,
     /// The sections as `Serialize` wrote them, if they come from [`Patch::of`].
     pub(super) written: Vec<(SectionId, Written)>,
 }
@@ -85,7 +86,7 @@ impl LayerValues {
     pub(crate) fn plugin(name: &Arc<str>, patch: Patch) -> Result<Self, ConfigError> {
         let (layer, part) = (Layer::Start, SectionId::Plugin(name.clone()));
         let written = Vec::from_iter(patch.written().map(|all| (part.clone(), all.clone())));
-        let parts = BTreeMap::from([(part, patch.into_node(layer)?)]);
+        let parts = SortedMap::from([(part, patch.into_node(layer)?)]);
         Ok(Self { layer, added: true, parts, written })
     }
 
@@ -115,7 +116,7 @@ impl LayerValues {
     }
 
     fn split(layer: Layer, mut node: ValueWithOrigin) -> Result<Self, ConfigError> {
-        let mut parts = BTreeMap::new();
+        let mut parts = SortedMap::new();
         if let ValueContent::Table(nodes) = &mut node.kind {
             if let Some(key) = RESERVED.into_iter().find(|&key| nodes.contains_key(key)) {
                 let origin = nodes.get(key).map_or(&node.origin, |node| &node.origin).clone();
@@ -146,7 +147,7 @@ fn table(
     node: ValueWithOrigin,
     key: &KeyPath<'_>,
     expected: &str,
-) -> Result<BTreeMap<String, ValueWithOrigin>, ConfigError> {
+) -> Result<SortedMap<String, ValueWithOrigin>, ConfigError> {
     let value = shown(&node, false);
     match node.kind {
         ValueContent::Table(nodes) => Ok(nodes),

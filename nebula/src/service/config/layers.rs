@@ -16,7 +16,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
+use macula::sorted::SortedMap;
 
 use super::error::{ConfigError, SectionId};
 use super::given::LayerValues;
@@ -32,11 +32,11 @@ const KEPT: usize = 64;
 #[derive(Clone, Default)]
 pub(crate) struct OverrideLayers {
     /// The sections of each layer below run time.
-    given: BTreeMap<Layer, BTreeMap<SectionId, ValueWithOrigin>>,
+    given: SortedMap<Layer, SortedMap<SectionId, ValueWithOrigin>>,
     /// The values that were given with plugins added at run time. They override the start layer,
     /// and updates override them.
-    added: BTreeMap<SectionId, ValueWithOrigin>,
-    updates: BTreeMap<SectionId, SectionRuntimeUpdates>,
+    added: SortedMap<SectionId, ValueWithOrigin>,
+    updates: SortedMap<SectionId, SectionRuntimeUpdates>,
 }
 
 /// The updates of a section at run time.
@@ -151,7 +151,7 @@ impl OverrideLayers {
 
     /// Returns the sections that have values in any layer.
     pub(super) fn parts(&self) -> impl Iterator<Item = &SectionId> {
-        let given = self.given.values().flat_map(BTreeMap::keys);
+        let given = self.given.values().flat_map(SortedMap::keys);
         given.chain(self.added.keys()).chain(self.updates.keys())
     }
 

@@ -17,9 +17,10 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use macula::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Value;
@@ -67,7 +68,7 @@ pub(super) fn round_trip<C: DeserializeOwned + Serialize>(node: &ValueWithOrigin
 pub(super) struct LossCheck<'a> {
     merged: &'a ValueWithOrigin,
     /// The arrays, tables and own texts of the value that no other layer has replaced.
-    remaining: BTreeMap<Path, (&'a Written, &'a ValueWithOrigin)>,
+    remaining: SortedMap<Path, (&'a Written, &'a ValueWithOrigin)>,
     round_trip: RoundTripFn,
     /// The round trip of `merged`.
     again: RoundTrip,
@@ -82,7 +83,7 @@ impl<'a> LossCheck<'a> {
         round_trip: RoundTripFn,
     ) -> Self {
         let mut check =
-            Self { merged, remaining: BTreeMap::new(), round_trip, again: round_trip(merged) };
+            Self { merged, remaining: SortedMap::new(), round_trip, again: round_trip(merged) };
         if !cfg!(mutant = "unwritten_settings_are_lost") {
             check.add_remaining(source, merged, layer, Path::new());
         }
@@ -182,7 +183,7 @@ impl<'a> LossCheck<'a> {
         counts: impl Fn(&ReadStruct, &Written) -> bool,
         may_be_given: bool,
     ) -> Option<Path> {
-        let mut checked = BTreeSet::new();
+        let mut checked = SortedSet::new();
         let mut structs = self.structs().filter(|(_, read, written, _)| counts(read, written));
         structs.find_map(|(path, read, written, node)| {
             let (known, unknown): (Vec<&str>, Vec<&str>) = read.fields.iter().partition(|name| {
@@ -202,7 +203,7 @@ impl<'a> LossCheck<'a> {
     /// Identifies the field of the struct at `path` that this name stands for.
     fn field_id(&self, path: &Path, name: &str) -> Option<String> {
         let (mut probe, field) = (self.merged.clone(), below(path, name));
-        probe.put(path, ValueContent::Table(BTreeMap::new()));
+        probe.put(path, ValueContent::Table(SortedMap::new()));
         probe.put(&field, ValueContent::None);
         (self.round_trip)(&probe).notes.field_ids.remove(&field)
     }

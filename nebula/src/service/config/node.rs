@@ -2,9 +2,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use macula::sorted::SortedMap;
 use toml::{Table, Value};
 
 use super::key::{KeyPath, Step};
@@ -34,7 +34,7 @@ pub(super) enum ValueContent {
     /// Neither an array nor a table.
     Scalar(Value),
     Array(Vec<ValueWithOrigin>),
-    Table(BTreeMap<String, ValueWithOrigin>),
+    Table(SortedMap<String, ValueWithOrigin>),
     /// An `Option` without a value. No layer has it: it is only put in for the reader.
     None,
 }
@@ -53,7 +53,7 @@ impl ValueWithOrigin {
     }
 
     pub(super) fn empty(origin: Origin) -> Self {
-        Self::new(ValueContent::Table(BTreeMap::new()), origin)
+        Self::new(ValueContent::Table(SortedMap::new()), origin)
     }
 
     /// Converts a value that has a single origin, and checks the limits.

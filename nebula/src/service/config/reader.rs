@@ -11,10 +11,10 @@
 
 use std::any::type_name;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::fmt::Debug;
 use std::mem::discriminant;
 
+use macula::sorted::{SortedMap, SortedSet};
 use serde::de::value::{MapDeserializer, StrDeserializer};
 use serde::de::{
     self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess,
@@ -51,12 +51,12 @@ pub(super) fn read_with_notes<C: DeserializeOwned>(
 #[derive(Default)]
 pub(super) struct ReadNotes {
     unused: UnusedKeyCollector,
-    pub(super) structs: BTreeMap<Vec<Step>, ReadStruct>,
+    pub(super) structs: SortedMap<Vec<Step>, ReadStruct>,
     /// The numbers of fields of tuple structs and tuple variants.
-    pub(super) tuples: BTreeMap<Vec<Step>, usize>,
-    pub(super) options: BTreeSet<Vec<Step>>,
+    pub(super) tuples: SortedMap<Vec<Step>, usize>,
+    pub(super) options: SortedSet<Vec<Step>>,
     /// Equal for the keys that stand for one field of a struct.
-    pub(super) field_ids: BTreeMap<Vec<Step>, String>,
+    pub(super) field_ids: SortedMap<Vec<Step>, String>,
 }
 
 /// A struct or a struct variant that was read.
@@ -274,7 +274,7 @@ impl<'de> SeqAccess<'de> for ArraySeqAccess<'_> {
 struct TableMapAccess<'a> {
     of: ValueDeserializer<'a>,
     fields: &'static [&'static str],
-    rest: btree_map::Iter<'a, String, ValueWithOrigin>,
+    rest: <&'a SortedMap<String, ValueWithOrigin> as IntoIterator>::IntoIter,
     value: Option<(&'a str, &'a ValueWithOrigin)>,
 }
 

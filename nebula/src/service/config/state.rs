@@ -5,9 +5,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use macula::sorted::{SortedMap, SortedSet};
 use toml::Table;
 
 use super::error::{ConfigError, SectionId};
@@ -20,7 +20,7 @@ use super::unused::UnusedKey;
 use crate::cluster::closest;
 
 /// All sections of a configuration.
-pub(crate) type SectionDefinitions = BTreeMap<SectionId, SectionDefinition>;
+pub(crate) type SectionDefinitions = SortedMap<SectionId, SectionDefinition>;
 
 /// A change of a configuration.
 pub(crate) enum ConfigChange {
@@ -38,7 +38,7 @@ pub(super) struct ConfigSnapshot {
     pub(super) version: u64,
     layers: OverrideLayers,
     sections: SectionDefinitions,
-    folded: BTreeMap<SectionId, MergedSection>,
+    folded: SortedMap<SectionId, MergedSection>,
     unused: Vec<UnusedKey>,
 }
 
@@ -66,7 +66,7 @@ impl ConfigSnapshot {
             version: 0,
             layers: OverrideLayers::default(),
             sections: SectionDefinitions::new(),
-            folded: BTreeMap::new(),
+            folded: SortedMap::new(),
             unused: Vec::new(),
         }
     }
@@ -110,7 +110,7 @@ impl ConfigSnapshot {
                 });
             }
         }
-        let mut folded = BTreeMap::new();
+        let mut folded = SortedMap::new();
         let mut changed = Vec::new();
         for (part, section) in &sections {
             let node = layers.fold(part, section)?;
@@ -178,9 +178,9 @@ impl ConfigSnapshot {
 }
 
 /// Returns the unused keys, and the values for unknown sections.
-fn unused(layers: &OverrideLayers, folded: &BTreeMap<SectionId, MergedSection>) -> Vec<UnusedKey> {
+fn unused(layers: &OverrideLayers, folded: &SortedMap<SectionId, MergedSection>) -> Vec<UnusedKey> {
     let mut all: Vec<UnusedKey> = folded.values().flat_map(|f| f.unused.clone()).collect();
-    let unclaimed: BTreeSet<&SectionId> =
+    let unclaimed: SortedSet<&SectionId> =
         layers.parts().filter(|part| !folded.contains_key(part)).collect();
     for part in unclaimed {
         let is_case_variant = folded.keys().any(|known| known.lower_case().as_ref() == Some(part));

@@ -6,6 +6,8 @@ mod losses;
 mod types;
 
 use std::collections::BTreeMap;
+
+use macula::sorted::SortedMap;
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
@@ -66,7 +68,7 @@ fn sections() -> SectionDefinitions {
     let own = SectionDefinition::new(&SectionId::Service, store, Some(Box::new(validate))).unwrap();
     let limit = plugin("limit");
     let limits = section(&limit, Limit { per_second: 100 });
-    BTreeMap::from([(SectionId::Service, own), (limit, limits)])
+    SortedMap::from([(SectionId::Service, own), (limit, limits)])
 }
 
 fn file(text: &str) -> ConfigChange {

@@ -8,9 +8,9 @@
 mod compound;
 
 use std::any::type_name;
-use std::collections::BTreeMap;
 use std::fmt;
 
+use macula::sorted::SortedMap;
 use macula::text::Safe;
 use serde::ser::{self, Serialize, Serializer};
 use toml::Value;
@@ -153,7 +153,7 @@ impl<'a> TomlValueSerializer<'a> {
     ) -> Result<TomlTableSerializer<'a>, TomlSerializeError> {
         Ok(TomlTableSerializer {
             to: self,
-            entries: BTreeMap::new(),
+            entries: SortedMap::new(),
             key: None,
             variant,
             struct_type: Some(self.type_name),
@@ -321,6 +321,8 @@ const ABSENT: &str =
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use std::net::IpAddr;
     use std::time::Duration;
 

@@ -2,8 +2,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
-
+use macula::sorted::SortedMap;
 use toml::{Table, Value};
 
 use super::key::Step;
@@ -21,7 +20,7 @@ pub(super) enum Written {
     OwnText(String),
     Array(Vec<Self>),
     Table {
-        entries: BTreeMap<String, Self>,
+        entries: SortedMap<String, Self>,
         /// The name of the Rust type, unless it is written as a map.
         struct_type: Option<&'static str>,
     },

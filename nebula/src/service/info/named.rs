@@ -4,10 +4,10 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::TypeId;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
 
 use macula::directory::MAX_NAME_BYTES;
+use macula::sorted::{SortedMap, SortedSet};
 use macula::text::{Safe, is_hidden};
 
 use super::{MethodInfo, ServiceInfo};
@@ -50,7 +50,7 @@ enum BadServiceNameReason {
 
 /// The renamed contracts, by the type of their client and the new name. Entries are never removed,
 /// like the contracts themselves. There are few, since the names are part of the program.
-static NAMED: Mutex<BTreeMap<(TypeId, &str), &ServiceInfo>> = Mutex::new(BTreeMap::new());
+static NAMED: Mutex<SortedMap<(TypeId, &str), &ServiceInfo>> = Mutex::new(SortedMap::new());
 
 impl ServiceInfo {
     /// Returns this contract under another wire name. `client` is the type of its client.
@@ -77,7 +77,7 @@ impl ServiceInfo {
         }
         let mut methods: Vec<MethodInfo> = self.methods().iter().copied().cloned().collect();
         let id = |method: &MethodInfo| method_id(name, method.method_name());
-        if methods.iter().map(id).collect::<BTreeSet<_>>().len() < methods.len() {
+        if methods.iter().map(id).collect::<SortedSet<_>>().len() < methods.len() {
             return Err(bad(BadServiceNameReason::Ids));
         }
         let name: &'static str = Box::leak(name.into());

@@ -8,9 +8,10 @@
 
 use std::any::TypeId;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+
+use macula::sorted::SortedMap;
 
 use super::Plugin;
 use super::erased::ErasedPlugin;
@@ -177,7 +178,7 @@ pub(crate) fn resolve(
         return Err(OrderError::Twice(name.clone()));
     }
     let mut below: Vec<Vec<usize>> = vec![Vec::new(); plugins.len()];
-    let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut groups: SortedMap<&str, usize> = SortedMap::new();
     for (at, order) in orders.iter().enumerate() {
         for need in &order.needs {
             let needed = plugins.iter().enumerate();
@@ -224,7 +225,7 @@ fn sort(below: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
 
 /// Finds a shortest path from an index back to itself.
 fn shortest_cycle(start: usize, below: &[Vec<usize>]) -> Option<Vec<usize>> {
-    let mut came_from: BTreeMap<usize, usize> = BTreeMap::new();
+    let mut came_from: SortedMap<usize, usize> = SortedMap::new();
     let mut level = vec![start];
     while !level.is_empty() {
         let mut next = Vec::new();

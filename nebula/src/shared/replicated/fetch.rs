@@ -1,11 +1,11 @@
 //! Fetches what a node lacks: when it starts, when others say so, and in comparisons from time to time.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula::directory::NodeStatus;
+use macula::sorted::SortedMap;
 use nebula::call::{CallError, NodeRef};
 use nebula::codec::{self, CodecError, Format};
 use nebula::{Node, NodeId};
@@ -203,7 +203,7 @@ async fn fetch(
 
 /// What other nodes fetch from this one, if it is longer than a piece: one thing for each node.
 #[derive(Debug, Default)]
-pub(super) struct OutgoingTransfers(Mutex<BTreeMap<NodeId, OutgoingTransfer>>);
+pub(super) struct OutgoingTransfers(Mutex<SortedMap<NodeId, OutgoingTransfer>>);
 
 #[derive(Debug)]
 struct OutgoingTransfer {
@@ -213,7 +213,7 @@ struct OutgoingTransfer {
 }
 
 impl OutgoingTransfers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, OutgoingTransfer>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<NodeId, OutgoingTransfer>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -85,7 +85,7 @@ fn free(code: &Table, merge: Option<CustomMergeFn>) -> (SectionId, SectionDefini
         Some(merge) => section.merging(merge),
         None => section,
     };
-    (part.clone(), BTreeMap::from([(part, section)]))
+    (part.clone(), SortedMap::from([(part, section)]))
 }
 
 fn of_plugin(table: &Table) -> Patch {

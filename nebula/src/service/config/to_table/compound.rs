@@ -2,8 +2,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::BTreeMap;
-
+use macula::sorted::SortedMap;
 use serde::ser::{self, Serialize};
 use toml::Value;
 
@@ -44,7 +43,7 @@ impl TomlArraySerializer<'_> {
 
 pub(super) struct TomlTableSerializer<'a> {
     pub(super) to: TomlValueSerializer<'a>,
-    pub(super) entries: BTreeMap<String, Written>,
+    pub(super) entries: SortedMap<String, Written>,
     pub(super) key: Option<String>,
     pub(super) variant: Option<&'static str>,
     pub(super) struct_type: Option<&'static str>,

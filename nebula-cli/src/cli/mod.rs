@@ -1,15 +1,28 @@
 //! The commands and their options.
 
+mod values;
+
+use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueHint};
-use clap_complete::Shell;
+use clap_complete::{ArgValueCandidates as Names, Shell};
 
-const STATUSES: &str = "\
+pub(crate) use self::values::{MethodName, context_name, seed};
+use self::values::{method, realm, time, token};
+use crate::complete;
+
+const MORE_HELP: &str = "\
+Variables:
+  MACULA_COOKIE  the secret of the realm, unless a context, a file or a node on this machine has it
+  MACULA_SEEDS   addresses of nodes, like `--seed`
+  NO_COLOR       no colours
+
 Exit status:
   0  done
-  1  the method returned an error of its own, or `doctor` found a problem
+  1  the method returned an error of its own, `doctor` found a problem, or `drain` has left work
   2  wrong usage
   3  no node was found
   4  the command failed or was interrupted, and no method has run
@@ -17,7 +30,7 @@ Exit status:
 
 /// Looks at a nebula cluster and calls its services.
 #[derive(Debug, Parser)]
-#[command(name = "nebula", version, after_help = STATUSES)]
+#[command(name = "nebula", version, after_help = MORE_HELP)]
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) cluster: ClusterOptions,
@@ -35,11 +48,15 @@ pub(crate) struct Cli {
 #[derive(Args, Debug)]
 pub(crate) struct ClusterOptions {
     /// The realm of the cluster; not needed if all nodes on this machine have the same one
-    #[arg(long, global = true, env = "NEBULA_REALM")]
+    #[arg(long, global = true, env = "NEBULA_REALM", value_parser = realm)]
     pub(crate) realm: Option<String>,
     /// An address of a node, if none runs on this machine
-    #[arg(long = "seed", global = true, value_name = "HOST:PORT")]
+    #[arg(long = "seed", global = true, value_name = "HOST:PORT", value_parser = seed)]
     pub(crate) seeds: Vec<String>,
+    /// The name of a cluster that `nebula context` keeps
+    #[arg(long, global = true, env = "NEBULA_CONTEXT", value_name = "NAME")]
+    #[arg(add = Names::new(complete::contexts))]
+    pub(crate) context: Option<String>,
     /// The time to look for nodes, in seconds
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 5)]
     pub(crate) wait: u64,
@@ -47,10 +64,18 @@ pub(crate) struct ClusterOptions {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Lists the nodes
-    Nodes,
+    /// Lists the nodes, also those that were lost
+    Nodes {
+        /// Also those that have left in order
+        #[arg(long, short)]
+        all: bool,
+    },
     /// Lists the services and the nodes that serve them
-    Services,
+    Services {
+        /// Also those whose last node has left in order
+        #[arg(long, short)]
+        all: bool,
+    },
     /// Shows which node serves which method
     Routes {
         /// Show changes as they happen
@@ -60,12 +85,13 @@ pub(crate) enum Command {
     /// Shows the methods of a service with their arguments
     Describe {
         /// The name of the service
+        #[arg(add = Names::new(complete::services))]
         service: String,
     },
     /// Shows which nodes a call would go to, and why not to the others
     Why {
         /// The service and the method, such as `Users.find`
-        #[arg(value_parser = method)]
+        #[arg(value_parser = method, add = Names::new(complete::methods))]
         method: MethodName,
     },
     /// Calls a method
@@ -73,6 +99,7 @@ pub(crate) enum Command {
     /// Follows events, or lists their types
     Events {
         /// The name of the type, such as `Message`
+        #[arg(add = Names::new(complete::events))]
         name: Option<String>,
         /// Only events with this key, or whose key matches this pattern, such as `sensors.*`
         #[arg(long, requires = "name")]
@@ -84,6 +111,41 @@ pub(crate) enum Command {
     Top,
     /// Looks for problems, and says how to solve them
     Doctor,
+    /// Lists what has happened: nodes that came and went, singletons that moved, refusals, overloads
+    History {
+        /// Only what is about this node or service
+        #[arg(add = Names::new(complete::nodes))]
+        about: Option<String>,
+        /// Only the last seconds, or minutes or hours as in `15m` and `2h`
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = time)]
+        since: Duration,
+    },
+    /// Shows the voters that grant the locks, or changes them
+    Voters {
+        #[command(subcommand)]
+        command: Option<VotersCommand>,
+    },
+    /// Runs a command while it holds a lock, and ends with its status
+    Lock(Lock),
+    /// Takes a node out of use: its calls and singletons go to other nodes
+    Drain(Drain),
+    /// Puts a drained node back into use
+    Resume {
+        /// The name or the id of the node
+        #[arg(add = Names::new(complete::nodes))]
+        node: String,
+    },
+    /// Says that lost nodes are not expected back
+    Forget {
+        /// Their names
+        #[arg(required = true, add = Names::new(complete::lost_nodes))]
+        nodes: Vec<String>,
+    },
+    /// Keeps realm, seeds and cookie of clusters by name
+    Context {
+        #[command(subcommand)]
+        command: Option<ContextCommand>,
+    },
     /// Serves a page with the state of the cluster
     Dashboard(Dashboard),
     /// Offers methods and events over HTTP
@@ -105,7 +167,7 @@ pub(crate) enum Command {
 #[derive(Args, Debug)]
 pub(crate) struct Call {
     /// The service and the method, such as `Users.find`
-    #[arg(value_parser = method)]
+    #[arg(value_parser = method, add = Names::new(complete::methods))]
     pub(crate) method: MethodName,
     /// The arguments: `id=42` by name, `42` by position, or all of them as JSON
     pub(crate) arguments: Vec<String>,
@@ -115,6 +177,95 @@ pub(crate) struct Call {
     /// Call only nodes that match this selector, such as `&db`
     #[arg(long, value_name = "SELECTOR")]
     pub(crate) on: Option<nebula::Selector>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum VotersCommand {
+    /// Gives a vote to nodes on which a voter was started
+    Add {
+        /// Their names
+        #[arg(required = true, add = Names::new(complete::voters))]
+        nodes: Vec<String>,
+    },
+    /// Takes the vote from nodes
+    Remove {
+        /// Their names
+        #[arg(required = true, add = Names::new(complete::voters))]
+        nodes: Vec<String>,
+    },
+    /// Lets one node vote in the place of another
+    Replace {
+        /// The voter that goes
+        #[arg(add = Names::new(complete::voters))]
+        old: String,
+        /// The node on which a voter was started; the same name if a voter has lost its directory
+        #[arg(add = Names::new(complete::voters))]
+        new: String,
+    },
+    /// Goes on with the voters that are left, when most are lost for good
+    Recover {
+        /// Do it; without this, it only says what would happen
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Lock {
+    /// The name of the lock
+    pub(crate) name: String,
+    /// Do not wait if somebody holds it
+    #[arg(long, short, conflicts_with = "timeout")]
+    pub(crate) no_wait: bool,
+    /// Wait no longer than these seconds, or minutes or hours as in `15m` and `2h`
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub(crate) timeout: Option<Duration>,
+    /// Hold it for this time even if the command ends sooner, so that a machine whose cron is late does not run it again
+    #[arg(long, value_name = "TIME", value_parser = time)]
+    pub(crate) at_least: Option<Duration>,
+    /// The command; it finds the fencing token in NEBULA_LOCK_TOKEN
+    #[arg(last = true, required = true, value_hint = ValueHint::CommandName)]
+    pub(crate) command: Vec<OsString>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Drain {
+    /// The name or the id of the node
+    #[arg(add = Names::new(complete::nodes))]
+    pub(crate) node: String,
+    /// How long to wait for running calls: seconds, or minutes as in `15m`
+    #[arg(long, value_name = "TIME", default_value = "30", value_parser = time)]
+    pub(crate) timeout: Duration,
+    /// Also if no other node serves one of its services
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ContextCommand {
+    /// Lists the contexts
+    List,
+    /// Keeps `--realm`, `--seed` and MACULA_COOKIE under a name, or replaces what it has
+    Add {
+        /// The name, such as `production`
+        #[arg(value_parser = context_name)]
+        name: String,
+        /// A file with the cookie, in place of MACULA_COOKIE
+        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        cookie_file: Option<PathBuf>,
+    },
+    /// Chooses the context for commands that name no cluster
+    Use {
+        /// Its name; without one, commands look for nodes on this machine again
+        #[arg(add = Names::new(complete::contexts))]
+        name: Option<String>,
+    },
+    /// Removes a context with its cookie
+    Remove {
+        /// Its name
+        #[arg(add = Names::new(complete::contexts))]
+        name: String,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -136,6 +287,7 @@ pub(crate) struct Gateway {
     pub(crate) listen: SocketAddr,
     /// A method to offer, such as `Users.find`
     #[arg(long, value_name = "SERVICE.METHOD", value_parser = method)]
+    #[arg(add = Names::new(complete::methods))]
     pub(crate) expose: Vec<MethodName>,
     /// A type of events to offer, such as `Message`
     #[arg(long, value_name = "NAME")]
@@ -183,31 +335,6 @@ pub(crate) enum CookieCommand {
     New,
 }
 
-/// The names of a service and of its method.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct MethodName {
-    pub(crate) service: String,
-    pub(crate) method: String,
-}
-
-/// A token that needs no encoding in an address or a cookie.
-fn token(text: &str) -> Result<String, &'static str> {
-    match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)) {
-        true => Ok(text.to_owned()),
-        false => Err("a token has letters, digits and `-._~` only"),
-    }
-}
-
-fn method(text: &str) -> Result<MethodName, &'static str> {
-    // The name of a service may contain dots.
-    match text.rsplit_once('.') {
-        Some((service, method)) if !service.is_empty() && !method.is_empty() => {
-            Ok(MethodName { service: service.to_owned(), method: method.to_owned() })
-        }
-        _ => Err("write the service and the method, such as `Users.find`"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory as _;
@@ -217,15 +344,6 @@ mod tests {
     #[test]
     fn options_are_consistent() {
         Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn method_is_what_follows_the_last_dot() {
-        let find = |service: &str| MethodName { service: service.into(), method: "find".into() };
-        assert_eq!(method("Users.find"), Ok(find("Users")));
-        assert_eq!(method("shop.Users.find"), Ok(find("shop.Users")));
-        assert!(token("a-B.7_~").is_ok() && token("a&b").is_err() && token("é").is_err());
-        assert!(method("find").is_err() && method("Users.").is_err() && method(".find").is_err());
     }
 
     #[test]

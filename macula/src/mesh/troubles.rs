@@ -1,0 +1,160 @@
+//! Notes what goes wrong on a node, so that operators can ask for it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::reach::needs_relay;
+use super::{Mesh, MeshInner};
+use crate::incidents::{Incident, IncidentKind};
+use crate::news::Refusal;
+use crate::text::Safe;
+use crate::transport::DialError;
+use crate::transport::admission::AdmissionError;
+use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::util::lock;
+use crate::util::log_throttle::{LogEventKind, LogSubject};
+
+/// The number of refused peers that are remembered, and for how long.
+const REFUSALS: usize = 64;
+const REFUSAL_TIME: Duration = Duration::from_secs(300);
+/// The interval at which what lasts is noted.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A node that may have the key of this one is dialled once in so many periods.
+const SAME_KEY_PERIODS: u64 = 5;
+
+impl Mesh {
+    /// Returns what has happened on this node in the last day, the newest first: up to 32 incidents of each kind, or 128
+    /// of those about members. The mesh notes refused peers, silent seeds, missing relays, a key that another node has
+    /// too, overloaded methods and handlers that hold their thread. `nebula` notes the rest.
+    ///
+    /// ```
+    /// # fn example(mesh: &macula::Mesh) {
+    /// for incident in mesh.incidents() {
+    ///     println!("{:?} ago: {} {}", incident.last, incident.kind, incident.subject);
+    /// }
+    /// # }
+    /// ```
+    pub fn incidents(&self) -> Vec<Incident> {
+        lock(&self.0.incidents).read(Instant::now())
+    }
+
+    /// Adds to the [incidents](Self::incidents). If one of this kind and subject has happened in the last minute, it goes
+    /// on. Call it each second for something that lasts. Texts are cut at 512 bytes.
+    pub fn note_incident(&self, kind: IncidentKind, subject: &str, detail: &str) {
+        self.0.note_incident(kind, subject, detail);
+    }
+
+    /// Returns the peers that were refused in the last five minutes: at most 64, the oldest first.
+    pub fn refusals(&self) -> Vec<Refusal> {
+        let refusals = lock(&self.0.refusals);
+        let recent = refusals.iter().filter(|(at, _)| at.elapsed() < REFUSAL_TIME);
+        recent.map(|(_, refusal)| refusal.clone()).collect()
+    }
+}
+
+impl MeshInner {
+    pub(crate) fn note_incident(&self, kind: IncidentKind, subject: &str, detail: &str) {
+        lock(&self.incidents).note((kind, subject, detail), 1, Instant::now());
+    }
+
+    /// Notes a peer that has not proved itself. A tool asks once, and a node goes on trying.
+    pub(super) fn not_admitted(&self, addr: SocketAddr, error: &AdmissionError, is_tool: bool) {
+        use AdmissionError::{FalseName, OtherRealm, OwnKey, Version, WrongCookie};
+        let reason = error.to_string();
+        match error {
+            OwnKey(at) => self.note_same_key(*at),
+            _ if is_tool => {
+                let tool = format!("a tool at {}", self.host_at(addr));
+                self.note_incident(IncidentKind::NotAdmitted, &tool, &reason);
+            }
+            OtherRealm | WrongCookie | Version(..) | FalseName(_) => {
+                self.note_incident(IncidentKind::Refused, &self.host_at(addr), &reason);
+            }
+            _ => return self.refused(addr, reason),
+        }
+        self.keep_refusal(addr, reason);
+    }
+
+    /// Notes a peer that was refused for a reason that may pass.
+    pub(super) fn refused(&self, addr: SocketAddr, reason: String) {
+        self.note_incident(IncidentKind::NotAdmitted, &self.host_at(addr), &reason);
+        self.keep_refusal(addr, reason);
+    }
+
+    fn keep_refusal(&self, addr: SocketAddr, reason: String) {
+        // A dual-stack socket returns IPv4 addresses as mapped IPv6 addresses.
+        let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
+        if let Some(left_out) = self.may_log(LogEventKind::Refused, LogSubject::Address(addr.ip()))
+        {
+            tracing::warn!(%addr, reason = %Safe(&reason), left_out, "a peer was refused");
+        }
+        let mut refusals = lock(&self.refusals);
+        if refusals.len() == REFUSALS {
+            refusals.pop_front();
+        }
+        refusals.push_back((Instant::now(), Refusal { addr, reason }));
+    }
+
+    /// The IP address, or the name of the node if the address only stands for one.
+    fn host_at(&self, addr: SocketAddr) -> String {
+        let Some(prefix) = NodeIdPrefix::at(&addr) else {
+            return addr.ip().to_canonical().to_string();
+        };
+        let view = self.view.load();
+        let node = view.nodes().iter().find(|node| NodeIdPrefix::of(&node.id) == prefix);
+        let name = node.and_then(|node| Some(node.record.as_ref()?.name.clone()));
+        name.unwrap_or_else(|| "an address behind a relay".to_owned())
+    }
+
+    /// Notes that the node at this address has the key of this one.
+    pub(super) fn note_same_key(&self, addr: SocketAddr) {
+        let subject = match NodeIdPrefix::at(&addr) {
+            Some(_) => "an address behind a relay".to_owned(),
+            None => addr.to_string(),
+        };
+        self.note_incident(IncidentKind::SameKey, &subject, "");
+    }
+
+    /// Notes what lasts, as long as the node runs.
+    pub(super) async fn note_troubles(self: Arc<Self>) {
+        for period in 0_u64.. {
+            sleep(PERIOD).await;
+            self.note_troubles_of_methods();
+            if needs_relay(&self.me()) && self.reach.relays().is_empty() {
+                self.note_incident(IncidentKind::NoRelay, "", "");
+            }
+            if period.is_multiple_of(SAME_KEY_PERIODS)
+                && let Some(addr) = lock(&self.shared_key).suspect.take()
+            {
+                self.spawn(Arc::clone(&self).look_for_same_key(addr));
+            }
+        }
+    }
+
+    fn note_troubles_of_methods(&self) {
+        for service in self.server.services.load().services() {
+            for method in &service.methods {
+                let name = || format!("{}.{}", service.name, method.name);
+                if let refused @ 1.. = method.counters.take_overloads() {
+                    let overload = (IncidentKind::Overloaded, &*name(), "");
+                    lock(&self.incidents).note(overload, refused, Instant::now());
+                }
+                if let millis @ 1.. = method.polls.take_longest_hold() {
+                    self.note_incident(IncidentKind::HeldThread, &name(), &format!("{millis} ms"));
+                }
+            }
+        }
+    }
+
+    /// Only one of two nodes with one key is listed, and it may never hear of the other one. A dial shows it to both.
+    async fn look_for_same_key(self: Arc<Self>, addr: SocketAddr) {
+        let dialled = self.connect(addr, Some(self.me().id)).await;
+        if let Err(DialError::Refused(AdmissionError::OwnKey(at))) = dialled {
+            self.note_same_key(at);
+            lock(&self.shared_key).suspect.get_or_insert(addr);
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Completes names of services, methods and nodes in a shell, which runs the tool again for that.
+
+use std::time::Duration;
+
+use clap::{CommandFactory as _, Parser as _};
+use clap_complete::env::Shells;
+use clap_complete::{CompleteEnv, CompletionCandidate, Shell};
+use nebula::Node;
+use tokio::time::timeout;
+
+use crate::cli::Cli;
+use crate::connect::connect;
+use crate::events::event_rows;
+use crate::rows::{others, served_rows, voter_rows};
+use crate::survey::{ask_all, reports};
+use crate::target::Target;
+use crate::target::context::Contexts;
+use crate::{CommandError, CommandResult, output};
+
+/// The variable with which the script of a shell asks for completions.
+const VARIABLE: &str = "NEBULA_COMPLETE";
+/// A shell stands still meanwhile.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Answers and ends the process, if a shell asks.
+pub(crate) fn answer_shell() {
+    CompleteEnv::with_factory(Cli::command).var(VARIABLE).complete();
+}
+
+pub(crate) fn print_script(shell: Shell) -> CommandResult {
+    let (mut script, shells) = (Vec::new(), Shells::builtins());
+    let completer = shells.completer(&shell.to_string());
+    let completer =
+        completer.ok_or_else(|| CommandError::Usage(format!("{shell} is not known")))?;
+    let written = completer.write_registration(VARIABLE, "nebula", "nebula", "nebula", &mut script);
+    written.map_err(|error| CommandError::NotRun(error.to_string()))?;
+    output::line(String::from_utf8_lossy(&script).trim_end())
+}
+
+pub(crate) fn services() -> Vec<CompletionCandidate> {
+    from_cluster(async |node| served_rows(node).into_iter().map(|row| row.service).collect())
+}
+
+pub(crate) fn methods() -> Vec<CompletionCandidate> {
+    from_cluster(async |node| {
+        let names = served_rows(node).into_iter().flat_map(|row| {
+            row.methods.into_iter().map(move |method| format!("{}.{method}", row.service))
+        });
+        names.collect()
+    })
+}
+
+pub(crate) fn nodes() -> Vec<CompletionCandidate> {
+    from_cluster(async |node| others(node).iter().map(|other| other.name().to_owned()).collect())
+}
+
+pub(crate) fn lost_nodes() -> Vec<CompletionCandidate> {
+    from_cluster(async |node| {
+        let departures = node.cluster_history().await.departures.into_iter();
+        departures
+            .filter(|gone| !gone.has_left && !gone.is_forgotten)
+            .map(|gone| gone.name)
+            .collect()
+    })
+}
+
+pub(crate) fn voters() -> Vec<CompletionCandidate> {
+    from_cluster(async |node| voter_rows(node).await.into_iter().map(|voter| voter.name).collect())
+}
+
+pub(crate) fn events() -> Vec<CompletionCandidate> {
+    from_cluster(async |node| {
+        event_rows(node, &reports(&ask_all(node).await)).into_keys().map(|(name, _)| name).collect()
+    })
+}
+
+pub(crate) fn contexts() -> Vec<CompletionCandidate> {
+    candidates(Contexts::open().map(|contexts| contexts.names()).unwrap_or_default())
+}
+
+/// The names that the cluster of the command line has. There are none if anything fails.
+fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<CompletionCandidate> {
+    let ask = async {
+        let cli = Cli::try_parse_from(cluster_options(std::env::args())).ok()?;
+        let node = connect(&Target::find(&cli.cluster).ok()?, "nebula-cli").await.ok()?;
+        let names = names(&node).await;
+        let _ = node.shutdown().await;
+        Some(names)
+    };
+    let Ok(runtime) = tokio::runtime::Runtime::new() else { return Vec::new() };
+    let names = runtime.block_on(async { timeout(TIMEOUT, ask).await });
+    runtime.shutdown_background();
+    candidates(names.ok().flatten().unwrap_or_default())
+}
+
+/// A whole command with only those options of an unfinished one that say where the cluster is.
+fn cluster_options(mut words: impl Iterator<Item = String>) -> Vec<String> {
+    let mut command = ["nebula", "nodes", "--wait=1"].map(str::to_owned).to_vec();
+    while let Some(word) = words.next() {
+        let name = word.split('=').next().unwrap_or_default();
+        if ["--realm", "--seed", "--context"].contains(&name) {
+            let value = if name == word { words.next() } else { None };
+            command.extend([word].into_iter().chain(value));
+        }
+    }
+    command
+}
+
+/// Names come from other nodes, and some shells put them into the command line as they are.
+fn candidates(mut names: Vec<String>) -> Vec<CompletionCandidate> {
+    names.retain(|name| name.chars().all(|c| c.is_alphanumeric() || "-_.@/".contains(c)));
+    names.sort();
+    names.dedup();
+    names.into_iter().map(CompletionCandidate::new).collect()
+}

@@ -1,0 +1,131 @@
+//! Adds up the figures of the last hours that each node keeps.
+
+use std::collections::VecDeque;
+use std::time::{Duration, SystemTime};
+
+use futures_util::{StreamExt as _, stream};
+use nebula::diagnostics::PastFigures;
+use nebula::{Node, NodeId};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::rows::others;
+use crate::survey::AT_ONCE;
+
+/// The number of steps that nodes keep.
+const KEPT: usize = 960;
+const SPAN: Duration = PastFigures::STEP.saturating_mul(KEPT as u32);
+/// All browsers share one answer for this time.
+const MAX_AGE: Duration = Duration::from_secs(5);
+
+/// The figures of the whole cluster, the oldest first. Only the steps since the last question are asked for again, so what
+/// a lost node has served stays in them.
+#[derive(Default)]
+pub(super) struct ClusterFigures(Mutex<Option<KnownFigures>>);
+
+struct KnownFigures {
+    steps: VecDeque<PastFigures>,
+    /// When the last step began, and when the nodes were asked.
+    last_began: Instant,
+    asked: Instant,
+}
+
+impl ClusterFigures {
+    pub(super) async fn get(&self, node: &Node) -> Value {
+        let (mut known, now) = (self.0.lock().await, Instant::now());
+        let is_due = known.as_ref().is_none_or(|known| now - known.asked >= MAX_AGE);
+        let known = known.get_or_insert_with(|| KnownFigures {
+            steps: VecDeque::new(),
+            last_began: now,
+            asked: now,
+        });
+        if is_due {
+            let begun = (now - known.last_began).div_duration_f64(PastFigures::STEP) as u32;
+            let span = if known.steps.is_empty() { SPAN } else { PastFigures::STEP * begun };
+            let new = ask_all(node, span).await;
+            known.last_began += PastFigures::STEP * begun;
+            known.asked = now;
+            known.update(begun as usize, new);
+        }
+        to_json(known.steps.make_contiguous())
+    }
+}
+
+impl KnownFigures {
+    /// So many steps have begun. `new` has the last ones, the newest first.
+    fn update(&mut self, begun: usize, new: Vec<PastFigures>) {
+        let count = new.len().max(self.steps.len() + begun.min(KEPT));
+        self.steps.resize(count, PastFigures::default());
+        self.steps.iter_mut().rev().zip(new).for_each(|(step, new)| *step = new);
+        self.steps.drain(..count.saturating_sub(KEPT));
+    }
+}
+
+/// The figures of all nodes together, the newest first.
+async fn ask_all(node: &Node, span: Duration) -> Vec<PastFigures> {
+    let ids = Vec::from_iter(others(node).iter().map(nebula::NodeInfo::id));
+    let answers = stream::iter(ids).map(|id| node.figures(id, span)).buffer_unordered(AT_ONCE);
+    let add_answer = async |sums, answer: Result<Vec<_>, _>| add(sums, &answer.unwrap_or_default());
+    answers.fold(Vec::new(), add_answer).await
+}
+
+fn add(mut sums: Vec<PastFigures>, of_node: &[PastFigures]) -> Vec<PastFigures> {
+    sums.resize(sums.len().max(of_node.len().min(KEPT)), PastFigures::default());
+    for (sum, step) in sums.iter_mut().zip(of_node.iter().rev()) {
+        sum.calls_per_second += step.calls_per_second;
+        sum.failed_per_second += step.failed_per_second;
+        sum.p99_us = sum.p99_us.max(step.p99_us);
+        sum.cpu_permille = sum.cpu_permille.max(step.cpu_permille);
+        sum.nodes = sum.nodes.max(step.nodes);
+    }
+    sums
+}
+
+pub(super) async fn of_node(node: &Node, id: NodeId) -> Result<Value, String> {
+    let steps = node.figures(id, SPAN).await.map_err(|error| error.to_string())?;
+    Ok(to_json(&steps[steps.len().saturating_sub(KEPT)..]))
+}
+
+fn to_json(steps: &[PastFigures]) -> Value {
+    let column = |value: fn(&PastFigures) -> f64| Vec::from_iter(steps.iter().map(value));
+    fn rounded(rate: f32) -> f64 {
+        (f64::from(rate) * 100.0).round() / 100.0
+    }
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    json!({
+        "step_seconds": PastFigures::STEP.as_secs(),
+        "end_ms": now.as_millis() as u64,
+        "calls_per_second": column(|step| rounded(step.calls_per_second)),
+        "failed_per_second": column(|step| rounded(step.failed_per_second)),
+        "p99_us": column(|step| step.p99_us.into()),
+        "cpu_permille": column(|step| step.cpu_permille.into()),
+        "nodes": column(|step| step.nodes.into()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn steps(calls: &[u8]) -> Vec<PastFigures> {
+        let step = |calls: &u8| {
+            let mut step = PastFigures::default();
+            step.calls_per_second = (*calls).into();
+            step
+        };
+        calls.iter().map(step).collect()
+    }
+
+    #[test]
+    fn sums_keep_what_a_lost_node_has_served() {
+        let now = Instant::now();
+        let mut known = KnownFigures { steps: VecDeque::new(), last_began: now, asked: now };
+        known.update(0, add(add(Vec::new(), &steps(&[1, 1, 1])), &steps(&[10, 10])));
+        assert_eq!(known.steps, steps(&[1, 11, 11]));
+        known.update(2, add(Vec::new(), &steps(&[1, 2, 3])));
+        assert_eq!(known.steps, steps(&[1, 11, 1, 2, 3]));
+        known.update(usize::MAX, add(Vec::new(), &steps(&[4; 2 * KEPT])));
+        assert_eq!(known.steps, steps(&[4; KEPT]));
+    }
+}

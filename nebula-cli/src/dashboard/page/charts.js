@@ -1,0 +1,175 @@
+// Draws the history of the cluster or of one node. All charts share the time axis and the pointer.
+
+import { ask, askSummary, goneAt, isGone, live, now } from "./data.js";
+import { h, redraw } from "./dom.js";
+import { clock, compact, count, duration, exactClock, latency, percent, rate } from "./format.js";
+import { linkList, nameLink } from "./links.js";
+import { choice, section } from "./parts.js";
+
+const PERIOD = 15_000;
+const MINUTE = 60_000;
+const RANGES = [["15 min", 15 * MINUTE], ["1 h", 60 * MINUTE], ["4 h", 240 * MINUTE]];
+// The axis of a young cluster is shorter than the range, but not shorter than this.
+const MIN_SPAN = 2 * MINUTE;
+const TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60];
+// With so few values, each gets a dot.
+const FEW = 12;
+
+const sum = (values) => values.reduce((all, value) => all + value, 0);
+const highest = (values) => Math.max(0, ...values);
+
+// `least` is the lowest top of the y axis, `join` makes the present value from those of the nodes.
+// The y axis of one that `isNarrow` need not begin at zero, so that one node of hundreds shows.
+const SERIES = [
+  { key: "failed_per_second", title: "Failed per second", write: rate, axis: compact, least: 2, join: sum, isBad: true },
+  { key: "calls_per_second", title: "Calls per second", write: rate, axis: compact, least: 2, join: sum },
+  { key: "p99_us", title: "Highest p99", own: "p99", write: latency, axis: latency, least: 1000, join: highest },
+  { key: "cpu_permille", title: "Highest CPU", own: "CPU", write: percent, axis: percent, least: 1000, join: highest },
+  { key: "nodes", title: "Living nodes", write: count, axis: count, least: 2, isNarrow: true },
+];
+
+let range = RANGES[1][1];
+// The time under the pointer.
+let pointed = null;
+
+const point = (time) => {
+  pointed = time;
+  redraw();
+};
+
+// A round number that is at least `value`, and whose half is round too.
+const roundUp = (value) => {
+  const unit = 10 ** Math.floor(Math.log10(value));
+  return unit * [1, 2, 3, 4, 6, 8, 10].find((factor) => unit * factor >= value && (unit * factor) % 2 === 0);
+};
+
+// The ends of the steps within the range, and where a time is on the axis, in percent.
+const timeAxis = (history) => {
+  const step = 1000 * (history?.step_seconds ?? 15);
+  const length = Math.min(history?.calls_per_second.length ?? 0, Math.floor(range / step) + 1);
+  const times = Array.from({ length }, (_, at) => history.end_ms - (length - 1 - at) * step);
+  const end = times.at(-1) ?? now();
+  const span = Math.max(MIN_SPAN, (length - 1) * step);
+  return { times, step, span, start: end - span, end, x: (time) => 100 - (100 * (end - time)) / span };
+};
+
+const ticks = ({ start, end, span }) => {
+  const every = MINUTE * (TICK_MINUTES.find((minutes) => span / (minutes * MINUTE) <= 4) ?? 60);
+  const zone = new Date(end).getTimezoneOffset() * MINUTE;
+  const times = [];
+  for (let time = Math.ceil((start - zone) / every) * every + zone; time <= end; time += every) times.push(time);
+  return times;
+};
+
+// The nodes that were lost within the axis, the newest first. One that is back is only an incident.
+const losses = (axis) => {
+  const summary = askSummary();
+  const all = (live.nodes ?? []).filter((node) => node.state === "lost").map((node) => ({ name: node.name, time: goneAt(node) }));
+  for (const one of summary.data?.incidents.filter(({ kind }) => kind === "lost") ?? []) {
+    for (const time of [summary.at - one.last_ms, summary.at - one.first_ms]) {
+      const isKnown = all.some(({ name, time: known }) => name === one.subject && Math.abs(known - time) < MINUTE / 2);
+      if (!isKnown) all.push({ name: one.subject, time });
+    }
+  }
+  return all.filter(({ time }) => time >= axis.start).sort((a, b) => b.time - a.time);
+};
+
+const stepAt = ({ times, step }, time) => Math.max(0, Math.min(times.length - 1, Math.round((time - times[0]) / step)));
+
+// The pointer and the arrow keys choose a step.
+const handlers = (axis) => {
+  const follow = ({ currentTarget, clientX }) => {
+    const box = currentTarget.getBoundingClientRect();
+    point(axis.start + (axis.span * (clientX - box.left)) / box.width);
+  };
+  const onkeydown = (event) => {
+    const way = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+    if (!way || event.altKey || !axis.times.length) return;
+    event.preventDefault();
+    point(pointed === null ? axis.end : axis.times[stepAt(axis, pointed)] + way * axis.step * (event.shiftKey ? 10 : 1));
+  };
+  // After a touch the value stays, since the finger has covered it.
+  const onpointerleave = (event) => event.pointerType !== "touch" && point(null);
+  return { onpointermove: follow, onpointerdown: follow, onpointerleave, onkeydown, onblur: () => point(null) };
+};
+
+const valueAxis = (series, values) => {
+  const most = Math.max(series.least, ...values);
+  const span = roundUp(Math.max(10, most - Math.min(...values) + 1));
+  return series.isNarrow && most > span ? [most - span, most] : [0, roundUp(most)];
+};
+
+const plot = (series, values, axis, marks, chosen) => {
+  const [bottom, top] = valueAxis(series, values);
+  const y = (value) => 100 - (100 * (value - bottom)) / (top - bottom);
+  const across = (name, time) => {
+    const x = `${Math.min(100, axis.x(time)).toFixed(1)}%`;
+    return h(`line.${name}`, { x1: x, x2: x, y1: 0, y2: "100%" });
+  };
+  const dot = (at, r) => h("circle", { cx: `${axis.x(axis.times[at])}%`, cy: `${y(values[at])}%`, r });
+  const points = values.map((value, at) => `${axis.x(axis.times[at]).toFixed(2)},${y(value).toFixed(1)}`).join(" ");
+  const times = ticks(axis);
+  const label = `${series.title} since ${clock(axis.start)}: at most ${series.write(highest(values))}`;
+  return h("div.plot", { tabindex: 0, role: "img", "aria-label": label, ...handlers(axis) },
+    h("svg",
+      [bottom, (bottom + top) / 2, top].map((value) => [
+        h("line.grid", { x1: 0, x2: "100%", y1: `${y(value)}%`, y2: `${y(value)}%` }),
+        h("text.y", { x: -6, y: `${y(value)}%`, dy: 4 }, value ? series.axis(value) : "0"),
+      ]),
+      times.map((time, at) => [
+        across("grid", time),
+        h("text.x", { x: `${axis.x(time)}%`, y: "100%", dy: 15, class: times.length > 2 && at % 2 ? "minor" : null }, clock(time)),
+      ]),
+      marks.map((time) => across("loss", time)),
+      values.length > 1 && h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none" },
+        bottom === 0 && h("polygon", { points: `${axis.x(axis.times[0])},100 ${points} 100,100` }),
+        h("polyline", { points })),
+      values.length <= FEW && values.map((_, at) => dot(at, 2)),
+      chosen !== null && [across("pointer", axis.times[chosen]), dot(chosen, 3.5)]));
+};
+
+const present = (series, node) => {
+  if (node) return node[series.key];
+  const living = live.nodes?.filter((one) => !isGone(one));
+  return living && (series.join ? series.join(living.map((one) => one[series.key] ?? 0)) : living.length);
+};
+
+const caption = (answer, axis, lost) => {
+  if (!answer.data) return answer.error ? `not known: ${answer.error}` : "loading …";
+  if (answer.isStale) return h("span.warn", `no answer since ${exactClock(answer.at)}`);
+  if (!axis.times.length) return "the first values come within a minute";
+  // Near a mark, only its nodes are named.
+  const near = lost.filter(({ time }) => pointed !== null && Math.abs(time - pointed) < axis.span / 30);
+  const known = axis.times.length * axis.step;
+  return [
+    known < range && h("span", `the nodes know only the last ${duration(known)}`),
+    lost.length > 0 && h("span.losses", "lost: ",
+      linkList(near.length ? near : lost, ({ name, time }) => [nameLink(name), ` ${clock(time)}`], 2, ({ name }) => name)),
+  ];
+};
+
+// Without a node, it is that of the whole cluster.
+export const historySection = (node) => {
+  const answer = ask(node ? `api/history/${encodeURIComponent(node.id)}` : "api/history", PERIOD);
+  const axis = timeAxis(answer.data);
+  const lost = losses(axis);
+  // Many losses at once are one mark.
+  const marks = [...new Map(lost.map(({ time }) => [Math.round(axis.x(time)), time])).values()];
+  const chosen = pointed !== null && axis.times.length ? stepAt(axis, pointed) : null;
+  const charts = SERIES.filter((series) => !node || series.join).map((series) => {
+    const values = axis.times.length ? answer.data[series.key].slice(-axis.times.length) : [];
+    const value = chosen === null ? present(series, node) : values[chosen];
+    const time = chosen !== null ? exactClock(axis.times[chosen]) : live.isStale || live.isLost ? clock(live.at) : "now";
+    return h("figure", { id: `chart-${series.key}`, class: series.isBad && highest(values) > 0 ? "failures" : null },
+      h("figcaption", h("p.dim", (node && series.own) || series.title),
+        h("p", h("strong", { class: series.isBad && value > 0 ? "bad" : null }, series.write(value)), " ", h("span.dim", time))),
+      answer.data ? plot(series, values, axis, marks, chosen) : h("div.plot.blank"));
+  });
+  const controls = choice("Range", RANGES, range, (length) => (range = length));
+  return section({ id: "history", title: "History", aside: caption(answer, axis, lost), controls },
+    h("div.charts", { class: node ? "four" : "five" }, charts));
+};
+
+export const forgetPointer = () => {
+  pointed = null;
+};

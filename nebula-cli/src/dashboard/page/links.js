@@ -1,0 +1,69 @@
+// Turns the names of nodes and services into links, also within sentences.
+
+import { askSummary, isGone, live, nodesCalled } from "./data.js";
+import { h } from "./dom.js";
+import { count } from "./format.js";
+import { address, searchAddress } from "./route.js";
+
+export const nodeLink = (node) => h("a", { href: address("node", node.id) }, node.name);
+export const serviceLink = (name, text = name) => h("a", { href: address("service", name) }, text);
+export const methodLink = (method) => serviceLink(method.service, `${method.service}.${method.method}`);
+
+// A name that several living nodes have leads to all of them.
+export const nameLink = (name) => {
+  const [first, second] = nodesCalled(name);
+  if (second && !isGone(second)) return h("a", { href: searchAddress(name) }, name);
+  return first ? nodeLink(first) : name;
+};
+
+// The first links with commas between them, and the number of the others.
+export const linkList = (items, link, most = Infinity, nameOf = String) => {
+  const rest = items.slice(most).map(nameOf);
+  return [
+    items.slice(0, most).map((item, at) => [at > 0 && ", ", link(item)]),
+    rest.length > 0 && [" ", h("span.dim.whole", { title: rest.join(", ") }, `and ${count(rest.length)} more`)],
+  ];
+};
+
+// All services. Until the summary has come, they have no state and no rates.
+export const allServices = () => askSummary().data?.services ?? live.services;
+
+let known = { rows: null, names: new Set() };
+
+export const isService = (name) => {
+  const rows = allServices();
+  if (rows !== known.rows) known = { rows, names: new Set(rows?.map((row) => row.service)) };
+  return known.names.has(name);
+};
+
+// The service that "Users" or "Users.find" means.
+const serviceOf = (word) => [word, word.replace(/\.[^.]*$/, "")].find(isService);
+
+const linkWord = (word) => {
+  // A node called "a" must not turn each article into a link.
+  if (/^[a-z]{0,2}$/.test(word)) return null;
+  if (nodesCalled(word).length) return nameLink(word);
+  const service = serviceOf(word);
+  return service === undefined ? null : serviceLink(service, word);
+};
+
+// Words at the even places, and what separates them at the odd ones.
+const words = (text) => text.split(/((?:[\s,;()`]|[.:](?=\s|$))+)/);
+
+const linkWords = (text) => {
+  const parts = [""];
+  words(text).forEach((word, at) => {
+    const link = at % 2 === 0 && linkWord(word);
+    if (link) parts.push(link, "");
+    else parts[parts.length - 1] += word;
+  });
+  return parts;
+};
+
+// A sentence with links. What is between backticks is code.
+export const sentence = (text) =>
+  text.split(/`([^`]+)`/).map((part, at) => (at % 2 ? h("code", linkWord(part) ?? part) : linkWords(part)));
+
+// Whether a sentence names a node, a service or one of its methods.
+export const mentions = (text, name) =>
+  text.includes(`\`${name}\``) || words(text).some((word) => word === name || serviceOf(word) === name);

@@ -1,0 +1,55 @@
+// The page with everything that contains all words of the search.
+
+import { askSummary, live } from "./data.js";
+import { h } from "./dom.js";
+import { count } from "./format.js";
+import { allServices } from "./links.js";
+import { byAttention, nodeTable } from "./nodes.js";
+import { section } from "./parts.js";
+import { findingList } from "./problems.js";
+import { eventTable, failureTable, incidentTable, lockTable, methodTable, serviceTable, voterTable } from "./tables.js";
+
+// The busiest methods with their figures, then all others.
+const allMethods = (busiest, services) => {
+  const rest = services.flatMap(({ service, methods }) => methods.map((method) => ({ service, method })));
+  const methods = new Map();
+  for (const one of [...busiest, ...rest]) {
+    const name = `${one.service}.${one.method}`;
+    if (!methods.has(name)) methods.set(name, one);
+  }
+  return [...methods.values()];
+};
+
+export const searchPage = (text) => {
+  const words = text.toLowerCase().split(/\s+/).filter(Boolean);
+  const { data, at, error } = askSummary();
+  const services = allServices() ?? [];
+  const locks = Array.isArray(data?.locks) ? data.locks : [];
+  // Short words would be found in every id.
+  const id = (node) => (words.some((word) => word.length >= 6 && node.id.startsWith(word)) ? node.id : "");
+  const exactFirst = (rows) => {
+    const isExact = (node) => Number(node.name.toLowerCase() === words.join(" "));
+    return byAttention(rows).sort((a, b) => isExact(b) - isExact(a));
+  };
+  const kinds = [
+    ["nodes", "Nodes", live.nodes, (one) => [one.name, one.state, one.tags, one.roles, one.address, one.machine, id(one)], (rows) => nodeTable(exactFirst(rows))],
+    ["services", "Services", services, (one) => [one.service, one.version, one.state], serviceTable],
+    ["methods", "Methods", allMethods(data?.methods ?? [], services), (one) => [`${one.service}.${one.method}`], methodTable],
+    ["findings", "Problems and notices", data?.findings, (one) => [one.check, one.text], findingList],
+    ["failures", "Failed calls", data?.failures, (one) => [one.method, one.cause, one.error, one.nodes], (rows) => failureTable(rows, at)],
+    ["incidents", "What happened", data?.incidents, (one) => [one.kind.replaceAll("_", " "), one.subject, one.text, one.nodes], (rows) => incidentTable(rows, at)],
+    ["voters", "Voters", data?.voters, (one) => [one.name, one.state, one.problem], voterTable],
+    ["locks", "Locks", locks, (one) => [one.lock, one.node], lockTable],
+    ["events", "Events", data?.events, (one) => [one.name], eventTable],
+  ];
+  const sections = kinds.flatMap(([name, title, all, textsOf, show]) => {
+    const rows = (all ?? []).filter((one) => {
+      const texts = textsOf(one).flat().join(" ").toLowerCase();
+      return words.every((word) => texts.includes(word));
+    });
+    return rows.length ? [section({ id: name, title, aside: count(rows.length) }, show(rows))] : [];
+  });
+  const missing = data && live.nodes ? null : error ? "not everything is known: no answer" : "loading …";
+  const title = `${sections.length || missing ? "Search for" : "Nothing has"} “${text.trim()}”`;
+  return [h("div.heading", h("div.title", h("h1", title), h("p.dim", missing ?? "Escape ends the search"))), sections];
+};

@@ -1,0 +1,187 @@
+//! Looks for problems of the cluster, and says how to solve them.
+
+mod nodes;
+mod setup;
+#[cfg(test)]
+mod tests;
+pub(crate) mod voters;
+mod warnings;
+
+use std::collections::BTreeSet;
+use std::net::UdpSocket;
+use std::time::Duration;
+
+use nebula::Node;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::cli::ClusterOptions;
+use crate::connect::connect;
+use crate::output::{self, Output, cut};
+use crate::rows::{NodeRow, wait_for_figures};
+use crate::survey::{Patience, Survey};
+use crate::target::Target;
+use crate::words::{count_of, some_of};
+use crate::{CommandError, CommandResult};
+
+/// The number of lines of one check. The others are counted.
+const MAX_LINES: usize = 6;
+
+/// The result of one check.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+pub(crate) struct Finding {
+    check: &'static str,
+    pub(crate) is_problem: bool,
+    text: String,
+    /// What to do about it. `None` if all is well.
+    pub(crate) remedy: Option<String>,
+}
+
+fn fine(check: &'static str, text: impl Into<String>) -> Finding {
+    Finding { check, is_problem: false, text: text.into(), remedy: None }
+}
+
+/// What may be intended, or pass by itself.
+fn notice(check: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    Finding { remedy: Some(remedy.into()), ..fine(check, text) }
+}
+
+fn problem(check: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Finding {
+    Finding { is_problem: true, ..notice(check, text, remedy) }
+}
+
+pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandResult {
+    let target = Target::find(options)?;
+    let mut findings = vec![check_udp()];
+    match connect(&target, "nebula-cli").await {
+        Ok(node) => {
+            wait_for_figures(&node).await;
+            let survey = Survey::take(&node, Patience::AskTwice).await;
+            findings.push(fine("cluster", describe_cluster(&target, &survey)));
+            findings.extend(check_own_seeds(&node));
+            findings.extend(examine(&survey));
+            let _ = node.shutdown().await;
+        }
+        Err(error) => {
+            let text = error.text().unwrap_or_default().to_owned();
+            findings.push(problem("cluster", text, remedy_for_no_node(&target)));
+        }
+    }
+    // What matters is at the bottom of the screen.
+    findings.sort_by_key(|finding| (finding.is_problem, finding.remedy.is_some()));
+    match output {
+        Output::Json => output::json(&json!(findings), output)?,
+        Output::Table => print(&findings)?,
+    }
+    match findings.iter().filter(|finding| finding.is_problem).count() {
+        0 => Ok(()),
+        1 => Err(CommandError::Own("there is a problem".to_owned())),
+        count => Err(CommandError::Own(format!("there are {count} problems"))),
+    }
+}
+
+/// Runs all checks of a cluster. Causes come before what follows from them.
+pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
+    let checks = [
+        nodes::check_answers(survey),
+        nodes::check_departures(survey),
+        nodes::check_load(survey),
+        setup::check_names(survey),
+        setup::check_addresses(survey),
+        setup::check_versions(survey),
+        setup::check_clocks(survey),
+        setup::check_contracts(survey),
+        setup::check_topology(survey),
+        warnings::check_warnings(survey),
+        voters::check_voters(&survey.voters, &survey.locks),
+        nodes::check_services(survey),
+    ];
+    let mut findings = Vec::new();
+    for same_check in checks.concat().chunk_by(|a, b| a.check == b.check) {
+        findings.extend(shorten(same_check.to_vec()));
+    }
+    findings
+}
+
+/// Counts what one check has found beyond a few lines. Problems are kept first.
+fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
+    if findings.len() > MAX_LINES {
+        findings.sort_by_key(|finding| !finding.is_problem);
+        let more = findings.split_off(MAX_LINES - 1);
+        let remedy = "`nebula history`, `nebula nodes` and `nebula services` list all of them";
+        let rest = notice(more[0].check, format!("{} more like these", more.len()), remedy);
+        findings.push(Finding { is_problem: more[0].is_problem, ..rest });
+    }
+    findings
+}
+
+/// Prints a line for each finding, and one for its remedy unless the next one has the same.
+pub(crate) fn print(findings: &[Finding]) -> CommandResult {
+    for (at, finding) in findings.iter().enumerate() {
+        let mark = match (finding.is_problem, &finding.remedy) {
+            (true, _) => '✗',
+            (false, Some(_)) => '!',
+            (false, None) => '✓',
+        };
+        output::line(&format!("{mark} {}: {}", finding.check, cut(&finding.text, 1000)))?;
+        let is_repeated = findings.get(at + 1).is_some_and(|next| next.remedy == finding.remedy);
+        if let Some(remedy) = finding.remedy.as_ref().filter(|_| !is_repeated) {
+            output::line(&format!("    → {}", cut(remedy, 1000)))?;
+        }
+    }
+    Ok(())
+}
+
+fn describe_cluster(target: &Target, survey: &Survey) -> String {
+    let living = survey.nodes.iter().filter(|node| node.is_living());
+    let hosts = BTreeSet::from_iter(living.clone().map(NodeRow::host));
+    let (nodes, hosts) = (count_of(living.count(), "node"), count_of(hosts.len(), "machine"));
+    format!("the realm `{}` has {nodes} on {hosts}", target.realm)
+}
+
+fn remedy_for_no_node(target: &Target) -> String {
+    let running = macula::local_realms(None);
+    if running.contains(&target.realm) {
+        return format!("nodes of `{}` run here: check that the cookie is theirs", target.realm);
+    }
+    match (target.has_seeds(), running.is_empty()) {
+        (true, _) => "check that a node runs at the seed, that its UDP port is open, and that realm and cookie are \
+                      those of the cluster"
+            .to_owned(),
+        (false, true) => "start a node on this machine, run this as its user or as root, or name one of another \
+                          machine with `--seed` and set MACULA_COOKIE to the cookie of its realm"
+            .to_owned(),
+        (false, false) => format!("nodes of these realms run here: {}", some_of(&running, 8)),
+    }
+}
+
+/// Sends a datagram to this machine itself.
+fn check_udp() -> Finding {
+    let send = || -> std::io::Result<()> {
+        let socket = UdpSocket::bind("127.0.0.1:0")?;
+        socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+        socket.send_to(b"nebula", socket.local_addr()?)?;
+        socket.recv(&mut [0; 8]).map(drop)
+    };
+    match send() {
+        Ok(()) => fine("UDP", "datagrams arrive on this machine"),
+        Err(error) => problem(
+            "UDP",
+            format!("datagrams do not arrive on this machine: {error}"),
+            "allow UDP on the loopback interface in the firewall or sandbox",
+        ),
+    }
+}
+
+/// The seeds of the tool itself. The cluster was found without these.
+fn check_own_seeds(node: &Node) -> Option<Finding> {
+    let joining = node.mesh().joining();
+    let joining = joining.borrow();
+    // The nodes of this machine that do not answer are reported as nodes.
+    let seeds = joining.tried.iter().filter(|tried| !tried.target.ends_with(" this machine"));
+    let silent: Vec<_> =
+        seeds.map(|tried| format!("{}: {}", tried.target, tried.outcome)).collect();
+    let remedy = "open its UDP port in the firewall, correct the address, or remove the seed";
+    (!silent.is_empty())
+        .then(|| notice("seeds", format!("of this tool, {}", some_of(&silent, 3)), remedy))
+}

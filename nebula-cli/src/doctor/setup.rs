@@ -1,0 +1,114 @@
+//! Checks that the nodes are set up to work together.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use nebula::diagnostics::ContractConflict;
+
+use super::{Finding, fine, notice, problem};
+use crate::rows::NodeRow;
+use crate::survey::{NodeAnswer, Survey, reports};
+use crate::words::{age, some_of};
+
+/// The difference of two clocks that is reported.
+const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(2);
+
+pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
+    let same_names = survey.nodes.chunk_by(|a, b| a.name == b.name).filter(|same| same.len() > 1);
+    let findings = same_names.map(|same| {
+        let places = some_of(&Vec::from_iter(same.iter().map(NodeRow::place)), 4);
+        let text = format!("{} nodes are called {}: {places}", same.len(), same[0].name);
+        problem("names", text, "give each node a name of its own: a vote counts a name once")
+    });
+    findings.collect()
+}
+
+/// Nodes that only their own machine reaches, in a cluster of several machines.
+pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
+    let living = survey.nodes.iter().filter(|node| node.is_living());
+    let is_local = |node: &&NodeRow| node.address.is_some_and(|addr| addr.ip().is_loopback());
+    let (local, others): (Vec<_>, Vec<_>) = living.partition(is_local);
+    let ips = BTreeSet::from_iter(others.iter().filter_map(|node| Some(node.address?.ip())));
+    if local.is_empty() || ips.len() < 2 {
+        return Vec::new();
+    }
+    let names = some_of(&Vec::from_iter(local.iter().map(|node| &node.name)), 8);
+    let text = format!("other machines cannot reach the loopback address of {names}");
+    vec![notice("addresses", text, "set the address to listen on, such as `[::]:9443`")]
+}
+
+pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
+    let figures = survey.nodes.iter().filter_map(|node| node.figures.as_ref());
+    let versions = Vec::from_iter(BTreeSet::from_iter(figures.map(|figures| &figures.version)));
+    vec![match versions.len() {
+        0 | 1 => fine("versions", "all nodes run the same release of nebula"),
+        // They work together, for example during an upgrade.
+        _ => fine("versions", format!("the nodes run several releases: {}", some_of(&versions, 8))),
+    }]
+}
+
+pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
+    /// How far the clock is ahead of that of this machine, and how far behind.
+    fn difference(answer: &NodeAnswer) -> Option<(Duration, Duration)> {
+        let theirs = answer.report.as_ref().ok()?.time;
+        // The node has read its clock at some time while the call took place.
+        let asked = answer.came.checked_sub(answer.took)?;
+        let distance = |a: SystemTime, b: SystemTime| a.duration_since(b).unwrap_or_default();
+        Some((distance(theirs, answer.came), distance(asked, theirs)))
+    }
+    let wrong = survey.answers.iter().filter_map(|answer| {
+        let (ahead, behind) = difference(answer)?;
+        let (most, side) = if ahead > behind { (ahead, "ahead") } else { (behind, "behind") };
+        let id = answer.id.to_string();
+        let place = || survey.nodes.iter().find(|node| node.id == id).map(NodeRow::host);
+        let rounded = most.saturating_add(Duration::from_secs(1));
+        (most > MAX_CLOCK_DIFFERENCE).then(|| {
+            let place = place().map(|host| format!(" on {host}")).unwrap_or_default();
+            format!("{}{place} is {} {side}", answer.name, age(rounded.as_secs()))
+        })
+    });
+    let wrong: Vec<_> = wrong.collect();
+    if wrong.is_empty() {
+        return vec![fine("clocks", "the clocks of all nodes agree with that of this machine")];
+    }
+    let mut remedy =
+        "synchronize the clocks by NTP: log lines and restarts of nodes depend on them".to_owned();
+    if wrong.len() > 1 && wrong.len() == reports(&survey.answers).len() {
+        remedy += ". All of them differ, so begin with the clock of this machine";
+    }
+    vec![problem("clocks", format!("the clock of {}", some_of(&wrong, 4)), remedy)]
+}
+
+/// Traits that have one name. Many nodes may report each pair.
+pub(super) fn check_contracts(survey: &Survey) -> Vec<Finding> {
+    let mut pairs = BTreeMap::<_, (&str, &ContractConflict)>::new();
+    for (node, report) in reports(&survey.answers) {
+        for conflict in &report.contract_conflicts {
+            let modules = BTreeSet::from([&conflict.module, &conflict.other_module]);
+            let shown = pairs.entry((&conflict.service, modules)).or_insert((node, conflict));
+            if conflict.is_served && !shown.1.is_served {
+                *shown = (node, conflict);
+            }
+        }
+    }
+    if pairs.is_empty() {
+        return vec![fine("contracts", "no two contracts have the same name")];
+    }
+    let findings = pairs.into_values().map(|(node, conflict)| {
+        // A client may have a newer copy of the trait.
+        let finding = notice("contracts", format!("{node}: {conflict}"), ContractConflict::REMEDY);
+        Finding { is_problem: conflict.is_served, ..finding }
+    });
+    findings.collect()
+}
+
+pub(super) fn check_topology(survey: &Survey) -> Vec<Finding> {
+    vec![match survey.topologies {
+        0 | 1 => fine("topology", "no two nodes have different topologies"),
+        count => problem(
+            "topology",
+            format!("the nodes have {count} different topologies, so that majorities are refused"),
+            "give all nodes the same topology: `Node::reload_topology` changes it while they run",
+        ),
+    }]
+}

@@ -1,0 +1,172 @@
+use std::time::{Duration, SystemTime};
+
+use nebula::diagnostics::{ClusterHistory, Departure};
+use nebula_voter::VoterState;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::rows::{ServiceRow, VoterRow};
+use crate::survey::NodeAnswer;
+use crate::survey::samples::{answer, departure, incident, seconds};
+
+/// The nodes `a` on `h1` and `b` on `h2`, of which `a` serves `Users` and has these fields in its report.
+fn survey(fields: Value, departures: Vec<Departure>) -> Survey {
+    let mut history = ClusterHistory::default();
+    history.departures = departures;
+    let mut nodes = vec![NodeRow::sample("a", 1), NodeRow::sample("b", 2)];
+    nodes[0].id = answer("a", json!({})).id.to_string();
+    nodes.extend(history.departures.iter().map(NodeRow::gone));
+    let served = vec![ServiceRow { service: "Users".into(), ..ServiceRow::default() }];
+    Survey::of(nodes, served, vec![answer("a", fields)], history, Vec::new())
+}
+
+/// What is not fine, each with its mark and remedy.
+fn found(survey: &Survey) -> Vec<String> {
+    let show = |it: Finding| {
+        let mark = if it.is_problem { '✗' } else { '!' };
+        Some(format!("{mark} {}: {} → {}", it.check, it.text, it.remedy?))
+    };
+    examine(survey).into_iter().filter_map(show).collect()
+}
+
+#[track_caller]
+fn assert_found(survey: &Survey, expected: &[&str]) {
+    let found = found(survey);
+    assert_eq!(found.len(), expected.len(), "{found:#?}");
+    for (found, parts) in found.iter().zip(expected) {
+        assert!(parts.split('…').all(|part| found.contains(part)), "{found}\nlacks {parts}");
+    }
+}
+
+#[test]
+fn warning_is_a_problem_while_it_lasts_and_ends_after_some_minutes() {
+    for (kind, times, expected) in [
+        ("refused", (100, 10), Some("✗ cookies: a refused a node at X, 3 times: why (10 s ago)")),
+        ("refused", (100, 60), Some("! cookies")),
+        ("refused", (400, 301), None),
+        ("not_admitted", (0, 0), Some("! refusals")),
+        ("no_seed", (30, 1), Some("✗ seeds: no seed of a answers; X: why (since 30 s ago)")),
+        ("no_seed", (3, 0), None),
+        ("no_seed", (60, 10), None),
+        ("silent_seed", (30, 1), Some("! seeds")),
+        ("no_relay", (30, 1), Some("✗ relays")),
+        ("same_key", (5, 5), Some("✗ keys…key of its own")),
+        ("overloaded", (10, 1), Some("✗ overload…max_concurrent")),
+        ("overloaded", (1, 1), Some("! overload")),
+        ("overloaded", (90, 60), Some("! overload…1 min ago")),
+        ("held_thread", (60, 0), Some("! handlers")),
+        ("storage", (1, 1), Some("✗ storage")),
+        ("service_failed", (1, 1), Some("✗ failures")),
+        ("of_a_later_release", (1, 1), Some("! nodes")),
+        ("moved", (1, 1), None),
+    ] {
+        let survey = survey(json!({ "incidents": [incident(kind, "X", times)] }), Vec::new());
+        assert_found(&survey, expected.as_slice());
+    }
+}
+
+#[test]
+fn refusal_is_no_problem_when_an_older_release_does_not_say_its_time() {
+    let refused =
+        json!([{ "addr": "10.0.0.7:1", "reason": "its cookie is not that of this realm" }]);
+    let old = survey(json!({ "incidents": null, "refused_peers": refused }), Vec::new());
+    assert_found(&old, &["! cookies…10.0.0.7 (its cookie"]);
+}
+
+#[test]
+fn lost_node_is_a_problem_unless_nobody_misses_it() {
+    let lost = "✗ lost: c on h2 (10.0.0.2) was lost 1 min ago…the process…`nebula forget c`";
+    for (fields, expected) in [
+        (json!({}), &[lost][..]),
+        (json!({ "services": ["Users"], "uptime": seconds(1) }), &[lost]),
+        (
+            json!({ "services": ["Orders"] }),
+            &[lost, "✗ services: `Orders` has no node: c was lost"],
+        ),
+        (json!({ "machine": "h3", "was_relay": true }), &["✗ lost…with a relay…down or cut off"]),
+        (json!({ "uptime": seconds(1) }), &["! lost: c ended without a shutdown"]),
+        (json!({ "replaced_by": "b" }), &["! lost: c (replaced by b)"]),
+        (json!({ "services": ["Orders"], "is_forgotten": true }), &[]),
+        (json!({ "services": ["Orders"], "has_left": true }), &[]),
+        (
+            json!({ "was_voter": true }),
+            &[lost, "✗ voters: c is missing", "✗ voters: no lock can be"],
+        ),
+    ] {
+        assert_found(&survey(json!({}), vec![departure("c", fields)]), expected);
+    }
+}
+
+#[test]
+fn service_without_a_node_is_a_problem_when_it_is_called_or_should_run() {
+    let service = |state: &str, since| {
+        json!({ "services": [{
+            "name": "Billing", "takes_calls": state == "running", "state": state, "reason": "",
+            "since": seconds(since), "running": 0, "queued": 0, "max_concurrent": 1, "queue": 1,
+        }] })
+    };
+    let called = |age| {
+        json!({ "failed_calls": [{
+            "age": seconds(age), "service": "Billing", "method": "pay", "error": "", "cause": "no_provider",
+        }] })
+    };
+    for (fields, expected) in [
+        (
+            service("stands by", 60),
+            Some("✗ services: `Billing` has no node: it stands by on a…voters"),
+        ),
+        (service("stands by", 2), Some("! services")),
+        (service("paused", 60), Some("! services…it is paused on a")),
+        (service("running", 0), None),
+        (called(1), Some("✗ services…calls of a fail")),
+        (called(600), None),
+    ] {
+        assert_found(&survey(fields, Vec::new()), expected.as_slice());
+    }
+}
+
+#[test]
+fn checks_have_few_lines_when_many_machines_are_busy_or_lost() {
+    let lost =
+        (0..300).map(|at| departure(&format!("n-{at}"), json!({ "machine": format!("m{at}") })));
+    let mut survey = survey(json!({}), lost.collect());
+    survey.nodes.iter_mut().filter_map(|node| node.figures.as_mut()).for_each(|figures| {
+        figures.cpu_permille = 1000;
+    });
+    let mut expected = vec!["✗ lost"; MAX_LINES - 1];
+    expected.extend(["✗ lost: 295 more", "! load…h1 (10.0.0.1), h2 (10.0.0.2)"]);
+    assert_found(&survey, &expected);
+}
+
+#[test]
+fn node_is_named_with_its_place_when_it_is_silent_late_or_has_a_namesake() {
+    let late = survey(json!({ "time": SystemTime::now() + Duration::from_secs(600) }), Vec::new());
+    assert_found(&late, &["✗ clocks: the clock of a on h1 (10.0.0.1) is 10 min ahead"]);
+
+    let mut survey = survey(json!({}), Vec::new());
+    survey.nodes[1].name = "a".into();
+    let silent = NodeAnswer { report: Err("no answer".into()), ..answer("a", json!({})) };
+    survey.answers = vec![silent];
+    let namesake = "✗ names: 2 nodes are called a: 10.0.0.1:9443 on h1, 10.0.0.2:9443 on h2";
+    assert_found(&survey, &["✗ reach: no answer from a on h1 (10.0.0.1)…stand still", namesake]);
+}
+
+#[test]
+fn voter_that_does_not_vote_is_named_with_its_repair() {
+    use VoterState::{Follows, Leads, LostDirectory, Missing, NoLeader, Stopped};
+    for (states, free_bytes, expected) in [
+        ([Leads, Follows, Follows], 1 << 30, &[][..]),
+        ([Leads, Follows, Follows], 9 << 20, &["! voters: the disk of v3 is nearly full"]),
+        ([Leads, Follows, Follows], 0, &["✗ voters: the disk of v3 is full"]),
+        ([Leads, Follows, LostDirectory], 1 << 30, &["✗…`nebula voters replace v3 v3`"]),
+        ([Leads, Follows, Stopped], 0, &["✗ voters: v3 does not vote: no room…restart v3"]),
+        ([NoLeader, Missing, Stopped], 0, &["v2", "v3", "✗…2 of 3 voters are needed…recover"]),
+    ] {
+        let mut survey = survey(json!({}), Vec::new());
+        let voter = |(at, state)| VoterRow { state, ..VoterRow::missing(&format!("v{at}")) };
+        survey.voters = (1..).zip(states).map(voter).collect();
+        survey.voters[2].free_bytes = Some(free_bytes);
+        survey.voters[2].problem = (states[2] == Stopped).then(|| "no room".to_owned());
+        assert_found(&survey, expected);
+    }
+}

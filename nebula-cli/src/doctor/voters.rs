@@ -1,0 +1,73 @@
+//! Checks the voters.
+
+use nebula_voter::VoterState;
+
+use super::{Finding, fine, notice, problem};
+use crate::rows::VoterRow;
+use crate::words::size;
+
+/// A voter needs twice the room of its file, which has a megabyte at times.
+const NO_ROOM: u64 = 2 << 20;
+const LITTLE_ROOM: u64 = 64 << 20;
+
+/// `locks` is what the voters have answered when they were asked for the locks.
+pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) -> Vec<Finding> {
+    if voters.is_empty() {
+        return Vec::new();
+    }
+    let mut findings: Vec<_> = voters.iter().filter_map(check_voter).collect();
+    let voting = voters.iter().filter(|voter| voter.state.votes()).count();
+    let leader = voters.iter().find(|voter| voter.state == VoterState::Leads);
+    let none = "no lock can be taken, and singletons and jobs do not run";
+    findings.push(match (VoterRow::lacking_majority(voters), locks) {
+        (Some(reason), _) if voting == 0 => problem(
+            "voters",
+            format!("{none}: {reason}"),
+            "bring the voters back with their directories. If all of these are lost, start the voters as for the \
+             first time",
+        ),
+        (Some(reason), _) => problem(
+            "voters",
+            format!("{none}: {reason}"),
+            "bring them back with their directories. Only if these are lost for good: `nebula voters recover`",
+        ),
+        (None, Err(reason)) => problem(
+            "voters",
+            format!("{none}: {reason}"),
+            "see that the voters reach each other, and that their disks and machines are not too busy",
+        ),
+        (None, Ok(_)) => {
+            let leads = leader.map(|voter| format!(", and {} leads", voter.name)).unwrap_or_default();
+            let count = voters.iter().filter(|voter| voter.state.has_vote()).count();
+            fine("voters", format!("{voting} of {count} vote{leads}"))
+        }
+    });
+    findings
+}
+
+fn check_voter(voter: &VoterRow) -> Option<Finding> {
+    let (name, text) = (&voter.name, voter.sentence());
+    let remedy = match voter.state {
+        VoterState::Missing => format!(
+            "start it again with its directory. If that is lost: start an empty voter on some node NEW, and run \
+             `nebula voters replace {name} NEW`"
+        ),
+        VoterState::Silent => "look at its process and its machine".to_owned(),
+        VoterState::Stopped => format!("make room on its disk or mend it, and then restart {name}"),
+        VoterState::LostDirectory => format!("run `nebula voters replace {name} {name}`"),
+        VoterState::NoVote => {
+            let remedy =
+                format!("run `nebula voters add {name}`, or start the node without a voter");
+            return Some(notice("voters", text, remedy));
+        }
+        _ if voter.problem.is_some() => "do what it says".to_owned(),
+        _ => {
+            let free = voter.free_bytes.filter(|free| *free < LITTLE_ROOM)?;
+            let state = if free < NO_ROOM { "is full" } else { "is nearly full" };
+            let text = format!("the disk of {name} {state}: {} are left", size(free));
+            let finding = notice("voters", text, "make room: a voter stops when it cannot write");
+            return Some(Finding { is_problem: free < NO_ROOM, ..finding });
+        }
+    };
+    Some(problem("voters", text, remedy))
+}

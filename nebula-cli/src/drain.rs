@@ -1,0 +1,118 @@
+//! Commands that change what is expected of a node: `drain`, `resume` and `forget`.
+
+use nebula::diagnostics::is_internal_service;
+use nebula::{CallError, Node, NodeInfo};
+use serde_json::json;
+
+use crate::call::command_error;
+use crate::output::{self, Output};
+use crate::rows::others;
+use crate::survey::{ask_all, reports};
+use crate::words::some_of;
+use crate::{CommandError, CommandResult, cli};
+
+pub(crate) async fn drain(node: &Node, options: &cli::Drain, output: Output) -> CommandResult {
+    let other = find(node, &options.node)?;
+    if !options.force {
+        let only_here = only_served_by(node, &other).await;
+        if !only_here.is_empty() {
+            let (name, services) = (other.name(), some_of(&only_here, 8));
+            let text =
+                format!("only {name} serves {services}: add `--force` to drain it all the same");
+            return Err(CommandError::NotRun(text));
+        }
+    }
+    let busy = node.drain(other.id(), options.timeout).await.map_err(not_done)?;
+    if !busy.is_empty() {
+        let (name, busy) = (other.name(), some_of(&busy, 8));
+        let text = format!(
+            "{name} takes no new calls, and {busy} still has work: repeat this to wait longer"
+        );
+        return Err(CommandError::Own(text));
+    }
+    print(other.name(), "drained", output)
+}
+
+/// The services that no other node serves or stands by for.
+async fn only_served_by(node: &Node, other: &NodeInfo) -> Vec<String> {
+    let is_alone = |name: &&str| node.instances(name).iter().all(|one| one.node == other.id());
+    let services = other.services().filter(|name| !is_internal_service(name));
+    let mut services: Vec<_> = services.filter(is_alone).map(str::to_owned).collect();
+    if !services.is_empty() {
+        let answers = ask_all(node).await;
+        let all = reports(&answers).into_iter().flat_map(|(_, report)| &report.services);
+        let standing_by: Vec<_> = all.filter(|service| service.state == "stands by").collect();
+        services.retain(|name| standing_by.iter().all(|service| service.name != *name));
+    }
+    services
+}
+
+pub(crate) async fn resume(node: &Node, name: &str, output: Output) -> CommandResult {
+    let other = find(node, name)?;
+    let failures = node.resume(other.id()).await.map_err(not_done)?;
+    match failures.is_empty() {
+        true => print(other.name(), "up", output),
+        false => Err(CommandError::Own(format!(
+            "{} is resumed, but {}",
+            other.name(),
+            failures.join("; ")
+        ))),
+    }
+}
+
+pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> CommandResult {
+    for name in names {
+        if node.nodes().by_name(name).is_some() {
+            return Err(CommandError::NotRun(format!("{name} is not lost: it runs")));
+        }
+        if !node.forget(name).await {
+            return Err(CommandError::NotRun(format!(
+                "no node called {name} was lost: see `nebula nodes`"
+            )));
+        }
+        print(name, "forgotten", output)?;
+    }
+    Ok(())
+}
+
+fn print(name: &str, state: &str, output: Output) -> CommandResult {
+    match output {
+        Output::Json => output::json(&json!({ "name": name, "state": state }), output),
+        Output::Table => output::line(&output::escaped(&format!("{name} is {state}"))),
+    }
+}
+
+/// The living node with this name, with this name before its `@`, or with this id.
+fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
+    let all = others(node);
+    let mut found: Vec<_> =
+        all.iter().filter(|it| it.name() == name || it.id().to_string() == name).collect();
+    if found.is_empty() {
+        found = all.iter().filter(|other| other.short_name() == name).collect();
+    }
+    match found[..] {
+        [only] => Ok(only.clone()),
+        [] => {
+            let names = some_of(&Vec::from_iter(all.iter().map(NodeInfo::name)), 20);
+            Err(CommandError::NotRun(format!(
+                "no living node is called {name}, but these: {names}"
+            )))
+        }
+        _ => {
+            let ids = found.iter().map(|other| format!("{} ({})", other.id(), other.name()));
+            let ids = some_of(&Vec::from_iter(ids), 8);
+            Err(CommandError::NotRun(format!(
+                "several nodes are called {name}; name one by its id: {ids}"
+            )))
+        }
+    }
+}
+
+fn not_done(error: CallError) -> CommandError {
+    match error {
+        CallError::NoProvider(_) => {
+            CommandError::NotRun(format!("the node is gone, or has an older release: {error}"))
+        }
+        _ => command_error(error.widen()),
+    }
+}

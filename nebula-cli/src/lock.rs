@@ -1,0 +1,212 @@
+//! Runs a command while it holds a lock of the cluster.
+
+use std::io::{self, IsTerminal as _};
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use nebula::Node;
+use nebula::lock::Lock;
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::signals::{Signal, Signals};
+use crate::cli;
+use crate::{CommandError, CommandResult};
+
+/// The time that the command has to end when the lock is lost. Another node gets the lock a second after that.
+const STOP_TIME: Duration = Duration::from_millis(500);
+
+/// The name under which `nebula leaders` shows the holder.
+pub(crate) fn node_name() -> String {
+    #[cfg(unix)]
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    #[cfg(not(unix))]
+    let host = std::env::var("COMPUTERNAME").unwrap_or_default();
+    let host = host.replace(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c), "");
+    format!("nebula-lock-{}@{host}", std::process::id()).trim_end_matches('@').to_owned()
+}
+
+pub(crate) async fn run(node: &Node, options: &cli::Lock) -> CommandResult {
+    let not_run = |text: String| CommandError::NotRun(text);
+    let mut signals = Signals::watch().map_err(|error| not_run(error.to_string()))?;
+    let lock = tokio::select! {
+        lock = acquire(node, options) => lock?,
+        _ = signals.next() => return Err(not_run("a signal has ended the wait for the lock".into())),
+    };
+    let began = Instant::now();
+    let mut job = Job::start(&options.command, &lock)?;
+    let mut is_interrupted = false;
+    let status = loop {
+        tokio::select! {
+            biased;
+            status = job.child.wait() => break status,
+            () = lock.lost() => {
+                job.stop().await;
+                let text = format!("the lock `{}` was lost, and the command was stopped", lock.name());
+                return Err(CommandError::MayHaveRun(text));
+            }
+            signal = signals.next() => {
+                is_interrupted = true;
+                job.pass_on(signal);
+            }
+        }
+    };
+    if !is_interrupted {
+        tokio::select! {
+            () = sleep(options.at_least.unwrap_or_default().saturating_sub(began.elapsed())) => {}
+            () = lock.lost() => {}
+            _ = signals.next() => {}
+        }
+    }
+    lock.release().await;
+    match status.map(exit_code) {
+        Ok(0) => Ok(()),
+        Ok(code) => Err(CommandError::Status(code)),
+        Err(error) => Err(CommandError::MayHaveRun(format!("the command is lost: {error}"))),
+    }
+}
+
+async fn acquire(node: &Node, options: &cli::Lock) -> Result<Lock, CommandError> {
+    let (name, not_run) =
+        (&options.name, |error: &dyn ToString| CommandError::NotRun(error.to_string()));
+    let mut request = node.lock(name);
+    if let Some(limit) = options.timeout {
+        request = request.timeout(limit);
+    }
+    if !options.no_wait {
+        return request.await.map_err(|error| not_run(&error));
+    }
+    match request.try_now().await.map_err(|error| not_run(&error))? {
+        Some(lock) => Ok(lock),
+        None => {
+            let holder = node.leader(name).await.ok().flatten();
+            let holder = holder.map_or_else(|| "another node".to_owned(), |holder| holder.node);
+            Err(not_run(&format!("{holder} holds the lock `{name}`")))
+        }
+    }
+}
+
+/// As a shell tells it.
+fn exit_code(status: ExitStatus) -> u8 {
+    #[cfg(unix)]
+    if let Some(signal) = std::os::unix::process::ExitStatusExt::signal(&status) {
+        return 128 | signal as u8;
+    }
+    status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
+}
+
+/// The command, with the processes that it starts.
+struct Job {
+    child: Child,
+    /// The id of their own process group. On a terminal they stay in that of the tool, so that they can read from it.
+    group: Option<u32>,
+}
+
+impl Job {
+    fn start(words: &[std::ffi::OsString], lock: &Lock) -> Result<Self, CommandError> {
+        let (program, arguments) =
+            words.split_first().ok_or_else(|| CommandError::Usage("name a command".to_owned()))?;
+        let mut command = Command::new(program);
+        command.args(arguments).env("NEBULA_LOCK_TOKEN", lock.token().to_string());
+        let has_group = cfg!(unix) && !io::stdin().is_terminal();
+        #[cfg(unix)]
+        if has_group {
+            command.process_group(0);
+        }
+        let child = command.spawn().map_err(|error| {
+            CommandError::NotRun(format!("`{}` does not start: {error}", program.display()))
+        })?;
+        Ok(Self { group: child.id().filter(|_| has_group), child })
+    }
+
+    fn pass_on(&mut self, signal: Signal) {
+        // The terminal has sent it to both.
+        if signal != Signal::Interrupt || self.group.is_some() {
+            signal.send(&mut self.child, self.group);
+        }
+    }
+
+    async fn stop(&mut self) {
+        Signal::Terminate.send(&mut self.child, self.group);
+        let _ = timeout(STOP_TIME, self.child.wait()).await;
+        // Also to what the command has left behind.
+        Signal::Kill.send(&mut self.child, self.group);
+        let _ = self.child.wait().await;
+    }
+}
+
+mod signals {
+    use std::io;
+
+    use tokio::process::Child;
+
+    #[derive(Clone, Copy, Eq, PartialEq)]
+    pub(super) enum Signal {
+        Interrupt,
+        Terminate,
+        Kill,
+    }
+
+    #[cfg(unix)]
+    pub(super) struct Signals([tokio::signal::unix::Signal; 3]);
+
+    #[cfg(unix)]
+    impl Signals {
+        pub(super) fn watch() -> io::Result<Self> {
+            use tokio::signal::unix::{SignalKind as Kind, signal};
+            Ok(Self([
+                signal(Kind::interrupt())?,
+                signal(Kind::terminate())?,
+                signal(Kind::hangup())?,
+            ]))
+        }
+
+        pub(super) async fn next(&mut self) -> Signal {
+            let [interrupt, terminate, hangup] = &mut self.0;
+            tokio::select! {
+                _ = interrupt.recv() => Signal::Interrupt,
+                _ = terminate.recv() => Signal::Terminate,
+                _ = hangup.recv() => Signal::Terminate,
+            }
+        }
+    }
+
+    #[cfg(not(unix))]
+    pub(super) struct Signals;
+
+    #[cfg(not(unix))]
+    impl Signals {
+        pub(super) fn watch() -> io::Result<Self> {
+            Ok(Self)
+        }
+
+        pub(super) async fn next(&mut self) -> Signal {
+            let _ = tokio::signal::ctrl_c().await;
+            Signal::Interrupt
+        }
+    }
+
+    impl Signal {
+        /// Sends it to the group, or else to the child. An error means that they have ended.
+        #[cfg(unix)]
+        pub(super) fn send(self, child: &mut Child, group: Option<u32>) {
+            use rustix::process::{self, Pid};
+            let signal = match self {
+                Self::Interrupt => process::Signal::INT,
+                Self::Terminate => process::Signal::TERM,
+                Self::Kill => process::Signal::KILL,
+            };
+            let pid = |id: Option<u32>| Pid::from_raw(i32::try_from(id?).ok()?);
+            let _ = match (pid(group), pid(child.id())) {
+                (Some(group), _) => process::kill_process_group(group, signal),
+                (None, Some(child)) => process::kill_process(child, signal),
+                (None, None) => Ok(()),
+            };
+        }
+
+        #[cfg(not(unix))]
+        pub(super) fn send(self, child: &mut Child, _: Option<u32>) {
+            let _ = child.start_kill();
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! What has happened in the cluster.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use nebula::diagnostics::{ClusterHistory, Incident, IncidentKind};
+use serde::Serialize;
+
+use super::{NamedReport, millis};
+use crate::words::some_of;
+
+/// What several nodes have noted within this time is one incident, in milliseconds.
+const SAME_TIME: u64 = 60_000;
+/// Seeds and relays may be silent for this time while nodes start.
+const START_TIME: Duration = Duration::from_secs(5);
+
+/// An incident that one node or several have noted.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct IncidentRow {
+    pub(crate) kind: IncidentKind,
+    pub(crate) subject: String,
+    /// A whole sentence.
+    pub(crate) text: String,
+    /// Who has noted it. Empty if it is about members, which all note.
+    pub(crate) nodes: Vec<String>,
+    /// The times since it began and since it last happened.
+    pub(crate) first_ms: u64,
+    pub(crate) last_ms: u64,
+    /// How often it has happened. 1 for what lasts.
+    pub(crate) count: u64,
+    pub(crate) is_warning: bool,
+    #[serde(skip)]
+    pub(crate) detail: String,
+}
+
+/// The incidents of these nodes and those about members, the newest first.
+pub(crate) fn incident_rows(
+    reports: &[NamedReport<'_>],
+    history: &ClusterHistory,
+) -> Vec<IncidentRow> {
+    let mut of_subjects = BTreeMap::<_, Vec<(&str, &Incident)>>::new();
+    for (node, report) in reports {
+        for incident in report.incidents.iter().flatten().filter(|it| !is_part_of_start(it)) {
+            let apart = match incident.kind {
+                IncidentKind::Moved | IncidentKind::VoterStopped | IncidentKind::VoterWaits => {
+                    *node
+                }
+                IncidentKind::Refused => &incident.detail,
+                _ => "",
+            };
+            let key = (incident.kind, &incident.subject, apart);
+            of_subjects.entry(key).or_default().push((node, incident));
+        }
+    }
+    let mut rows = member_rows(history);
+    for mut incidents in of_subjects.into_values() {
+        incidents.sort_by_key(|(_, incident)| incident.last);
+        let known = rows.len();
+        for (node, incident) in incidents {
+            match rows[known..].last_mut() {
+                Some(row) if millis(incident.last) <= row.first_ms.saturating_add(SAME_TIME) => {
+                    row.add(node, incident);
+                }
+                _ => rows.push(IncidentRow {
+                    nodes: vec![node.to_owned()],
+                    ..IncidentRow::of(incident)
+                }),
+            }
+        }
+    }
+    for row in &mut rows {
+        row.nodes.sort();
+        row.nodes.dedup();
+        row.text = row.sentence();
+    }
+    rows.sort_by_key(|row| row.last_ms);
+    rows
+}
+
+/// Nodes that have started since a departure know of it, and have no incident.
+fn member_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
+    let mut rows: Vec<_> = history.incidents.iter().map(IncidentRow::of).collect();
+    for gone in &history.departures {
+        let ago = millis(gone.ago);
+        let kind = if gone.has_left { IncidentKind::Left } else { IncidentKind::Lost };
+        let is_it = |row: &&mut IncidentRow| {
+            let is_same_time = row.last_ms.abs_diff(ago) <= SAME_TIME;
+            row.kind == kind && row.subject == gone.name && is_same_time
+        };
+        let mut detail = gone.addr.map(|addr| addr.to_string()).unwrap_or_default();
+        if !gone.machine.is_empty() {
+            detail = format!("{detail} on {}", gone.machine).trim_start().to_owned();
+        }
+        match rows.iter_mut().find(is_it) {
+            Some(row) => row.detail = detail,
+            None => rows.push(IncidentRow::once(kind, &gone.name, detail, ago)),
+        }
+    }
+    rows
+}
+
+fn is_part_of_start(incident: &Incident) -> bool {
+    use IncidentKind::{NoRelay, NoSeed, SilentSeed};
+    matches!(incident.kind, NoRelay | NoSeed | SilentSeed)
+        && incident.first.saturating_sub(incident.last) < START_TIME
+}
+
+/// Whether incidents of this kind are noted again and again while they last.
+fn lasts(kind: IncidentKind) -> bool {
+    use IncidentKind::{
+        NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed, Storage, VoterStopped, VoterWaits,
+    };
+    matches!(
+        kind,
+        NoRelay
+            | NoSeed
+            | SameKey
+            | ServiceFailed
+            | SilentSeed
+            | Storage
+            | VoterStopped
+            | VoterWaits
+    )
+}
+
+impl IncidentRow {
+    fn once(kind: IncidentKind, subject: &str, detail: String, ago: u64) -> Self {
+        Self {
+            kind,
+            subject: subject.to_owned(),
+            text: String::new(),
+            nodes: Vec::new(),
+            first_ms: ago,
+            last_ms: ago,
+            count: 1,
+            is_warning: kind.is_warning(),
+            detail,
+        }
+    }
+
+    fn of(incident: &Incident) -> Self {
+        let Incident { kind, subject, detail, first, last, count, .. } = incident;
+        let once = Self::once(*kind, subject, detail.clone(), millis(*last));
+        Self { first_ms: millis(*first), count: if lasts(*kind) { 1 } else { *count }, ..once }
+    }
+
+    /// Whether it is about the node or service of this name, or about one of its methods.
+    pub(crate) fn is_about(&self, name: &str) -> bool {
+        let is_of_method = matches!(self.kind, IncidentKind::Overloaded | IncidentKind::HeldThread);
+        let service = self.subject.rsplit_once('.').filter(|_| is_of_method).map(|(name, _)| name);
+        self.subject == name || service == Some(name)
+    }
+
+    /// Adds an incident that has ended earlier.
+    fn add(&mut self, node: &str, incident: &Incident) {
+        self.nodes.push(node.to_owned());
+        self.first_ms = self.first_ms.max(millis(incident.first));
+        if !lasts(self.kind) {
+            self.count = self.count.saturating_add(incident.count);
+        }
+    }
+
+    fn sentence(&self) -> String {
+        let Self { subject, detail, count, .. } = self;
+        let nodes = some_of(&self.nodes, 4);
+        let times = if *count > 1 { format!(", {count} times") } else { String::new() };
+        let place = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
+        match self.kind {
+            IncidentKind::Came => format!("{subject}{place} came{times}"),
+            IncidentKind::Left => format!("{subject}{place} left{times}"),
+            IncidentKind::Lost => format!("{subject}{place} was lost{times}"),
+            IncidentKind::Moved => format!("`{subject}` moved to {nodes}{times}"),
+            IncidentKind::Drained => format!("{subject} was drained"),
+            IncidentKind::Resumed => format!("{subject} was resumed"),
+            IncidentKind::Refused => {
+                format!("{nodes} refused a node at {subject}{times}: {detail}")
+            }
+            IncidentKind::NotAdmitted => {
+                format!("{nodes} did not admit {subject}{times}: {detail}")
+            }
+            IncidentKind::SilentSeed => {
+                format!("the seed {subject} of {nodes} is silent: {detail}")
+            }
+            IncidentKind::NoSeed => format!("no seed of {nodes} answers; {subject}: {detail}"),
+            IncidentKind::NoRelay => format!("no relay answers {nodes}, behind a NAT"),
+            IncidentKind::SameKey => format!("the node at {subject} has the same key as {nodes}"),
+            IncidentKind::Overloaded => {
+                format!("`{subject}` is overloaded on {nodes}; calls refused: {count}")
+            }
+            IncidentKind::HeldThread => {
+                format!("`{subject}` held its thread on {nodes} for {detail}{times}")
+            }
+            IncidentKind::Storage => format!("{nodes} cannot write {subject}: {detail}"),
+            IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
+            IncidentKind::VoterStopped => format!("{nodes} does not vote: {detail}"),
+            IncidentKind::VoterWaits => format!("{nodes} grants no locks: {detail}"),
+            _ => format!("{nodes}: {subject} {detail}"),
+        }
+    }
+}

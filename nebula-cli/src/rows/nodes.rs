@@ -1,0 +1,243 @@
+//! The nodes of the cluster, and those that are gone.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use nebula::diagnostics::{Departure, is_internal_service};
+use nebula::{Node, NodeInfo};
+use serde::Serialize;
+use tokio::time::{sleep, timeout};
+
+use super::micros;
+use crate::words::{age, natural_order};
+
+/// The time in which the figures of all nodes have come.
+const FIGURES_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// A node with its latest figures. Those that have not come are `None`.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct NodeRow {
+    pub(crate) name: String,
+    pub(crate) id: String,
+    pub(crate) state: NodeState,
+    pub(crate) tags: Vec<String>,
+    pub(crate) services: Vec<String>,
+    /// Behind a NAT, the one in its own network.
+    pub(crate) address: Option<SocketAddr>,
+    pub(crate) machine: Option<String>,
+    pub(crate) reach: Reach,
+    pub(crate) roles: Vec<Role>,
+    /// The time since it was lost or has left.
+    pub(crate) gone_seconds: Option<u64>,
+    #[serde(flatten)]
+    pub(crate) figures: Option<NodeFigures>,
+}
+
+/// The states of a node, the worst first.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum NodeState {
+    Lost,
+    Silent,
+    /// It shuts down.
+    Draining,
+    /// An operator has taken it out of use.
+    Drained,
+    Up,
+    Left,
+}
+
+/// How others first reach a node.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Reach {
+    Direct,
+    Relayed,
+}
+
+/// What a node does for the cluster itself.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    Relay,
+    Voter,
+}
+
+/// The figures that a node sends each second.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct NodeFigures {
+    pub(crate) cpu_permille: u16,
+    pub(crate) memory_permille: u32,
+    pub(crate) process_memory: u64,
+    /// The calls of other nodes that run or wait there.
+    pub(crate) running: u32,
+    pub(crate) queued: u32,
+    pub(crate) calls_per_second: u32,
+    pub(crate) failed_per_second: u32,
+    pub(crate) p50_us: u64,
+    pub(crate) p99_us: u64,
+    pub(crate) uptime_seconds: u64,
+    pub(crate) version: String,
+}
+
+/// All living nodes but this one, by name.
+pub(crate) fn others(node: &Node) -> Vec<NodeInfo> {
+    node.nodes().iter().filter(|other| !other.is_self()).collect()
+}
+
+/// Waits until the figures of all nodes have come, or for a moment.
+pub(crate) async fn wait_for_figures(node: &Node) {
+    let have_figures = async {
+        let is_missing = |other: &NodeInfo| other.connected() && other.runtime().is_none();
+        while others(node).is_empty() || others(node).iter().any(is_missing) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    // Without them, the other columns are still worth reading.
+    let _ = timeout(FIGURES_TIMEOUT, have_figures).await;
+}
+
+/// The living nodes and those that are gone, by name.
+pub(crate) fn node_rows(node: &Node, departures: &[Departure]) -> Vec<NodeRow> {
+    let living = node.nodes();
+    let gone = departures.iter().filter(|gone| living.by_name(&gone.name).is_none());
+    let mut rows: Vec<_> =
+        others(node).iter().map(NodeRow::living).chain(gone.map(NodeRow::gone)).collect();
+    rows.sort_by(|a, b| natural_order(&a.name, &b.name));
+    rows
+}
+
+impl NodeRow {
+    fn living(node: &NodeInfo) -> Self {
+        // Those of a silent node are old.
+        let figures = node.runtime().filter(|_| node.connected()).map(|runtime| NodeFigures {
+            cpu_permille: runtime.cpu_permille,
+            memory_permille: runtime.memory_permille().unwrap_or_default(),
+            process_memory: runtime.process_memory,
+            running: runtime.in_flight,
+            queued: runtime.queued,
+            calls_per_second: runtime.calls_per_second,
+            failed_per_second: runtime.failed_per_second,
+            p50_us: micros(runtime.latency_p50),
+            p99_us: micros(runtime.latency_p99),
+            uptime_seconds: runtime.uptime.as_secs(),
+            version: runtime.version.to_string(),
+        });
+        let is_voter = node.services().any(|name| name == nebula::lock::contract::SERVICE);
+        let services = node.services().filter(|name| !is_internal_service(name));
+        Self {
+            name: node.name().to_owned(),
+            id: node.id().to_string(),
+            state: match node.runtime() {
+                _ if node.draining() => NodeState::Draining,
+                _ if !node.connected() => NodeState::Silent,
+                Some(runtime) if runtime.is_drained => NodeState::Drained,
+                _ => NodeState::Up,
+            },
+            tags: node.tags().iter().cloned().collect(),
+            services: services.map(str::to_owned).collect(),
+            address: node.addr(),
+            machine: node.machine().map(str::to_owned),
+            reach: if node.needs_relay() { Reach::Relayed } else { Reach::Direct },
+            roles: roles(node.is_relay(), is_voter),
+            gone_seconds: None,
+            figures,
+        }
+    }
+
+    pub(crate) fn gone(node: &Departure) -> Self {
+        Self {
+            name: node.name.clone(),
+            id: node.id.to_string(),
+            // Nobody waits for one that is forgotten.
+            state: if node.has_left || node.is_forgotten {
+                NodeState::Left
+            } else {
+                NodeState::Lost
+            },
+            tags: node.tags.clone(),
+            services: node.services.clone(),
+            address: node.addr,
+            machine: Some(node.machine.clone()).filter(|name| !name.is_empty()),
+            reach: if node.needed_relay { Reach::Relayed } else { Reach::Direct },
+            roles: roles(node.was_relay, node.was_voter),
+            gone_seconds: Some(node.ago.as_secs()),
+            figures: None,
+        }
+    }
+
+    pub(crate) fn is_living(&self) -> bool {
+        self.gone_seconds.is_none()
+    }
+
+    pub(crate) fn is_relay(&self) -> bool {
+        self.roles.contains(&Role::Relay)
+    }
+
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.reach == Reach::Relayed
+    }
+
+    /// `up`, or `lost 3 min ago`.
+    pub(crate) fn state_text(&self) -> String {
+        match self.gone_seconds {
+            Some(seconds) => format!("{} {} ago", self.state, age(seconds)),
+            None => self.state.to_string(),
+        }
+    }
+
+    /// `10.0.0.7:9443`, or `192.168.1.2:9443 (relayed)`.
+    pub(crate) fn address_text(&self) -> String {
+        let address = self.address.map_or_else(|| "-".to_owned(), |address| address.to_string());
+        if self.is_relayed() { format!("{address} (relayed)") } else { address }
+    }
+
+    /// `10.0.0.7:9443 on h1`
+    pub(crate) fn place(&self) -> String {
+        match &self.machine {
+            Some(machine) => format!("{} on {machine}", self.address_text()),
+            None => self.address_text(),
+        }
+    }
+
+    /// What tells its machine from others: the name, or else the IP address.
+    pub(crate) fn host(&self) -> String {
+        match (&self.machine, self.address) {
+            (Some(machine), Some(address)) => format!("{machine} ({})", address.ip()),
+            (Some(machine), None) => machine.clone(),
+            (None, Some(address)) => address.ip().to_string(),
+            (None, None) => "a machine behind a NAT".to_owned(),
+        }
+    }
+}
+
+fn roles(is_relay: bool, is_voter: bool) -> Vec<Role> {
+    is_relay.then_some(Role::Relay).into_iter().chain(is_voter.then_some(Role::Voter)).collect()
+}
+
+impl fmt::Display for NodeState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+#[cfg(test)]
+impl NodeRow {
+    /// A node that is up, on a machine whose name is a number.
+    pub(crate) fn sample(name: &str, machine: u8) -> Self {
+        Self {
+            name: name.to_owned(),
+            id: name.to_owned(),
+            state: NodeState::Up,
+            tags: Vec::new(),
+            services: Vec::new(),
+            address: Some(([10, 0, 0, machine], 9443).into()),
+            machine: Some(format!("h{machine}")),
+            reach: Reach::Direct,
+            roles: Vec::new(),
+            gone_seconds: None,
+            figures: Some(NodeFigures::default()),
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! The services of the cluster, also those that no node serves now.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use nebula::Node;
+use nebula::diagnostics::{Departure, IncidentKind, ServiceReport, is_internal_service};
+use serde::Serialize;
+
+use super::NamedReport;
+use crate::words::{age, natural_order, some_of};
+
+/// A call that has failed, or an overload, counts for this time.
+const RECENT: Duration = Duration::from_secs(30);
+const JUST_NOW: Duration = Duration::from_secs(5);
+/// A service may be without a node for this time while it starts or moves.
+const MOVE_TIME: Duration = Duration::from_secs(10);
+/// A service fails if this share of its calls does.
+const FAILING_SHARE: f64 = 0.01;
+
+/// A service in one version, with the nodes that serve it.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct ServiceRow {
+    pub(crate) service: String,
+    pub(crate) version: String,
+    pub(crate) methods: Vec<String>,
+    pub(crate) nodes: Vec<String>,
+    pub(crate) state: ServiceState,
+    /// What is wrong with it.
+    pub(crate) problem: Option<String>,
+    /// Of all versions, in the last minute.
+    pub(crate) calls_per_second: f64,
+    pub(crate) failed_per_second: f64,
+    /// Whether it has no node, and nobody has meant that.
+    #[serde(skip)]
+    pub(crate) is_missed: bool,
+    /// Whether only nodes that have left in order have served it, and nobody calls it.
+    #[serde(skip)]
+    pub(crate) is_retired: bool,
+}
+
+/// The states of a service, the worst first.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ServiceState {
+    #[serde(rename = "no node")]
+    NoNode,
+    Overloaded,
+    Failing,
+    #[default]
+    Ok,
+}
+
+/// A service on one node.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct InstanceRow {
+    pub(crate) service: String,
+    pub(crate) node: String,
+    pub(crate) state: String,
+    pub(crate) reason: String,
+    pub(crate) takes_calls: bool,
+    pub(crate) running: u32,
+    pub(crate) queued: u32,
+    pub(crate) max_concurrent: u32,
+    pub(crate) queue: u32,
+}
+
+pub(crate) fn instance_rows(reports: &[NamedReport<'_>]) -> Vec<InstanceRow> {
+    let row = |(node, service): (&str, &ServiceReport)| InstanceRow {
+        service: service.name.clone(),
+        node: node.to_owned(),
+        state: service.state.clone(),
+        reason: service.reason.clone(),
+        takes_calls: service.takes_calls,
+        running: service.running,
+        queued: service.queued,
+        max_concurrent: service.max_concurrent,
+        queue: service.queue,
+    };
+    instances(reports).map(row).collect()
+}
+
+fn instances<'r>(
+    reports: &[NamedReport<'r>],
+) -> impl Iterator<Item = (&'r str, &'r ServiceReport)> {
+    reports.iter().flat_map(|(node, report)| report.services.iter().map(|one| (*node, one)))
+}
+
+/// The services that nodes serve now, as the directory has them.
+pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
+    let mut services = BTreeMap::<_, ServiceRow>::new();
+    for name in node.services().into_iter().filter(|name| !is_internal_service(name)) {
+        for instance in node.instances(&name).into_iter().filter(|instance| !instance.local) {
+            let key = (name.clone(), instance.version.clone());
+            let row = services.entry(key).or_insert_with(|| ServiceRow {
+                service: name.clone(),
+                version: instance.version,
+                methods: instance.methods.iter().map(|method| method.name.clone()).collect(),
+                ..ServiceRow::default()
+            });
+            row.nodes.push(instance.node_name);
+        }
+    }
+    services.into_values().collect()
+}
+
+/// What the reports and departures say of one service.
+#[derive(Default)]
+struct Evidence<'r> {
+    calls: f64,
+    failed: f64,
+    overloaded: Vec<String>,
+    /// The nodes whose calls have found no node.
+    callers: Vec<String>,
+    instances: Vec<(&'r str, &'r ServiceReport)>,
+    gone: Vec<&'r Departure>,
+}
+
+/// Adds how the services are, and those that have no node. Those with problems come first.
+pub(crate) fn service_rows(
+    mut rows: Vec<ServiceRow>,
+    reports: &[NamedReport<'_>],
+    departures: &[Departure],
+) -> Vec<ServiceRow> {
+    let mut all = gather(reports, departures);
+    for row in &mut rows {
+        let Some(known) = all.get(&*row.service) else { continue };
+        (row.calls_per_second, row.failed_per_second) = (known.calls, known.failed);
+        if !known.overloaded.is_empty() {
+            row.state = ServiceState::Overloaded;
+            row.problem = Some(format!("overloaded on {}", some_of(&known.overloaded, 4)));
+        } else if known.failed > known.calls * FAILING_SHARE {
+            let percent = 100.0 * known.failed / known.calls;
+            row.state = ServiceState::Failing;
+            row.problem = Some(format!("{percent:.0} % of its calls have failed lately"));
+        }
+    }
+    for row in &rows {
+        all.remove(&*row.service);
+    }
+    rows.extend(all.into_iter().filter_map(|(name, known)| without_node(name, &known)));
+    let rank = |row: &ServiceRow| (row.is_retired, row.state);
+    rows.sort_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| natural_order(&a.service, &b.service)));
+    rows
+}
+
+fn gather<'r>(
+    reports: &[NamedReport<'r>],
+    departures: &'r [Departure],
+) -> BTreeMap<&'r str, Evidence<'r>> {
+    let mut all = BTreeMap::<_, Evidence<'_>>::new();
+    let add_once = |nodes: &mut Vec<String>, node: &str| {
+        if nodes.last().is_none_or(|last| last != node) {
+            nodes.push(node.to_owned());
+        }
+    };
+    for (node, report) in reports {
+        let seconds = report.window.as_secs_f64().max(1.0);
+        for method in &report.methods {
+            let known = all.entry(&*method.service).or_default();
+            known.calls += method.calls as f64 / seconds;
+            known.failed += method.failed as f64 / seconds;
+        }
+        for incident in report.incidents.iter().flatten() {
+            if let Some((service, _)) = incident.subject.rsplit_once('.')
+                && incident.kind == IncidentKind::Overloaded
+                && incident.last <= JUST_NOW
+            {
+                add_once(&mut all.entry(service).or_default().overloaded, node);
+            }
+        }
+        for failed in &report.failed_calls {
+            if failed.cause == "no_provider" && failed.age <= RECENT {
+                add_once(&mut all.entry(&failed.service).or_default().callers, node);
+            }
+        }
+    }
+    for (node, service) in instances(reports) {
+        all.entry(&service.name).or_default().instances.push((node, service));
+    }
+    for gone in departures {
+        gone.services.iter().for_each(|name| all.entry(name).or_default().gone.push(gone));
+    }
+    all.retain(|name, _| !is_internal_service(name));
+    all
+}
+
+/// The row of a service that the directory does not have. `None` if that is only late, or nobody knows of the service.
+fn without_node(name: &str, known: &Evidence<'_>) -> Option<ServiceRow> {
+    if known.instances.iter().any(|(_, instance)| instance.takes_calls) {
+        return None;
+    }
+    let mut reasons = Vec::new();
+    let mut gone: Vec<_> = known.gone.iter().filter(|gone| !gone.is_forgotten).collect();
+    gone.sort_by_key(|gone| gone.ago);
+    reasons.extend(gone.iter().take(3).map(|gone| {
+        let how = if gone.has_left { "has left" } else { "was lost" };
+        format!("{} {how} {} ago", gone.name, age(gone.ago.as_secs()))
+    }));
+    let mut by_state = BTreeMap::<&str, Vec<String>>::new();
+    for (node, instance) in &known.instances {
+        by_state.entry(&instance.state).or_default().push((*node).to_owned());
+    }
+    reasons.extend(by_state.iter().map(|(state, nodes)| {
+        let verb = if *state == "stands by" { "" } else { "is " };
+        format!("it {verb}{state} on {}", some_of(nodes, 4))
+    }));
+    if !known.callers.is_empty() {
+        reasons.push(format!("calls of {} fail", some_of(&known.callers, 4)));
+    }
+    let should_run = |(_, instance): &(_, &ServiceReport)| {
+        matches!(&*instance.state, "stands by" | "failed" | "not ready")
+    };
+    let has_settled = known.instances.iter().all(|(_, instance)| instance.since >= MOVE_TIME);
+    let is_missed = !known.callers.is_empty()
+        || gone.iter().any(|gone| !gone.has_left)
+        || has_settled && known.instances.iter().any(should_run);
+    (!reasons.is_empty()).then(|| ServiceRow {
+        service: name.to_owned(),
+        state: ServiceState::NoNode,
+        problem: Some(format!("no node: {}", reasons.join("; "))),
+        is_missed,
+        is_retired: !is_missed && known.instances.is_empty(),
+        ..ServiceRow::default()
+    })
+}

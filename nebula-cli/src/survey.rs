@@ -1,0 +1,238 @@
+//! Asks all nodes and the voters how they are.
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal as _};
+use std::time::{Duration, SystemTime};
+
+use futures_util::{StreamExt as _, stream};
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use nebula::diagnostics::{ClusterHistory, Departure, NodeReport};
+use nebula::lock::HeldLock;
+use nebula::{Node, NodeId, NodeInfo};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::rows::{
+    IncidentRow, NamedReport, NodeRow, ServiceRow, VoterRow, incident_rows, node_rows, others,
+    served_rows, service_rows, voter_rows,
+};
+
+/// The number of nodes that are asked at once.
+pub(crate) const AT_ONCE: usize = 32;
+/// With fewer nodes, no progress is shown.
+const MIN_SHOWN: usize = 32;
+/// The tool knows within this time that a node has left.
+const NEWS_TIME: Duration = Duration::from_millis(1500);
+/// The voters choose another leader within this time.
+const ELECTION_TIME: Duration = Duration::from_secs(5);
+/// A view that stays open asks this often which nodes are gone.
+const DEPARTURES_PERIOD: Duration = Duration::from_secs(2);
+
+/// What a node has answered.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeAnswer {
+    pub(crate) id: NodeId,
+    pub(crate) name: String,
+    /// Or why there is none.
+    pub(crate) report: Result<NodeReport, String>,
+    /// How long the answer took.
+    pub(crate) took: Duration,
+    /// The time of this machine when the answer came.
+    pub(crate) came: SystemTime,
+}
+
+/// The state of the whole cluster at one time.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    /// Also those that are gone.
+    pub(crate) nodes: Vec<NodeRow>,
+    pub(crate) departures: Vec<Departure>,
+    /// One of each living node that was there at the beginning.
+    pub(crate) answers: Vec<NodeAnswer>,
+    pub(crate) services: Vec<ServiceRow>,
+    pub(crate) incidents: Vec<IncidentRow>,
+    pub(crate) voters: Vec<VoterRow>,
+    /// Or why the voters cannot tell them.
+    pub(crate) locks: Result<Vec<HeldLock>, String>,
+    /// The number of different topologies.
+    pub(crate) topologies: usize,
+}
+
+/// Whether a node that does not answer gets a second chance.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Patience {
+    AskOnce,
+    AskTwice,
+}
+
+impl Survey {
+    pub(crate) async fn take(node: &Node, patience: Patience) -> Self {
+        let ask_nodes = async {
+            let mut answers = ask_all(node).await;
+            if patience == Patience::AskTwice && answers.iter().any(|it| it.report.is_err()) {
+                sleep(NEWS_TIME).await;
+                let silent = answers.extract_if(.., |answer| answer.report.is_err());
+                let again = silent.filter_map(|answer| node.nodes().get(answer.id)).collect();
+                answers.extend(ask(node, again).await);
+            }
+            answers
+        };
+        let (mut answers, (voters, locks)) = tokio::join!(ask_nodes, ask_voters(node));
+        let history = node.cluster_history().await;
+        answers.retain(|answer| node.nodes().get(answer.id).is_some());
+        let view = node.mesh().view();
+        let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
+        let topologies = BTreeSet::from_iter(records.filter_map(|record| record.topology)).len();
+        let nodes = node_rows(node, &history.departures);
+        let survey = Self::of(nodes, served_rows(node), answers, history, voters);
+        Self { locks, topologies, ..survey }
+    }
+
+    pub(crate) fn of(
+        nodes: Vec<NodeRow>,
+        served: Vec<ServiceRow>,
+        answers: Vec<NodeAnswer>,
+        history: ClusterHistory,
+        voters: Vec<VoterRow>,
+    ) -> Self {
+        let reports = reports(&answers);
+        Self {
+            services: service_rows(served, &reports, &history.departures),
+            incidents: incident_rows(&reports, &history),
+            voters: or_lost_voters(voters, &history.departures),
+            departures: history.departures,
+            locks: Ok(Vec::new()),
+            topologies: 0,
+            nodes,
+            answers,
+        }
+    }
+}
+
+/// If no voter runs, only the departures tell that there were some.
+pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) -> Vec<VoterRow> {
+    let gone = departures.iter().filter(|gone| gone.was_voter && !gone.is_forgotten);
+    match voters.is_empty() {
+        true => gone.map(|gone| VoterRow::missing(&gone.name)).collect(),
+        false => voters,
+    }
+}
+
+/// The voters, and the locks or why they cannot tell them.
+pub(crate) async fn ask_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<HeldLock>, String>) {
+    let voters = voter_rows(node).await;
+    if let Some(reason) = VoterRow::lacking_majority(&voters) {
+        return (voters, Err(reason));
+    }
+    let locks = match timeout(ELECTION_TIME, node.held_locks()).await {
+        Ok(locks) => locks.map_err(|error| error.to_string()),
+        Err(_) => Err("no voter leads".to_owned()),
+    };
+    (voters, locks)
+}
+
+/// The reports among these answers.
+pub(crate) fn reports(answers: &[NodeAnswer]) -> Vec<NamedReport<'_>> {
+    answers
+        .iter()
+        .filter_map(|answer| Some((&*answer.name, answer.report.as_ref().ok()?)))
+        .collect()
+}
+
+/// Asks all other nodes for their reports.
+pub(crate) async fn ask_all(node: &Node) -> Vec<NodeAnswer> {
+    ask(node, others(node)).await
+}
+
+/// Asks these nodes, and shows the progress to a person if there are many. The answers are by name.
+pub(crate) async fn ask(node: &Node, nodes: Vec<NodeInfo>) -> Vec<NodeAnswer> {
+    let is_shown = nodes.len() >= MIN_SHOWN && io::stderr().is_terminal();
+    let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+    let progress = ProgressBar::with_draw_target(Some(nodes.len() as u64), target);
+    if let Ok(style) = ProgressStyle::with_template("asking the nodes {wide_bar} {pos}/{len}") {
+        progress.set_style(style);
+    }
+    let ask = |other: NodeInfo| {
+        let progress = &progress;
+        async move {
+            let (id, name, began) = (other.id(), other.name().to_owned(), Instant::now());
+            let report = node.report(id).await.map_err(|error| error.to_string());
+            progress.inc(1);
+            NodeAnswer { id, name, report, took: began.elapsed(), came: SystemTime::now() }
+        }
+    };
+    let mut answers: Vec<_> =
+        stream::iter(nodes).map(ask).buffer_unordered(AT_ONCE).collect().await;
+    progress.finish_and_clear();
+    answers.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+    answers
+}
+
+/// Keeps the nodes that are gone up to date, as long as somebody has the receiver.
+pub(crate) fn follow_departures(node: &Node) -> watch::Receiver<Vec<Departure>> {
+    let (node, (sender, departures)) = (node.clone(), watch::channel(Vec::new()));
+    tokio::spawn(async move {
+        let mut changes = node.mesh().watch_view();
+        while !sender.is_closed() {
+            let history = node.cluster_history().await;
+            // Without any node, what was known is better than nothing.
+            if !others(&node).is_empty() {
+                sender.send_replace(history.departures);
+            }
+            let _ = timeout(DEPARTURES_PERIOD, changes.changed()).await;
+            // The nodes may know it a moment later, and changes come in bursts.
+            sleep(DEPARTURES_PERIOD / 8).await;
+        }
+    });
+    departures
+}
+
+/// Values whose types only nebula can make.
+#[cfg(test)]
+pub(crate) mod samples {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    pub(crate) fn seconds(seconds: u64) -> Value {
+        json!({ "secs": seconds, "nanos": 0 })
+    }
+
+    fn with<T: serde::de::DeserializeOwned>(mut value: Value, fields: Value) -> T {
+        let Value::Object(fields) = fields else { panic!("no fields: {fields}") };
+        value.as_object_mut().unwrap().extend(fields);
+        serde_json::from_value(value).unwrap()
+    }
+
+    /// The report of a node on which nothing happens, but for these fields.
+    pub(crate) fn report(fields: Value) -> NodeReport {
+        let quiet = json!({
+            "time": SystemTime::now(), "window": seconds(30), "methods": [], "refused_calls": {},
+            "failed_calls": [], "events": [], "refused_peers": [], "incidents": [],
+        });
+        with(quiet, fields)
+    }
+
+    pub(crate) fn answer(name: &str, fields: Value) -> NodeAnswer {
+        let (id, report) = (NodeId::from_bytes([0; 32]), Ok(report(fields)));
+        NodeAnswer { id, name: name.into(), report, took: Duration::ZERO, came: SystemTime::now() }
+    }
+
+    /// A node that was lost on the machine `h2` a minute ago, but for these fields.
+    pub(crate) fn departure(name: &str, fields: Value) -> Departure {
+        let lost = json!({
+            "name": name, "id": NodeId::from_bytes([1; 32]), "ago": seconds(60), "has_left": false,
+            "addr": "10.0.0.2:9443", "needed_relay": false, "machine": "h2", "tags": [], "services": [],
+            "was_relay": false, "was_voter": false, "uptime": seconds(600), "is_forgotten": false,
+        });
+        with(lost, fields)
+    }
+
+    /// An incident that began and last happened so many seconds ago.
+    pub(crate) fn incident(kind: &str, subject: &str, (first, last): (u64, u64)) -> Value {
+        json!({
+            "kind": kind, "subject": subject, "detail": "why", "first": seconds(first),
+            "last": seconds(last), "count": 3,
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Shows and changes the voters, and lists their locks.
+
+use nebula::Node;
+use nebula_voter::{VoterError, Voters};
+use serde_json::json;
+
+use crate::cli::VotersCommand;
+use crate::doctor::{self, voters::check_voters};
+use crate::output::{self, Output};
+use crate::rows::{VoterRow, voter_rows};
+use crate::survey::{ask_voters, or_lost_voters};
+use crate::words::{size, some_of};
+use crate::{CommandError, CommandResult};
+
+const COST_OF_RECOVERY: &str = "\
+All locks are free afterwards, and a job may repeat its last run. The others can only come back with empty
+directories. If they are not lost but cut off, and still reach each other, both groups grant the same locks
+until they meet. Make sure that they are stopped, and then add `--force`";
+
+pub(crate) async fn voters(
+    node: &Node,
+    command: Option<&VotersCommand>,
+    output: Output,
+) -> CommandResult {
+    if let Some(command) = command {
+        change(node, command).await?;
+    }
+    let (voters, locks) = ask_voters(node).await;
+    let voters = or_lost_voters(voters, &node.cluster_history().await.departures);
+    if output == Output::Json {
+        return output::json(&json!(voters), output);
+    }
+    if voters.is_empty() {
+        return output::line("the cluster has no voters");
+    }
+    let rows = voters.iter().map(|voter| {
+        let known = [
+            voter.behind.map(|it| it.to_string()),
+            voter.file_bytes.map(size),
+            voter.free_bytes.map(size),
+        ];
+        let known = known.map(|text| text.unwrap_or_else(|| "-".to_owned()));
+        [voter.name.clone(), voter.state.to_string()].into_iter().chain(known).collect()
+    });
+    output::table(&["VOTER", "STATE", "BEHIND", "FILE", "ROOM"], &[], rows)?;
+    let mut findings = check_voters(&voters, &locks);
+    findings.retain(|finding| finding.remedy.is_some());
+    doctor::print(&findings)
+}
+
+async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
+    let (voters, now) = (Voters::of(node), voter_rows(node).await);
+    let members = now.iter().filter(|voter| voter.state.has_vote());
+    let mut names: Vec<_> = members.clone().map(|voter| voter.name.clone()).collect();
+    match (command, VoterRow::lacking_majority(&now)) {
+        _ if now.is_empty() => Err(CommandError::NotRun("no voter runs".to_owned())),
+        (VotersCommand::Recover { force: false }, _) => {
+            let (kept, lost): (Vec<_>, Vec<_>) = members.partition(|voter| voter.state.votes());
+            let [kept, lost] = [kept, lost].map(|voters| match &voters[..] {
+                [] => "nobody".to_owned(),
+                _ => some_of(&Vec::from_iter(voters.iter().map(|voter| &voter.name)), 8),
+            });
+            Err(CommandError::Usage(format!(
+                "{kept} would go on without {lost}.\n{COST_OF_RECOVERY}"
+            )))
+        }
+        (VotersCommand::Recover { force: true }, _) => {
+            voters.recover().await.map(drop).map_err(command_error)
+        }
+        (_, Some(reason)) => Err(CommandError::NotRun(format!(
+            "the voters cannot agree on a change: {reason}. If these are lost for good, run \
+             `nebula voters recover`"
+        ))),
+        (VotersCommand::Replace { old, new }, None) => {
+            voters.replace(old, new).await.map_err(command_error)
+        }
+        (VotersCommand::Add { nodes }, None) => {
+            names.retain(|name| !nodes.contains(name));
+            voters.set(names.iter().chain(nodes)).await.map_err(command_error)
+        }
+        (VotersCommand::Remove { nodes }, None) => {
+            if let Some(unknown) = nodes.iter().find(|name| !names.contains(name)) {
+                let text = format!("{unknown} is not among the voters {}", some_of(&names, 8));
+                return Err(CommandError::NotRun(text));
+            }
+            let left =
+                Vec::from_iter(members.filter(|voter| !nodes.contains(&voter.name)).cloned());
+            if let Some(reason) = VoterRow::lacking_majority(&left) {
+                return Err(CommandError::NotRun(format!("no lock could be taken then: {reason}")));
+            }
+            voters.set(left.into_iter().map(|voter| voter.name)).await.map_err(command_error)
+        }
+    }
+}
+
+fn command_error(error: VoterError) -> CommandError {
+    match error {
+        VoterError::Unconfirmed(_) => {
+            CommandError::MayHaveRun(format!("{error}; see `nebula voters`"))
+        }
+        _ => CommandError::NotRun(error.to_string()),
+    }
+}
+
+/// Lists locks and singletons.
+pub(crate) async fn leaders(node: &Node, output: Output) -> CommandResult {
+    let cannot = |reason| CommandError::NotRun(format!("{reason}; see `nebula voters`"));
+    let (voters, locks) = ask_voters(node).await;
+    if voters.is_empty() {
+        let departures = node.cluster_history().await.departures;
+        if departures.iter().any(|gone| gone.was_voter && gone.is_missed()) {
+            return Err(cannot("all voters are lost".to_owned()));
+        }
+    }
+    let locks = locks.map_err(cannot)?;
+    if output == Output::Json {
+        let locks = locks.iter().map(|lock| {
+            let (node, token) = (&lock.leader.node, lock.leader.token.to_string());
+            json!({ "lock": lock.name, "node": node, "token": token, "waiting": lock.waiting,
+                    "waiting_nodes": lock.waiting_nodes })
+        });
+        return output::json(&locks.collect(), output);
+    }
+    if locks.is_empty() {
+        return output::line("nobody holds a lock");
+    }
+    let rows = locks.into_iter().map(|lock| {
+        let token = lock.leader.token.to_string();
+        let waiting = match lock.waiting_nodes.is_empty() {
+            true => lock.waiting.to_string(),
+            false => some_of(&lock.waiting_nodes, 8),
+        };
+        vec![lock.name, lock.leader.node, token, waiting]
+    });
+    output::table(&["LOCK", "NODE", "TOKEN", "WAITING"], &["TOKEN"], rows)
+}

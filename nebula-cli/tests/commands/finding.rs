@@ -1,0 +1,63 @@
+//! How the tool finds a cluster that is not that of its user on this machine.
+
+use std::path::Path;
+use std::process::Command;
+
+use nebula::Node;
+
+use crate::{assert_says, output, text};
+
+/// The tool of a user who has nothing but this home.
+fn nebula(home: &Path) -> Command {
+    let mut nebula = Command::new(env!("CARGO_BIN_EXE_nebula"));
+    nebula.env_clear().env("MACULA_CONFIG_DIR", home).env("MACULA_RUNTIME_DIR", home.join("run"));
+    nebula
+}
+
+async fn start(name: &str, cookie: &str) -> Node {
+    let node = Node::builder(name).realm("shop").cookie(cookie);
+    node.local_discovery(false).seeds_from_env(false).start().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn contexts_keep_two_clusters_apart_when_they_have_one_realm() {
+    let home = tempfile::tempdir().unwrap();
+    let run = async |args: &[&str]| output(nebula(home.path()), args).await;
+    let mut nodes = Vec::new();
+    for name in ["staging", "production"] {
+        let cookie = format!("the secret cookie of {name}");
+        let node = start(&format!("{name}-1"), &cookie).await;
+        let (mut add, seed) = (nebula(home.path()), node.local_addr().to_string());
+        add.env("MACULA_COOKIE", cookie);
+        let added =
+            output(add, &["context", "add", name, "--realm", "shop", "--seed", &seed]).await;
+        assert_says(&added, 0, "with its cookie");
+        nodes.push(node);
+    }
+    assert_says(&run(&["nodes", "--context", "staging"]).await, 0, "staging-1");
+    assert_says(&run(&["context", "use", "prod"]).await, 2, "but these: production, staging");
+    assert_says(&run(&["context", "use", "production"]).await, 0, "");
+    assert_says(&run(&["nodes"]).await, 0, "production-1");
+    assert_says(&run(&["nodes", "--context", "../staging"]).await, 2, "../staging");
+    let list = run(&["context", "--table"]).await;
+    assert_says(&list, 0, "production  yes");
+    assert!(!text(&list.stdout).contains("secret"));
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::PermissionsExt as _;
+        let file = home.path().join("contexts/staging.json").metadata().unwrap();
+        assert_eq!(file.permissions().mode() & 0o777, 0o600);
+    }
+    assert_says(&run(&["context", "remove", "production"]).await, 0, "");
+    assert_says(&run(&["nodes", "--wait", "1"]).await, 3, "no node");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_is_found_by_its_variables_when_the_tool_runs_in_its_container() {
+    let (home, cookie) = (tempfile::tempdir().unwrap(), "the cookie of the container");
+    let node = start("shop-1", cookie).await;
+    let mut exec = nebula(home.path());
+    exec.env("NODE__REALM", "shop").env("MACULA_COOKIE", cookie);
+    exec.env("NODE__LISTEN", format!("[::]:{}", node.local_addr().port()));
+    assert_says(&output(exec, &["nodes"]).await, 0, "shop-1");
+}

@@ -1,0 +1,77 @@
+//! Commands for operators.
+
+use nebula_voter::Voter;
+
+use crate::common::{Store, TestCluster};
+use crate::{assert_says, output, run, text};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drain_asks_for_force_only_when_a_service_has_no_other_node() {
+    let cluster = TestCluster::start(&format!("cli-drain-{}", std::process::id())).await;
+    assert_says(&run(&cluster, &["drain", "db-1"]).await, 4, "only db-1 serves Users");
+    assert_says(&run(&cluster, &["drain", "db"]).await, 4, "but these: db-1");
+    let other = cluster.join("db-2@h2").await;
+    other.serve(Store).await.unwrap();
+    assert_says(&run(&cluster, &["drain", "db-1", "--table"]).await, 0, "db-1 is drained");
+    assert_says(&run(&cluster, &["why", "Users.find"]).await, 0, r#""can_be_asked":["db-2@h2"]"#);
+    assert_says(&run(&cluster, &["drain", "db-2", "--force"]).await, 0, r#""state":"drained""#);
+    assert_eq!(run(&cluster, &["why", "Users.find"]).await.status.code(), Some(4));
+    assert_says(&run(&cluster, &["resume", "db-1"]).await, 0, r#""state":"up""#);
+    assert_says(&run(&cluster, &["call", "Users.find", "2"]).await, 0, "null");
+    assert_says(&run(&cluster, &["history", "db-1", "--table"]).await, 0, "db-1 was resumed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voters_are_added_and_removed() {
+    let cluster = TestCluster::start(&format!("cli-voters-{}", std::process::id())).await;
+    assert_says(&run(&cluster, &["voters", "add", "db-2"]).await, 4, "db-2");
+    let mut nodes = Vec::new();
+    for name in ["db-2", "db-3"] {
+        let node = cluster.join(name).await;
+        Voter::in_memory().among(["db-1", "db-2", "db-3"]).start_on(&node).await.unwrap();
+        nodes.push(node);
+    }
+    assert_says(&run(&cluster, &["voters", "--table"]).await, 0, "`nebula voters add db-3`");
+    let added = run(&cluster, &["voters", "add", "db-2", "db-3", "--table"]).await;
+    assert!(added.status.success() && !text(&added.stdout).contains("no vote"), "{added:?}");
+    assert_says(&run(&cluster, &["voters", "remove", "db-9"]).await, 4, "is not among the voters");
+    assert_says(&run(&cluster, &["voters", "recover"]).await, 2, "All locks are free afterwards");
+    let removed = run(&cluster, &["voters", "remove", "db-2", "db-3", "--table"]).await;
+    assert_says(&removed, 0, "db-3   no vote");
+    cluster.node.lock("mail").await.unwrap().release().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_fit_and_have_no_colours_when_the_terminal_is_plain() {
+    let cluster = TestCluster::start(&format!("cli-narrow-{}", std::process::id())).await;
+    let long = cluster.join("checkout-worker-7c9f8d6b5-x2k4p@ip-10-0-143-27.eu-central-1").await;
+    long.serve(Store).await.unwrap();
+    for command in ["nodes", "services", "routes", "history", "voters"] {
+        let mut nebula = cluster.nebula();
+        nebula.env("COLUMNS", "80").env("NO_COLOR", "1");
+        let shown = output(nebula, &[command, "--table"]).await;
+        assert!(shown.status.success() && !shown.stdout.contains(&0x1b), "{shown:?}");
+        let widest = text(&shown.stdout).lines().map(|line| line.chars().count()).max();
+        assert!(command == "routes" || widest.unwrap() <= 80, "{}", text(&shown.stdout));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shell_completes_services_methods_and_nodes() {
+    let cluster = TestCluster::start(&format!("cli-complete-{}", std::process::id())).await;
+    for (command, begun, expected) in
+        [("describe", "U", "Users"), ("call", "Users.f", "Users.find"), ("drain", "d", "db-1")]
+    {
+        // It gives up after 2 s, which may not do on a busy machine.
+        let mut answer = String::new();
+        for _ in 0..20 {
+            let mut nebula = cluster.nebula();
+            nebula.env("NEBULA_COMPLETE", "fish");
+            answer = text(&output(nebula, &["--", "nebula", command, begun]).await.stdout).into();
+            if !answer.is_empty() {
+                break;
+            }
+        }
+        assert_eq!(answer.trim(), expected);
+    }
+}

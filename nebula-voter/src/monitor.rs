@@ -1,0 +1,86 @@
+//! Tells operators how a voter is: by incidents of its node, and by metrics.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nebula::diagnostics::IncidentKind;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use crate::engine::VoterEngine;
+use crate::exchange::DiskUsage;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// Voters that start at about the same time wait for each other for this long, and nothing is wrong.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Runs until the node stops, also after the voter has stopped voting.
+pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
+    let measure = async {
+        let Some(file) = file else { return };
+        loop {
+            let file = file.clone();
+            // A disk may hang.
+            if let Ok(usage) = spawn_blocking(move || disk_usage(&file)).await {
+                engine.disk.send_replace(usage);
+            }
+            sleep(PERIOD).await;
+        }
+    };
+    let report = async {
+        let mut had_no_obstacle = Instant::now();
+        loop {
+            let (mesh, obstacle) = (engine.node.mesh(), engine.obstacle.borrow().clone());
+            match (engine.failure.get(), obstacle) {
+                (Some(reason), _) => mesh.note_incident(IncidentKind::VoterStopped, "", reason),
+                (None, None) => had_no_obstacle = Instant::now(),
+                (None, Some(_)) if had_no_obstacle.elapsed() < PATIENCE => {}
+                (None, Some(reason)) => mesh.note_incident(IncidentKind::VoterWaits, "", &reason),
+            }
+            #[cfg(feature = "metrics")]
+            set_gauges(&engine);
+            sleep(PERIOD).await;
+        }
+    };
+    tokio::select! {
+        ((), ()) = async { tokio::join!(measure, report) } => {}
+        () = engine.stopped.cancelled() => {}
+    }
+    #[cfg(feature = "metrics")]
+    for name in ["nebula_voter_leads", "nebula_voter_has_leader"] {
+        metrics::gauge!(name, "node" => engine.node.name().to_owned()).set(0.0);
+    }
+}
+
+fn disk_usage(file: &Path) -> DiskUsage {
+    #[cfg(unix)]
+    let free_bytes =
+        rustix::fs::statvfs(file).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+    #[cfg(not(unix))]
+    let free_bytes = None;
+    DiskUsage { file_bytes: file.metadata().ok().map(|file| file.len()), free_bytes }
+}
+
+/// The names are listed in the guide: `docs/guide/observability.md`.
+#[cfg(feature = "metrics")]
+fn set_gauges(engine: &VoterEngine) {
+    let (health, voters) = (engine.health(), engine.voters());
+    let (held, waiting) = engine.state.borrow().table.counts();
+    let values = [
+        ("nebula_voter_leads", Some(health.leads.into())),
+        ("nebula_voter_has_leader", Some((health.leads || health.follows).into())),
+        ("nebula_voter_stopped", Some(health.has_stopped.into())),
+        ("nebula_voters", Some(voters.len() as u64)),
+        ("nebula_voters_up", Some((voters.len() - engine.absent_voters(&voters).len()) as u64)),
+        ("nebula_voter_file_bytes", health.disk.file_bytes),
+        ("nebula_voter_free_bytes", health.disk.free_bytes),
+        ("nebula_locks_held", Some(held as u64)),
+        ("nebula_locks_waiting", Some(waiting as u64)),
+    ];
+    for (name, value) in values {
+        if let Some(value) = value {
+            metrics::gauge!(name, "node" => engine.node.name().to_owned()).set(value as f64);
+        }
+    }
+}

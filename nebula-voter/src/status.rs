@@ -1,0 +1,201 @@
+//! The state of each voter, from what all of them say of themselves.
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::cmp::Reverse;
+use std::fmt;
+
+use crate::exchange::VoterInfo;
+
+/// A voter, or a node that would be one: see [`Voters::status`](crate::Voters::status).
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct VoterStatus {
+    /// The name of its node.
+    pub name: String,
+    /// What it does.
+    pub state: VoterState,
+    /// How many entries of the log it has fewer than the voter with the most. Like the following fields, it is `None` if
+    /// the voter does not answer or has the release `88b674cd`.
+    pub behind: Option<u64>,
+    /// The size of its file, in bytes. `None` for a voter in memory.
+    pub file_bytes: Option<u64>,
+    /// The room on the disk of that file, in bytes. Known on Unix only.
+    pub free_bytes: Option<u64>,
+    /// Why it has stopped or grants no locks, for people.
+    pub problem: Option<String>,
+}
+
+/// What a voter does. `Display` is one to three words.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum VoterState {
+    /// It grants the locks.
+    Leads,
+    /// It follows the one that leads.
+    Follows,
+    /// It votes, and hears no leader.
+    NoLeader,
+    /// It votes. It has the release `88b674cd`, which does not say more.
+    Votes,
+    /// No node runs it.
+    Missing,
+    /// Its node does not answer.
+    Silent,
+    /// It has stopped voting, for example because its disk is full.
+    Stopped,
+    /// Its node runs a voter with a new directory, which has to [replace](crate::Voters::replace) it.
+    LostDirectory,
+    /// It runs and is not among the voters: not yet, or no longer.
+    NoVote,
+}
+
+impl VoterState {
+    /// Whether it counts among the voters, of which most are needed.
+    pub fn has_vote(self) -> bool {
+        self != Self::NoVote
+    }
+
+    /// Whether it uses its vote.
+    pub fn votes(self) -> bool {
+        matches!(self, Self::Leads | Self::Follows | Self::NoLeader | Self::Votes)
+    }
+}
+
+impl fmt::Display for VoterState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Leads => "leads",
+            Self::Follows => "follows",
+            Self::NoLeader => "no leader",
+            Self::Votes => "votes",
+            Self::Missing => "missing",
+            Self::Silent => "silent",
+            Self::Stopped => "stopped",
+            Self::LostDirectory => "lost its directory",
+            Self::NoVote => "no vote",
+        })
+    }
+}
+
+/// A voter that the directory lists.
+#[derive(Clone, Debug)]
+pub(crate) struct ListedVoter {
+    pub(crate) id: u64,
+    pub(crate) name: String,
+    /// `None` if it has not answered.
+    pub(crate) info: Option<VoterInfo>,
+}
+
+/// The voter that knows best who votes: of the oldest group, and then with the latest change.
+pub(crate) fn best_informed(listed: &[ListedVoter]) -> Option<&VoterInfo> {
+    let infos = listed.iter().filter_map(|voter| voter.info.as_ref());
+    let is_expelled = |id| infos.clone().any(|info| info.expelled.contains(&id));
+    let members = infos.clone().filter(|info| !info.voters.is_empty() && !is_expelled(info.id));
+    // After a restart, a voter does not know when its group began.
+    members
+        .max_by_key(|info| (info.began != 0, Reverse(info.began), info.changed, info.last_entry()))
+}
+
+/// The state of all voters, by name.
+pub(crate) fn summarize(listed: &[ListedVoter]) -> Vec<VoterStatus> {
+    let voters = best_informed(listed).map(|info| info.voters.clone()).unwrap_or_default();
+    let members = listed.iter().filter(|voter| voters.contains_key(&voter.id));
+    let longest = members.filter_map(|voter| voter.info.as_ref()?.last_entry()).max();
+    let is_listed = |id: &u64| listed.iter().any(|voter| voter.id == *id);
+    let mut absent: Vec<_> =
+        voters.iter().filter(|(id, _)| !is_listed(id)).map(|(_, name)| name).collect();
+    let mut all = Vec::new();
+    for ListedVoter { id, name, info } in listed {
+        let health = info.as_ref().and_then(|info| info.health.as_ref());
+        let is_new = info.as_ref().is_some_and(|info| info.voters.is_empty());
+        let state = match (info, health) {
+            (None, _) if voters.is_empty() || voters.contains_key(id) => VoterState::Silent,
+            _ if is_new && absent.contains(&name) => VoterState::LostDirectory,
+            _ if !voters.contains_key(id) => VoterState::NoVote,
+            (_, None) => VoterState::Votes,
+            (_, Some(health)) if health.has_stopped => VoterState::Stopped,
+            (_, Some(health)) if health.leads => VoterState::Leads,
+            (_, Some(health)) if health.follows => VoterState::Follows,
+            (_, Some(_)) => VoterState::NoLeader,
+        };
+        if state == VoterState::LostDirectory {
+            absent.retain(|absent| *absent != name);
+        }
+        let own = info.as_ref().filter(|_| voters.contains_key(id)).and_then(VoterInfo::last_entry);
+        all.push(VoterStatus {
+            name: name.clone(),
+            state,
+            behind: longest.zip(own).map(|((_, longest), (_, own))| longest.saturating_sub(own)),
+            file_bytes: health.and_then(|health| health.disk.file_bytes),
+            free_bytes: health.and_then(|health| health.disk.free_bytes),
+            problem: health.and_then(|health| health.problem.clone()),
+        });
+    }
+    all.extend(absent.into_iter().map(|name| VoterStatus {
+        name: name.clone(),
+        state: VoterState::Missing,
+        behind: None,
+        file_bytes: None,
+        free_bytes: None,
+        problem: None,
+    }));
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exchange::VoterHealth;
+
+    /// One of the voters `a`, `b` and `c`, which have the ids 1 to 3.
+    fn voter(
+        id: u64,
+        name: &str,
+        change: impl FnOnce(&mut VoterInfo, &mut VoterHealth),
+    ) -> ListedVoter {
+        let voters = (1..).zip(["a", "b", "c"].map(str::to_owned)).collect();
+        let mut info = VoterInfo { id, voters, began: 7, changed: 1, ..VoterInfo::default() };
+        let mut health = VoterHealth { last_entry: (1, 10), ..VoterHealth::default() };
+        change(&mut info, &mut health);
+        info.health = Some(health);
+        ListedVoter { id, name: name.to_owned(), info: Some(info) }
+    }
+
+    fn shown(listed: &[ListedVoter]) -> String {
+        let show = |it: VoterStatus| format!("{} {} {:?}", it.name, it.state, it.behind);
+        Vec::from_iter(summarize(listed).into_iter().map(show)).join(", ")
+    }
+
+    #[test]
+    fn each_voter_has_the_state_that_its_answer_shows() {
+        let leader = voter(1, "a", |_, health| health.leads = true);
+        let late = voter(2, "b", |_, health| (health.follows, health.last_entry) = (true, (1, 7)));
+        assert_eq!(
+            shown(&[leader.clone(), late]),
+            "a leads Some(0), b follows Some(3), c missing None"
+        );
+
+        let stopped = voter(2, "b", |_, health| health.has_stopped = true);
+        let is_new = |info: &mut VoterInfo, _: &mut _| *info = VoterInfo::default();
+        let all = [voter(1, "a", |_, _| ()), stopped, voter(8, "c", is_new), voter(9, "d", is_new)];
+        let expected =
+            "a no leader Some(0), b stopped Some(0), c lost its directory None, d no vote None";
+        assert_eq!(shown(&all), expected);
+
+        let (mut old, mut silent) = (voter(2, "b", |_, _| ()), voter(3, "c", |_, _| ()));
+        old.info.iter_mut().for_each(|info| info.health = None);
+        silent.info = None;
+        assert_eq!(shown(&[leader, old, silent]), "a leads Some(0), b votes None, c silent None");
+    }
+
+    #[test]
+    fn voter_has_no_vote_when_it_returns_after_a_recovery() {
+        let survivor = voter(1, "a", |info, health| {
+            info.voters.retain(|id, _| *id == 1);
+            (info.expelled, health.leads) = (vec![2, 3], true);
+        });
+        let returned = voter(2, "b", |info, _| (info.began, info.changed) = (1, 99));
+        assert_eq!(shown(&[survivor, returned]), "a leads Some(0), b no vote None");
+    }
+}

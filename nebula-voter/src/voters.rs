@@ -1,0 +1,178 @@
+//! Looks at the voters and changes them, from any node: [`Voters`].
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use nebula::{CallError, Executed, Node};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::VoterError;
+use crate::directory::listed_voters;
+use crate::exchange::{
+    ChangeRefused, REFUSAL_TIME, SERVICE, VoterChange, VoterExchangeClient, VoterInfo,
+};
+use crate::status::{ListedVoter, VoterStatus, best_informed, summarize};
+use crate::voter::check_names;
+
+/// The pause before the voters are asked again.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How long a voter may take to say how it is.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a change of the voters looks for the voter that leads, and how long it may take with all its attempts.
+const FIND_LEADER: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The voters of a cluster, as an operator sees them. The node need not be a voter, and may be hidden. The command
+/// `nebula voters` uses this.
+///
+/// ```no_run
+/// use nebula_voter::{VoterState, Voters};
+///
+/// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+/// let voters = Voters::of(node);
+/// for voter in voters.status().await {
+///     if voter.state == VoterState::LostDirectory {
+///         voters.replace(&voter.name, &voter.name).await?;
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Voters {
+    node: Node,
+}
+
+impl Voters {
+    /// The voters of the cluster of this node.
+    pub fn of(node: &Node) -> Self {
+        Self { node: node.clone() }
+    }
+
+    /// Asks all voters how they are, for at most 4 s. Returns them by name, with those that are missing, and with those
+    /// that run without a vote. It is empty if no voter runs.
+    pub async fn status(&self) -> Vec<VoterStatus> {
+        summarize(&self.ask_all().await)
+    }
+
+    /// Lets the node `new` vote in the place of `old`, while everything runs. Start a [`Voter`](crate::Voter) on the
+    /// new node first. If a voter has lost its directory, both names are the same.
+    ///
+    /// # Errors
+    ///
+    /// [`VoterError::NotChanged`], with the reason, or [`VoterError::Unconfirmed`] if nobody has said in time whether
+    /// the voters were changed.
+    pub async fn replace(&self, old: &str, new: &str) -> Result<(), VoterError> {
+        let change = VoterChange::Replace { old: old.to_owned(), new: new.to_owned() };
+        self.change(change).await.map(drop)
+    }
+
+    /// Lets exactly these nodes vote from now on, while everything runs: for more voters than before, or fewer. Start a
+    /// [`Voter`](crate::Voter) on the new nodes first.
+    ///
+    /// # Errors
+    ///
+    /// As for [`replace`](Self::replace). Or the names are as wrong as in [`Voter::among`](crate::Voter::among).
+    pub async fn set(
+        &self,
+        nodes: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Result<(), VoterError> {
+        let names = check_names(nodes.into_iter().map(Into::into).collect())?;
+        self.change(VoterChange::Set(names)).await.map(drop)
+    }
+
+    /// Lets the voters that still vote go on alone, when most of the others are **lost for good**. Returns their names.
+    /// It takes about six seconds.
+    ///
+    /// All locks are free afterwards, and tokens rise if the clock of that machine is right. A job may repeat its last
+    /// run. The others can only come back with empty directories. If they are not lost but cut off, and still a majority,
+    /// **both groups grant the same locks** until they meet, and tokens do not tell which holder is the later one.
+    ///
+    /// # Errors
+    ///
+    /// [`VoterError::NotChanged`] if a voter leads, or none is left that has a later release than `88b674cd`.
+    /// [`VoterError::Unconfirmed`] if the answer is lost.
+    pub async fn recover(&self) -> Result<Vec<String>, VoterError> {
+        let listed = self.ask_all().await;
+        let voters = best_informed(&listed).map(|info| info.voters.clone()).unwrap_or_default();
+        let works = |info: &&VoterInfo| {
+            let has_stopped = info.health.as_ref().is_some_and(|health| health.has_stopped);
+            voters.contains_key(&info.id) && !has_stopped
+        };
+        let left: Vec<_> = listed.iter().filter_map(|it| it.info.as_ref()).filter(works).collect();
+        let longest = left.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
+        let places = listed_voters(&self.node);
+        let Some(place) = longest.and_then(|(_, id)| places.get(&id)) else {
+            let reason = "no voter is left that could go on: stop all voters, delete their directories, \
+                          and start them as for the first time";
+            return Err(VoterError::NotChanged(reason.to_owned()));
+        };
+        let kept: BTreeSet<_> = left.iter().map(|info| info.id).collect();
+        let client = VoterExchangeClient::new(&self.node);
+        match client.recover(kept.clone()).to(place.node).no_wait().await {
+            Ok(()) => Ok(kept.iter().filter_map(|id| voters.get(id).cloned()).collect()),
+            Err(error)
+                if matches!(error, CallError::App(_)) || error.executed() == Executed::No =>
+            {
+                Err(VoterError::NotChanged(error.to_string()))
+            }
+            Err(error) => Err(VoterError::Unconfirmed(error.to_string())),
+        }
+    }
+
+    async fn ask_all(&self) -> Vec<ListedVoter> {
+        let client = VoterExchangeClient::new(&self.node);
+        let mut answers = JoinSet::new();
+        for (id, voter) in listed_voters(&self.node) {
+            let client = client.clone();
+            let ask = async move {
+                let info = client.describe().to(voter.node).no_wait().timeout(ANSWER_TIMEOUT);
+                ListedVoter { id, name: voter.node_name, info: info.await.ok() }
+            };
+            answers.spawn_on(ask, self.node.runtime());
+        }
+        answers.join_all().await
+    }
+
+    /// Returns what the voter that leads knows afterwards, if it says it.
+    pub(crate) async fn change(
+        &self,
+        change: VoterChange,
+    ) -> Result<Option<VoterInfo>, VoterError> {
+        let client = VoterExchangeClient::new(&self.node);
+        let until = Instant::now() + CHANGE_TIMEOUT;
+        let (mut without_leader, mut reason) = (Instant::now(), "no voter leads".to_owned());
+        let mut may_have_run = false;
+        while without_leader.elapsed() < FIND_LEADER && Instant::now() < until {
+            // One of them leads. The others do nothing.
+            for voter in self.node.instances(SERVICE) {
+                let asked = Instant::now();
+                let left = until.saturating_duration_since(asked);
+                match client.change(change.clone()).to(voter.node).no_wait().timeout(left).await {
+                    Ok(()) => return Ok(client.describe().to(voter.node).no_wait().await.ok()),
+                    Err(CallError::App(ChangeRefused::NotLeading)) => {
+                        if asked.elapsed() >= REFUSAL_TIME {
+                            (without_leader, may_have_run) = (Instant::now(), true);
+                        }
+                    }
+                    Err(CallError::App(refused)) => {
+                        return Err(VoterError::NotChanged(refused.to_string()));
+                    }
+                    Err(error) => {
+                        if error.executed() != Executed::No {
+                            // It may have led until now, and the others need a while to choose another one.
+                            (without_leader, may_have_run) = (Instant::now(), true);
+                        }
+                        reason = error.to_string();
+                    }
+                }
+            }
+            sleep(PAUSE).await;
+        }
+        Err(match may_have_run {
+            true => VoterError::Unconfirmed(reason),
+            false => VoterError::NotChanged(reason),
+        })
+    }
+}

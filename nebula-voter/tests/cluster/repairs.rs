@@ -1,0 +1,121 @@
+//! What an operator sees of the voters and does to them, from a node that is none. In virtual time.
+
+use nebula::testing::{Cluster, TestNode};
+use nebula_voter::{Voter, VoterError, VoterState, Voters};
+use tokio::time::sleep;
+
+use crate::voters::{NAMES, SECOND, run, start_voters};
+
+async fn states(node: &TestNode) -> Vec<VoterState> {
+    Voters::of(node).status().await.iter().map(|voter| voter.state).collect()
+}
+
+async fn all_vote(node: &TestNode) -> bool {
+    let states = states(node).await;
+    let leaders = states.iter().filter(|state| **state == VoterState::Leads).count();
+    states.len() == 3 && leaders == 1 && states.iter().all(|state| state.votes())
+}
+
+async fn start_empty(cluster: &mut Cluster, name: &str) {
+    let node = cluster.node(name).start().await;
+    Voter::in_memory().among(NAMES).start_on(&node).await.unwrap();
+}
+
+#[test]
+fn voter_is_missing_and_then_replaced_when_it_has_lost_its_directory() {
+    run(1, async |mut cluster| {
+        let voters = start_voters(&mut cluster).await;
+        let web = cluster.node("web").start().await;
+        let lock = web.lock("mail").await.unwrap();
+        assert!(all_vote(&web).await);
+        cluster.kill(&voters[2].0);
+        sleep(30 * SECOND).await;
+        assert_eq!(states(&web).await[2], VoterState::Missing);
+        start_empty(&mut cluster, "db-3").await;
+        sleep(5 * SECOND).await;
+        assert_eq!(states(&web).await[2], VoterState::LostDirectory);
+        Voters::of(&web).replace("db-3", "db-3").await.unwrap();
+        sleep(2 * SECOND).await;
+        assert!(all_vote(&web).await && lock.is_held());
+    });
+}
+
+#[test]
+fn recovery_is_refused_while_a_voter_leads() {
+    run(2, async |mut cluster| {
+        let voters = start_voters(&mut cluster).await;
+        let web = cluster.node("web").start().await;
+        let lock = web.lock("mail").await.unwrap();
+        cluster.kill(&voters[0].0);
+        sleep(30 * SECOND).await;
+        let refused = Voters::of(&web).recover().await.unwrap_err();
+        assert!(
+            matches!(&refused, VoterError::NotChanged(why) if why.contains("leads")),
+            "{refused}"
+        );
+        assert!(lock.is_held() && states(&web).await.len() == 3);
+    });
+}
+
+#[test]
+fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
+    for seed in 10..16 {
+        run(seed, async |mut cluster| {
+            let voters = start_voters(&mut cluster).await;
+            let web = cluster.node("web").start().await;
+            let before = web.lock("mail").await.unwrap();
+            let (kept, lost) = (seed as usize % 3, [(seed + 1) % 3, (seed + 2) % 3]);
+            lost.iter().for_each(|at| cluster.kill(&voters[*at as usize].0));
+            sleep(30 * SECOND).await;
+            assert!(!before.is_held());
+
+            assert_eq!(Voters::of(&web).recover().await.unwrap(), [NAMES[kept]]);
+            let after = web.lock("mail").timeout(20 * SECOND).await.unwrap();
+            assert!(after.token() > before.token());
+            for at in lost {
+                start_empty(&mut cluster, NAMES[at as usize]).await;
+            }
+            sleep(5 * SECOND).await;
+            Voters::of(&web).set(NAMES).await.unwrap();
+            // The new ones have all that is needed.
+            cluster.kill(&voters[kept].0);
+            sleep(30 * SECOND).await;
+            assert!(after.is_held());
+        });
+    }
+}
+
+#[test]
+fn voters_that_were_given_up_grant_nothing_when_they_return() {
+    for seed in 20..26 {
+        run(seed, async |mut cluster| {
+            let voters = start_voters(&mut cluster).await;
+            let (web, far) = (cluster.node("web").start().await, cluster.node("far").start().await);
+            let (kept, one, other) = (&voters[0].0, &voters[1].0, &voters[2].0);
+            cluster.partition(&[kept, &web], &[one, other, &far]);
+            sleep(30 * SECOND).await;
+            Voters::of(&web).recover().await.unwrap();
+            let lock = web.lock("mail").timeout(20 * SECOND).await.unwrap();
+            // They choose leaders again and again, so that their term is the later one.
+            for _ in 0..8 {
+                cluster.partition(&[one], &[other]);
+                sleep(3 * SECOND).await;
+                cluster.heal();
+                cluster.partition(&[kept, &web], &[one, other, &far]);
+                sleep(3 * SECOND).await;
+            }
+            let twice = far.lock("mail").timeout(60 * SECOND).await.unwrap();
+
+            cluster.heal();
+            sleep(90 * SECOND).await;
+            assert!(lock.is_held() && !twice.is_held());
+            assert!(far.lock("mail").try_now().await.unwrap().is_none());
+            let status = Voters::of(&web).status().await;
+            assert_eq!(status[0].state, VoterState::Leads, "{status:?}");
+            for returned in &status[1..] {
+                assert_eq!(returned.state, VoterState::NoVote, "{status:?}");
+                assert!(returned.problem.as_ref().unwrap().contains("delete its directory"));
+            }
+        });
+    }
+}

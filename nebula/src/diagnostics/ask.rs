@@ -1,0 +1,122 @@
+//! Asks other nodes the questions of operators.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use macula::identity::NodeId;
+use tokio::time::{Instant, timeout_at};
+
+use super::contract::{NodeDiagnosticsClient, NodeReport};
+use super::history::{ClusterHistory, merge};
+use super::{PastFigures, drain, service};
+use crate::client::error::CallError;
+use crate::cluster::NodeInfo;
+use crate::node::Node;
+
+/// The number of nodes that are asked which nodes came and went.
+const WITNESSES: usize = 3;
+/// How long the others may take after the first one has answered.
+const LATE_ANSWER: Duration = Duration::from_millis(500);
+/// The time for a call, besides that for which a drain waits.
+const CALL_TIME: Duration = Duration::from_secs(5);
+/// The longest time for which a drain waits.
+const MAX_DRAIN_TIME: Duration = Duration::from_secs(3600);
+
+pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallError> {
+    if of == node.id() {
+        return Ok(service::report(node));
+    }
+    let client = NodeDiagnosticsClient::new(node);
+    let error = match client.report().to(of).no_wait().await {
+        Err(error) if !node.mesh().peer(&of).connected => error,
+        answer => return answer,
+    };
+    // It may be behind a firewall, and have connections to the nodes that it has dialled.
+    let Some(other) = witnesses(node).into_iter().find(|other| other.id() != of) else {
+        return Err(error);
+    };
+    match client.report_of(of).to(other.id()).no_wait().await {
+        Ok(Some(report)) => Ok(NodeReport { through: Some(other.name().to_owned()), ..report }),
+        _ => Err(error),
+    }
+}
+
+/// The other nodes. First those that can tell the most at the lowest cost.
+fn witnesses(node: &Node) -> Vec<NodeInfo> {
+    let mut others: Vec<_> = node.nodes().iter().filter(|other| !other.is_self()).collect();
+    others.sort_by_cached_key(|other| {
+        let is_connected = node.mesh().peer(&other.id()).connected;
+        let uptime = other.runtime().map(|runtime| runtime.uptime);
+        // Older releases tell neither their machine nor a history.
+        (!other.connected(), other.machine().is_none(), !is_connected, Reverse(uptime))
+    });
+    others
+}
+
+pub(crate) async fn cluster_history(node: &Node) -> ClusterHistory {
+    let client = NodeDiagnosticsClient::new(node);
+    let ask =
+        |other: NodeInfo| client.cluster_history().to(other.id()).no_wait().into_future().boxed();
+    let mut answers: FuturesUnordered<_> =
+        witnesses(node).into_iter().take(WITNESSES).map(ask).collect();
+    let mut histories = vec![node.history().of_cluster(node.mesh())];
+    let mut until = Instant::now() + CALL_TIME;
+    while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
+        if let Ok(history) = answer {
+            histories.push(history);
+            until = until.min(Instant::now() + LATE_ANSWER);
+        }
+    }
+    merge(histories, &node.nodes())
+}
+
+pub(crate) async fn figures(
+    node: &Node,
+    of: NodeId,
+    span: Duration,
+) -> Result<Vec<PastFigures>, CallError> {
+    if of == node.id() {
+        return Ok(node.history().figure_log().last(span));
+    }
+    NodeDiagnosticsClient::new(node).figures(span).to(of).no_wait().await
+}
+
+pub(crate) async fn forget(node: &Node, name: &str) -> bool {
+    /// The number of nodes that are told at once.
+    const AT_ONCE: usize = 32;
+    let client = NodeDiagnosticsClient::new(node);
+    let tell = |other: NodeInfo| {
+        client.forget(name.to_owned()).to(other.id()).no_wait().into_future().boxed()
+    };
+    let (mut others, mut calls) = (witnesses(node).into_iter(), FuturesUnordered::new());
+    let mut was_known = node.history().table().forget(name);
+    loop {
+        calls.extend(others.by_ref().take(AT_ONCE - calls.len()).map(tell));
+        match calls.next().await {
+            Some(answer) => was_known |= answer.unwrap_or(false),
+            None => return was_known,
+        }
+    }
+}
+
+pub(crate) async fn drain(
+    node: &Node,
+    which: NodeId,
+    within: Duration,
+) -> Result<Vec<String>, CallError> {
+    let within = within.min(MAX_DRAIN_TIME);
+    if which == node.id() {
+        return Ok(drain::drain(node, within).await);
+    }
+    let client = NodeDiagnosticsClient::new(node);
+    client.drain(within).to(which).no_wait().timeout(within + CALL_TIME).await
+}
+
+pub(crate) async fn resume(node: &Node, which: NodeId) -> Result<Vec<String>, CallError> {
+    if which == node.id() {
+        return Ok(drain::resume(node).await);
+    }
+    NodeDiagnosticsClient::new(node).resume().to(which).no_wait().await
+}

@@ -1,0 +1,283 @@
+//! The nodes that have left or were lost in the last day.
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::sorted::SortedMap;
+use serde::{Deserialize, Serialize};
+
+use super::is_internal_service;
+use crate::cluster::NodeInfo;
+
+/// How long a departure is kept.
+pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+/// The number of departures that are kept, and the bytes of their texts.
+const MAX_COUNT: usize = 1024;
+const MAX_BYTES: usize = 1 << 20;
+/// The bytes of the texts of one departure. The record of a node has no more.
+const MAX_BYTES_OF_ONE: usize = 65 << 10;
+/// Nodes notice the same departure within this time.
+const SAME_TIME: Duration = Duration::from_secs(60);
+/// A node that has served nothing and has run for less time may be a program that ends without a shutdown.
+const SHORT_RUN: Duration = Duration::from_secs(60);
+
+/// A node that has left or was lost, as it was last seen. It is kept for a day, or until a node of its name joins.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Departure {
+    /// Its name.
+    pub name: String,
+    /// Its id.
+    pub id: NodeId,
+    /// The time since it has gone.
+    pub ago: Duration,
+    /// Whether it has shut down in order. Otherwise it has crashed, stands still or is cut off.
+    pub has_left: bool,
+    /// Its [address](NodeInfo::addr).
+    pub addr: Option<SocketAddr>,
+    /// Whether it was behind a NAT.
+    pub needed_relay: bool,
+    /// The name of its machine, or empty.
+    pub machine: String,
+    /// Its tags.
+    pub tags: Vec<String>,
+    /// The services that it served, without those of nebula itself.
+    pub services: Vec<String>,
+    /// Whether it was a relay.
+    pub was_relay: bool,
+    /// Whether it had a voter.
+    pub was_voter: bool,
+    /// How long it had run. Zero if that is not known.
+    pub uptime: Duration,
+    /// A node with a new name that has joined since, and has the same tags and a service of this one.
+    pub replaced_by: Option<String>,
+    /// Whether an operator has said that it is [not expected back](crate::Node::forget).
+    pub is_forgotten: bool,
+}
+
+impl Departure {
+    /// A node that has gone just now.
+    pub(super) fn of(node: &NodeInfo, has_left: bool) -> Self {
+        Self {
+            name: node.name().to_owned(),
+            id: node.id(),
+            ago: Duration::ZERO,
+            has_left,
+            addr: node.addr(),
+            needed_relay: node.needs_relay(),
+            machine: node.machine().unwrap_or_default().to_owned(),
+            tags: node.tags().iter().cloned().collect(),
+            services: own_services(node).map(str::to_owned).collect(),
+            was_relay: node.is_relay(),
+            was_voter: node.services().any(|name| name == crate::lock::contract::SERVICE),
+            uptime: node.runtime().map_or(Duration::ZERO, |runtime| runtime.uptime),
+            replaced_by: None,
+            is_forgotten: false,
+        }
+    }
+
+    /// Whether somebody should look after it: it was lost, and neither replaced nor forgotten. A node that has served
+    /// nothing and has run for less than a minute is not missed.
+    pub fn is_missed(&self) -> bool {
+        let had_job = !self.services.is_empty() || self.was_relay || self.was_voter;
+        let is_settled = self.has_left || self.is_forgotten || self.replaced_by.is_some();
+        !is_settled && (had_job || self.uptime >= SHORT_RUN)
+    }
+
+    /// Whether a new node does the job of this one. Only an operator replaces a voter.
+    fn is_like(&self, node: &NodeInfo) -> bool {
+        let does_the_same = match self.services.is_empty() {
+            true => own_services(node).next().is_none(),
+            false => own_services(node).any(|name| self.services.iter().any(|own| own == name)),
+        };
+        let is_same_kind = self.was_relay == node.is_relay() && self.tags.iter().eq(node.tags());
+        does_the_same && is_same_kind && !self.was_voter
+    }
+
+    fn bytes(&self) -> usize {
+        let texts = [&self.name, &self.machine].into_iter().chain(&self.replaced_by);
+        texts.chain(&self.tags).chain(&self.services).map(|text| text.len() + 1).sum()
+    }
+}
+
+fn own_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
+    node.services().filter(|name| !is_internal_service(name))
+}
+
+/// The last departure of each name. `now` is the time since some moment that is at least a day ago.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DepartureTable {
+    /// Each with its time.
+    by_name: SortedMap<String, (Departure, Duration)>,
+}
+
+impl DepartureTable {
+    /// Adds what this node has seen, or another one has told.
+    pub(super) fn merge(&mut self, departures: Vec<Departure>, now: Duration) {
+        for new in departures.into_iter().take(MAX_COUNT) {
+            if new.ago >= KEPT_FOR || new.bytes() > MAX_BYTES_OF_ONE {
+                continue;
+            }
+            let at = now.saturating_sub(new.ago);
+            match self.by_name.get_mut(&new.name) {
+                Some((known, then)) if known.id == new.id && then.abs_diff(at) < SAME_TIME => {
+                    known.has_left |= new.has_left;
+                    known.is_forgotten |= new.is_forgotten;
+                    known.replaced_by = known.replaced_by.take().or(new.replaced_by);
+                    *then = at.min(*then);
+                }
+                Some((_, then)) if *then >= at => {}
+                _ => drop(self.by_name.insert(new.name.clone(), (new, at))),
+            }
+        }
+        self.shrink();
+    }
+
+    /// Removes the oldest ones while there are too many: first those that nobody misses.
+    fn shrink(&mut self) {
+        let mut bytes: usize = self.by_name.values().map(|(known, _)| known.bytes()).sum();
+        while bytes > MAX_BYTES || self.by_name.len() > MAX_COUNT {
+            let first = self.by_name.values().min_by_key(|(known, at)| (known.is_missed(), *at));
+            let Some(name) = first.map(|(known, _)| known.name.clone()) else { return };
+            bytes -= self.by_name.remove(&name).map_or(0, |(known, _)| known.bytes());
+        }
+    }
+
+    /// Removes those that are a day old, and those whose name a living node has.
+    pub(super) fn prune<'n>(&mut self, living: impl Iterator<Item = &'n str>, now: Duration) {
+        self.by_name.retain(|_, (_, at)| now.saturating_sub(*at) < KEPT_FOR);
+        if !self.by_name.is_empty() {
+            living.for_each(|name| drop(self.by_name.remove(name)));
+        }
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.by_name.contains_key(name)
+    }
+
+    /// Notes that the last record of a node has come after its departure, and says that it has shut down.
+    pub(super) fn set_left(&mut self, name: &str, id: NodeId) {
+        if let Some((known, _)) = self.by_name.get_mut(name) {
+            known.has_left |= known.id == id;
+        }
+    }
+
+    /// Returns whether there is a departure of this name.
+    pub(super) fn forget(&mut self, name: &str) -> bool {
+        self.by_name.get_mut(name).map(|(known, _)| known.is_forgotten = true).is_some()
+    }
+
+    /// Lets a node that came at this time take the place of one that was lost before, if there is one like it.
+    pub(super) fn replace_by(&mut self, node: &NodeInfo, came: Duration) -> bool {
+        let fits = |(known, at): &&mut (Departure, Duration)| {
+            known.is_missed() && *at <= came && known.is_like(node)
+        };
+        let lost = self.by_name.values_mut().find(fits);
+        lost.map(|(known, _)| known.replaced_by = Some(node.name().to_owned())).is_some()
+    }
+
+    /// The number of those that are [missed](Departure::is_missed).
+    #[cfg(any(test, feature = "metrics"))]
+    pub(super) fn missed(&self) -> usize {
+        self.by_name.values().filter(|(known, _)| known.is_missed()).count()
+    }
+
+    /// All of them, by name.
+    pub(super) fn read(&self, now: Duration) -> Vec<Departure> {
+        let aged = |(known, at): &(Departure, Duration)| Departure {
+            ago: now.saturating_sub(*at),
+            ..known.clone()
+        };
+        self.by_name.values().map(aged).collect()
+    }
+
+    /// A number that tables with the same departures have in common. 0 if there are none.
+    pub(super) fn digest(&self) -> u64 {
+        let of_one = |(known, _): &(Departure, Duration)| {
+            let id = known.id.as_bytes().first_chunk().map_or(0, |id| u64::from_le_bytes(*id));
+            let flags = [known.has_left, known.is_forgotten, known.replaced_by.is_some()];
+            flags.into_iter().fold(id | 1, |sum, flag| sum.wrapping_mul(3 + 2 * u64::from(flag)))
+        };
+        self.by_name.values().map(of_one).fold(0, u64::wrapping_add)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::NodeFacts;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+    const NOW: Duration = Duration::from_secs(2 * 24 * 3600);
+
+    fn node(name: &str, id: u8, services: &[&str]) -> NodeInfo {
+        let services = services.iter().map(|name| (*name).to_owned()).collect();
+        let facts = NodeFacts::new(NodeId::from_bytes([id; 32]), name);
+        NodeInfo::new(NodeFacts { services, ..facts })
+    }
+
+    fn lost(name: &str, id: u8, ago: Duration) -> Departure {
+        Departure { ago, ..Departure::of(&node(name, id, &["Users", "event:Sent"]), false) }
+    }
+
+    fn table(departures: impl IntoIterator<Item = Departure>) -> DepartureTable {
+        let mut table = DepartureTable::default();
+        departures.into_iter().for_each(|one| table.merge(vec![one], NOW));
+        table
+    }
+
+    #[test]
+    fn tables_agree_when_they_learn_the_same_departures_in_another_order() {
+        let left = Departure { has_left: true, ..lost("a", 1, MINUTE / 2) };
+        let all = [lost("a", 1, MINUTE), left, lost("b", 2, 9 * MINUTE), lost("b", 3, MINUTE)];
+        let (forward, backward) = (table(all.clone()), table(all.into_iter().rev()));
+        assert_eq!((forward.read(NOW), forward.digest()), (backward.read(NOW), backward.digest()));
+        let [a, b] = &forward.read(NOW)[..] else { panic!("{forward:?}") };
+        assert_eq!((a.has_left, a.ago, &a.services[..]), (true, MINUTE, &["Users".to_owned()][..]));
+        assert_eq!((b.id, forward.missed()), (NodeId::from_bytes([3; 32]), 1));
+    }
+
+    #[test]
+    fn departure_ends_after_a_day_or_when_its_name_is_back() {
+        let mut table = table([lost("a", 1, KEPT_FOR - MINUTE), lost("b", 2, MINUTE)]);
+        table.prune(["c"].into_iter(), NOW);
+        assert_eq!(table.missed(), 2);
+        table.prune(["b"].into_iter(), NOW + MINUTE);
+        assert_eq!((table.read(NOW), table.digest()), (Vec::new(), 0));
+    }
+
+    #[test]
+    fn lost_node_is_not_missed_when_it_is_replaced_or_forgotten() {
+        let mut table = table([lost("a", 1, MINUTE), lost("b", 2, MINUTE)]);
+        assert!(!table.replace_by(&node("c", 3, &["Orders"]), NOW));
+        assert!(!table.replace_by(&node("c", 3, &["Users"]), NOW - 2 * MINUTE));
+        assert!(table.replace_by(&node("c", 3, &["Orders", "Users"]), NOW));
+        let digest = table.digest();
+        assert!(table.forget("b") && !table.forget("c"));
+        assert!(table.missed() == 0 && table.digest() != digest);
+    }
+
+    #[test]
+    fn client_is_missed_only_when_it_has_run_for_a_minute() {
+        let client = Departure::of(&node("script", 1, &["event:Sent"]), false);
+        assert!(!client.is_missed() && Departure { uptime: MINUTE, ..client }.is_missed());
+    }
+
+    #[test]
+    fn lost_node_stays_when_many_or_large_ones_leave_after_it() {
+        let mut table = table([lost("db", 1, 60 * MINUTE)]);
+        for number in 0..3000 {
+            let mut left = Departure { has_left: true, ..lost(&format!("n-{number}"), 2, MINUTE) };
+            left.machine = "m".repeat(if number > 2900 { 60_000 } else { 1 });
+            table.merge(vec![left], NOW);
+            assert!(table.by_name.len() <= MAX_COUNT);
+        }
+        table
+            .merge(vec![Departure { machine: "m".repeat(MAX_BYTES), ..lost("x", 3, MINUTE) }], NOW);
+        assert!(table.read(NOW).iter().map(Departure::bytes).sum::<usize>() <= MAX_BYTES);
+        assert!(table.has("db") && !table.has("x"));
+    }
+}

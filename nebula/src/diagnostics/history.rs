@@ -1,0 +1,100 @@
+//! What a node remembers for operators, and how the memories of several nodes are put together.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use macula::{Incident, Mesh};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::departures::{Departure, DepartureTable, KEPT_FOR};
+use super::drain::DrainedService;
+use super::figures::FigureLog;
+use crate::cluster::Nodes;
+
+/// The number of incidents that are taken from one node.
+const MAX_INCIDENTS: usize = 512;
+/// Nodes notice within this time that another one has come or gone.
+const SAME_TIME: Duration = Duration::from_secs(15);
+
+/// Which nodes came and went in the last day: see [`Node::cluster_history`](crate::Node::cluster_history).
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ClusterHistory {
+    /// The nodes that are gone, by name.
+    pub departures: Vec<Departure>,
+    /// The incidents that are [about members](macula::IncidentKind::is_about_members), in no order. Their detail is the
+    /// address of the node.
+    pub incidents: Vec<Incident>,
+}
+
+/// What a node remembers for operators.
+#[derive(Debug)]
+pub(crate) struct NodeHistory {
+    pub(super) began: Instant,
+    departures: Mutex<DepartureTable>,
+    figures: Mutex<FigureLog>,
+    pub(super) is_drained: AtomicBool,
+    /// The services that take no calls because of that.
+    pub(super) drained: Mutex<Vec<DrainedService>>,
+}
+
+impl NodeHistory {
+    pub(crate) fn new() -> Self {
+        Self {
+            began: Instant::now(),
+            departures: Mutex::default(),
+            figures: Mutex::default(),
+            is_drained: AtomicBool::new(false),
+            drained: Mutex::default(),
+        }
+    }
+
+    /// The time for the [`table`](Self::table).
+    pub(super) fn now(&self) -> Duration {
+        KEPT_FOR + self.began.elapsed()
+    }
+
+    pub(super) fn table(&self) -> MutexGuard<'_, DepartureTable> {
+        self.departures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn figure_log(&self) -> MutexGuard<'_, FigureLog> {
+        self.figures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn departures(&self) -> Vec<Departure> {
+        self.table().read(self.now())
+    }
+
+    /// What this node knows by itself.
+    pub(super) fn of_cluster(&self, mesh: &Mesh) -> ClusterHistory {
+        let mut incidents = mesh.incidents();
+        incidents.retain(|incident| incident.kind.is_about_members());
+        ClusterHistory { departures: self.departures(), incidents }
+    }
+}
+
+/// Puts together what several nodes know. `living` are the nodes that are there now.
+pub(super) fn merge(histories: Vec<ClusterHistory>, living: &Nodes) -> ClusterHistory {
+    let (mut table, mut incidents) = (DepartureTable::default(), Vec::<Incident>::new());
+    for history in histories {
+        table.merge(history.departures, KEPT_FOR);
+        let of_others = incidents.len();
+        for new in history.incidents.into_iter().take(MAX_INCIDENTS) {
+            let is_same = |known: &&mut Incident| {
+                let is_same_time = known.last.abs_diff(new.last) <= SAME_TIME;
+                is_same_time && known.kind == new.kind && known.subject == new.subject
+            };
+            match incidents.iter_mut().take(of_others).find(is_same) {
+                Some(known) if known.count < new.count => *known = new,
+                Some(_) => {}
+                None => incidents.push(new),
+            }
+        }
+    }
+    let living: Vec<_> = living.iter().collect();
+    table.prune(living.iter().map(|node| node.name()), KEPT_FOR);
+    ClusterHistory { departures: table.read(KEPT_FOR), incidents }
+}

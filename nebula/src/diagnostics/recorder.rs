@@ -1,0 +1,222 @@
+//! Keeps the history of a node up to date.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime};
+
+use futures_util::FutureExt as _;
+use macula::directory::{NodeStatus, View};
+use macula::{IncidentKind, Mesh};
+use tokio::sync::watch;
+
+use super::contract::NodeDiagnosticsClient;
+use super::departures::Departure;
+use super::history::NodeHistory;
+use super::{NodeCell, departures_file};
+use crate::cluster::{NodeInfo, Nodes, Runtime};
+use crate::node::Node;
+use crate::shared::storage_error;
+
+/// The last record of a node that has shut down may come this much later than the news that it is gone.
+const LAST_RECORD_TIME: Duration = Duration::from_secs(2);
+/// A node with a new name may take this long to start the services of the one that it replaces.
+const START_TIME: Duration = Duration::from_secs(120);
+/// The number of such nodes that are watched.
+const MAX_NEWCOMERS: usize = 64;
+/// Other nodes are asked for their departures when these have differed for this time. It doubles each time, up to the
+/// second value.
+const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+
+/// Follows the node and its cluster.
+pub(crate) struct HistoryRecorder {
+    history: Arc<NodeHistory>,
+    node: NodeCell,
+    /// The cluster at the last refresh, once this node has joined it.
+    seen: Option<(Arc<View>, Nodes)>,
+    /// The nodes that have just gone without a word, and when.
+    vanished: Vec<(NodeInfo, Duration)>,
+    /// The nodes with new names, and when they came.
+    newcomers: Vec<(macula::identity::NodeId, Duration)>,
+    /// The digest of the departures, for the task that writes their file.
+    digest: watch::Sender<u64>,
+    /// Since when the departures of others differ, and how long they may.
+    differ: (Option<Duration>, Duration),
+}
+
+impl HistoryRecorder {
+    /// Begins with the departures that are stored beside the key file, if the node has one.
+    pub(crate) fn start(
+        history: Arc<NodeHistory>,
+        node: NodeCell,
+        mesh: &Mesh,
+        key_file: Option<&Path>,
+    ) -> Self {
+        let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_file::beside);
+        if let Some(path) = &path {
+            history.table().merge(departures_file::read(path, SystemTime::now()), history.now());
+        }
+        let (digest, changes) = watch::channel(history.table().digest());
+        if let Some(path) = path {
+            let keep = departures_file::keep(path, Arc::clone(&history), mesh.clone(), changes);
+            tokio::spawn(keep.boxed());
+        }
+        let (vanished, newcomers) = (Vec::new(), Vec::new());
+        Self { history, node, seen: None, vanished, newcomers, digest, differ: (None, ASK_AFTER.0) }
+    }
+
+    /// Call it each second with the sample of this node. It adds what others learn with the sample.
+    pub(crate) fn add_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
+        let history = &self.history;
+        history.figure_log().add(sample, mesh.view().nodes().len(), history.began.elapsed());
+        sample.is_drained = history.is_drained.load(Ordering::Relaxed);
+        sample.departures = short(*self.digest.borrow());
+        if let Some(node) = self.node.get().and_then(|node| node()) {
+            note_troubles(&node);
+            self.learn_departures(node);
+        }
+    }
+
+    /// The number of lost nodes that are [missed](Departure::is_missed).
+    #[cfg(feature = "metrics")]
+    pub(crate) fn missed_nodes(&self) -> usize {
+        self.history.table().missed()
+    }
+
+    /// Call it with each new snapshot of the cluster.
+    pub(crate) fn refresh(&mut self, mesh: &Mesh, nodes: Nodes) {
+        // A hidden node also drops those that only it cannot reach.
+        if mesh.is_hidden() || mesh.is_draining() {
+            return;
+        }
+        let (view, now) = (mesh.view(), self.history.now());
+        self.note_vanished(mesh, |(_, at)| now - *at >= LAST_RECORD_TIME);
+        // A view may be newer than the snapshot, so that the same view is no proof that nothing has changed.
+        let has_changed = |(before, known): &(Arc<View>, Nodes)| {
+            !Arc::ptr_eq(before, &view) || known.len() != nodes.len()
+        };
+        let before = self.seen.take();
+        if let Some((_, before)) = before.as_ref().filter(|seen| has_changed(seen)) {
+            self.note_gone(mesh, before, &nodes);
+            self.note_new(mesh, before, &nodes);
+        }
+        let mut table = self.history.table();
+        self.newcomers.retain(|(id, came)| {
+            let is_waiting = |node: NodeInfo| !table.replace_by(&node, *came);
+            now - *came < START_TIME && nodes.get(*id).is_some_and(is_waiting)
+        });
+        let living = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
+        table.prune(living, now);
+        let digest = table.digest();
+        drop(table);
+        self.digest.send_if_modified(|known| std::mem::replace(known, digest) != digest);
+        // The nodes that this one finds when it joins have not come just now.
+        if before.is_some() || mesh.has_joined() && view.nodes().len() == nodes.len() {
+            self.seen = Some((view, nodes));
+        }
+    }
+
+    fn note_gone(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
+        let (now, mut gone) = (self.history.now(), Vec::new());
+        for node in before.iter().filter(|node| nodes.get(node.id()).is_none()) {
+            let has_left = has_left(mesh, &node);
+            gone.push(Departure::of(&node, has_left));
+            match has_left {
+                true => note(mesh, IncidentKind::Left, &node),
+                false => self.vanished.push((node, now)),
+            }
+        }
+        if !gone.is_empty() {
+            self.history.table().merge(gone, now);
+        }
+    }
+
+    fn note_new(&mut self, mesh: &Mesh, before: &Nodes, nodes: &Nodes) {
+        for node in nodes.iter().filter(|node| before.get(node.id()).is_none()) {
+            self.note_vanished(mesh, |(gone, _)| gone.name() == node.name());
+            note(mesh, IncidentKind::Came, &node);
+            if self.newcomers.len() < MAX_NEWCOMERS
+                && !self.history.table().has(node.name())
+                && before.by_name(node.name()).is_none()
+            {
+                self.newcomers.push((node.id(), self.history.now()));
+            }
+        }
+    }
+
+    /// Notes the nodes that have gone without a word, if it has come now or no longer will.
+    fn note_vanished(&mut self, mesh: &Mesh, is_late: impl Fn(&(NodeInfo, Duration)) -> bool) {
+        self.vanished.retain(|vanished| {
+            let node = &vanished.0;
+            if has_left(mesh, node) {
+                self.history.table().set_left(node.name(), node.id());
+                note(mesh, IncidentKind::Left, node);
+            } else if is_late(vanished) {
+                note(mesh, IncidentKind::Lost, node);
+            } else {
+                return true;
+            }
+            false
+        });
+    }
+
+    /// Takes over the departures of another node that knows others: it may have run while this one did not.
+    fn learn_departures(&mut self, node: Node) {
+        let (own, now) = (short(*self.digest.borrow()), self.history.now());
+        let knows_others = |other: &NodeInfo| {
+            let digest = other.runtime().map_or(0, |runtime| runtime.departures);
+            digest != 0 && digest != own && !other.is_self() && other.path().is_some()
+        };
+        let oldest = |other: &NodeInfo| other.runtime().map(|runtime| runtime.uptime);
+        let others = self.seen.iter().flat_map(|(_, nodes)| nodes.connected());
+        let Some(other) = others.filter(knows_others).max_by_key(oldest) else {
+            self.differ.0 = None;
+            return;
+        };
+        let (since, patience) = &mut self.differ;
+        // A node that knows none has just started, or is about to see the same departure.
+        if now - *since.get_or_insert(now) < if own == 0 { *patience } else { 5 * *patience } {
+            return;
+        }
+        (*since, *patience) = (None, (2 * *patience).min(ASK_AFTER.1));
+        let history = Arc::clone(&self.history);
+        let ask = async move {
+            let client = NodeDiagnosticsClient::new(&node);
+            if let Ok(theirs) = client.cluster_history().to(other.id()).no_wait().await {
+                history.table().merge(theirs.departures, history.now());
+            }
+        };
+        tokio::spawn(ask.boxed());
+    }
+}
+
+/// The part of a digest that fits into a sample. It is 0 only for 0.
+fn short(digest: u64) -> u16 {
+    ((digest >> 48) as u16).max((digest != 0).into())
+}
+
+fn has_left(mesh: &Mesh, node: &NodeInfo) -> bool {
+    let last = mesh.record(&node.id());
+    node.draining() || last.is_some_and(|record| record.status != NodeStatus::Serving)
+}
+
+fn note(mesh: &Mesh, kind: IncidentKind, node: &NodeInfo) {
+    let addr = node.addr().map(|addr| addr.to_string()).unwrap_or_default();
+    mesh.note_incident(kind, node.name(), &addr);
+}
+
+/// Notes what is wrong above the mesh.
+fn note_troubles(node: &Node) {
+    if let Some(error) = storage_error(node) {
+        node.mesh().note_incident(IncidentKind::Storage, "the copy of shared state", &error);
+    }
+    for service in node.local_services() {
+        if let Some(failure) = &service.status().error {
+            node.mesh().note_incident(
+                IncidentKind::ServiceFailed,
+                service.name(),
+                &failure.message,
+            );
+        }
+    }
+}

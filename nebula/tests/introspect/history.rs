@@ -1,0 +1,229 @@
+//! What nodes remember and do for operators, in virtual time.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::diagnostics::{Departure, Incident, IncidentKind, PastFigures};
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode, run};
+use tokio::time::sleep;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+
+#[service(global, max_concurrent = 1, queue = 1)]
+trait Orders {
+    /// Returns the name of the node after some seconds.
+    #[api(timeout = "60s")]
+    async fn place(&self, seconds: u32) -> String;
+}
+
+#[derive(Clone)]
+struct Desk(&'static str);
+
+impl Orders for Desk {
+    async fn place(&self, seconds: u32) -> String {
+        sleep(seconds * SECOND).await;
+        self.0.to_owned()
+    }
+}
+
+async fn start_desk(cluster: &mut Cluster, name: &'static str) -> TestNode {
+    cluster.node(name).serve(Desk(name)).start().await
+}
+
+async fn departure(node: &TestNode, name: &str) -> Option<Departure> {
+    node.cluster_history().await.departures.into_iter().find(|gone| gone.name == name)
+}
+
+fn incidents(node: &TestNode, kind: IncidentKind) -> Vec<Incident> {
+    node.mesh().incidents().into_iter().filter(|incident| incident.kind == kind).collect()
+}
+
+#[test]
+fn node_is_missed_when_it_crashes_and_not_when_it_shuts_down() {
+    run(1, async |mut cluster| {
+        let web = cluster.node("web").start().await;
+        let crashed = start_desk(&mut cluster, "db-1").await;
+        let stopped = start_desk(&mut cluster, "db-2").await;
+        cluster.settle().await;
+        let addr = web.nodes().get(crashed.id()).unwrap().addr();
+        cluster.kill(&crashed);
+        cluster.shutdown(&stopped).await.unwrap();
+        sleep(MINUTE).await;
+
+        let lost = departure(&web, "db-1").await.unwrap();
+        assert!(lost.is_missed() && !lost.has_left && lost.services == ["Orders"], "{lost:?}");
+        assert!(addr.is_some() && lost.addr == addr && (MINUTE / 2..=MINUTE).contains(&lost.ago));
+        let left = departure(&web, "db-2").await.unwrap();
+        assert!(left.has_left && !left.is_missed(), "{left:?}");
+        for (kind, name) in [(IncidentKind::Lost, "db-1"), (IncidentKind::Left, "db-2")] {
+            let subjects = Vec::from_iter(incidents(&web, kind).into_iter().map(|it| it.subject));
+            assert_eq!(subjects, [name]);
+        }
+
+        cluster.restart(&crashed).await;
+        cluster.settle().await;
+        assert_eq!(departure(&web, "db-1").await, None);
+    });
+}
+
+#[test]
+fn lost_node_is_remembered_when_all_that_saw_it_are_restarted_one_by_one() {
+    run(2, async |mut cluster| {
+        let mut nodes = [cluster.node("a").start().await, cluster.node("b").start().await];
+        let db = start_desk(&mut cluster, "db").await;
+        cluster.settle().await;
+        cluster.kill(&db);
+        sleep(MINUTE).await;
+        for node in &mut nodes {
+            cluster.shutdown(node).await.unwrap();
+            *node = cluster.restart_as_new(node).await;
+            sleep(10 * SECOND).await;
+        }
+        let lost = departure(&nodes[1], "db").await.unwrap();
+        assert!(lost.is_missed() && lost.ago > MINUTE, "{lost:?}");
+
+        assert!(nodes[0].forget("db").await && !nodes[0].forget("nobody").await);
+        cluster.kill(&nodes[0]);
+        assert!(!departure(&nodes[1], "db").await.unwrap().is_missed());
+    });
+}
+
+#[test]
+fn lost_node_is_not_missed_when_one_with_another_name_does_its_job() {
+    run(3, async |mut cluster| {
+        let web = cluster.node("web").start().await;
+        let pod = start_desk(&mut cluster, "shop-x7k").await;
+        cluster.settle().await;
+        cluster.kill(&pod);
+        sleep(MINUTE).await;
+        cluster.node("script").start().await;
+        sleep(5 * SECOND).await;
+        assert!(departure(&web, "shop-x7k").await.unwrap().is_missed());
+        start_desk(&mut cluster, "shop-p2m").await;
+        sleep(5 * SECOND).await;
+        let lost = departure(&web, "shop-x7k").await.unwrap();
+        assert_eq!((lost.is_missed(), lost.replaced_by.as_deref()), (false, Some("shop-p2m")));
+    });
+}
+
+#[tokio::test]
+async fn departure_is_remembered_when_the_only_node_that_saw_it_restarts() {
+    let (realm, dir) = (nebula::testing::TestRealm::new(), tempfile::tempdir().unwrap());
+    let start = async || realm.node("web").identity(dir.path().join("key")).start().await.unwrap();
+    let web = start().await;
+    let db = realm.node("db").serve(Desk("db")).start().await.unwrap();
+    // Until it has been seen in a snapshot.
+    while web.mesh().incidents().iter().all(|incident| incident.subject != "db") {
+        sleep(SECOND / 20).await;
+    }
+    db.shutdown().await.unwrap();
+    let stored = async {
+        while !dir.path().join("key.departures").exists() {
+            sleep(SECOND / 20).await;
+        }
+    };
+    tokio::time::timeout(MINUTE, stored).await.unwrap();
+    web.shutdown().await.unwrap();
+
+    let web = start().await;
+    let [gone] = &web.cluster_history().await.departures[..] else { panic!("one departure") };
+    assert_eq!((&*gone.name, gone.id), ("db", db.id()));
+    web.shutdown().await.unwrap();
+}
+
+#[test]
+fn drained_node_ends_its_calls_and_gets_no_more_until_it_is_resumed() {
+    run(4, async |mut cluster| {
+        let web = cluster.node("web").start().await;
+        let first = start_desk(&mut cluster, "db-1").await;
+        start_desk(&mut cluster, "db-2").await;
+        cluster.settle().await;
+        let (orders, id) = (OrdersClient::new(&web), first.id());
+        let caller = orders.clone();
+        let running = tokio::spawn(async move { caller.place(10).to(id).await });
+        sleep(SECOND).await;
+
+        assert_eq!(web.drain(id, 2 * SECOND).await.unwrap(), ["Orders"]);
+        assert_eq!(web.drain(id, MINUTE).await.unwrap(), [""; 0]);
+        assert_eq!(running.await.unwrap().unwrap(), "db-1");
+        for _ in 0..20 {
+            assert_eq!(orders.place(0).await.unwrap(), "db-2");
+        }
+        sleep(3 * SECOND).await;
+        assert!(web.nodes().get(id).unwrap().runtime().unwrap().is_drained);
+
+        assert_eq!(web.resume(id).await.unwrap(), [""; 0]);
+        assert_eq!(orders.place(0).to(id).await.unwrap(), "db-1");
+    });
+}
+
+#[test]
+fn refused_calls_count_for_their_method_and_are_one_incident() {
+    run(5, async |mut cluster| {
+        let (web, db) = (cluster.node("web").start().await, start_desk(&mut cluster, "db").await);
+        cluster.settle().await;
+        let orders = OrdersClient::new(&web);
+        let calls = join_all((0..10).map(|_| orders.place(2).into_future()));
+        let failed = calls.await.iter().filter(|result| result.is_err()).count() as u64;
+        sleep(2 * SECOND).await;
+
+        let report = web.report(db.id()).await.unwrap();
+        let method = report.methods.iter().find(|method| method.method == "place").unwrap();
+        assert!(failed > 0 && method.refused >= failed, "{failed}: {method:?}");
+        assert_eq!(method.failed, method.refused);
+        let [overload] = &incidents(&db, IncidentKind::Overloaded)[..] else { panic!("one") };
+        assert_eq!((&*overload.subject, overload.count), ("Orders.place", method.refused));
+    });
+}
+
+#[test]
+fn figures_tell_when_calls_were_made() {
+    run(6, async |mut cluster| {
+        let (web, db) = (cluster.node("web").start().await, start_desk(&mut cluster, "db").await);
+        sleep(5 * MINUTE).await;
+        for _ in 0..30 {
+            OrdersClient::new(&web).place(1).await.unwrap();
+        }
+        sleep(2 * MINUTE).await;
+        let figures = web.figures(db.id(), 4 * MINUTE).await.unwrap();
+        let step = PastFigures::STEP.as_secs_f32();
+        let calls = |steps: &[PastFigures]| -> f32 {
+            steps.iter().map(|figures| figures.calls_per_second * step).sum()
+        };
+        let last_minute = figures.len() - (60.0 / step) as usize;
+        assert!((25.0..35.0).contains(&calls(&figures)), "{figures:?}");
+        assert!(calls(&figures[last_minute..]) < 2.0, "{figures:?}");
+    });
+}
+
+#[test]
+fn report_is_passed_on_when_only_other_nodes_reach_a_node() {
+    run(7, async |mut cluster| {
+        let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
+        cluster.node("between").start().await;
+        cluster.settle().await;
+        assert_eq!(a.report(b.id()).await.unwrap().through, None);
+        cluster.partition(&[&a], &[&b]);
+        sleep(20 * SECOND).await;
+        assert_eq!(a.report(b.id()).await.unwrap().through.as_deref(), Some("between"));
+    });
+}
+
+#[test]
+fn refusal_ends_some_minutes_after_the_stranger_has_gone() {
+    run(8, async |mut cluster| {
+        let node = cluster.node("a").start().await;
+        let stranger = cluster.node("b").with(|node| node.cookie("the cookie of another cluster"));
+        let stranger = stranger.start().await;
+        sleep(MINUTE).await;
+        cluster.kill(&stranger);
+        let [refused] = &incidents(&node, IncidentKind::Refused)[..] else { panic!("one") };
+        assert!(refused.detail.contains("cookie") && refused.count > 1, "{refused:?}");
+        assert!(!node.mesh().refusals().is_empty());
+        sleep(6 * MINUTE).await;
+        assert!(node.mesh().refusals().is_empty());
+        assert!(incidents(&node, IncidentKind::Refused)[0].last >= 6 * MINUTE);
+    });
+}
