@@ -1,6 +1,7 @@
 //! The agreement of a voter: [`VoterEngine`].
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nebula::Node;
@@ -49,6 +50,8 @@ pub(crate) struct VoterEngine {
     reads: mpsc::Sender<oneshot::Sender<()>>,
     /// What keeps this voter from granting locks, besides missing voters.
     pub(crate) obstacle: watch::Sender<Option<String>>,
+    /// Whether it had a log when the obstacle was found.
+    pub(crate) had_begun: AtomicBool,
     /// Why this voter has stopped voting while its node goes on.
     pub(crate) failure: OnceLock<String>,
     /// The same of the other voters, by their ids.
@@ -94,6 +97,7 @@ impl VoterEngine {
             changing: tokio::sync::Mutex::default(),
             reads,
             obstacle: watch::Sender::default(),
+            had_begun: AtomicBool::new(false),
             failure: OnceLock::new(),
             failures: watch::Sender::default(),
             disk: watch::Sender::default(),
@@ -264,7 +268,9 @@ impl VoterEngine {
 
     pub(crate) fn health(&self) -> VoterHealth {
         let last_entry = self.raft.data_metrics().borrow().last_log;
-        let (role, obstacle) = (self.role.borrow().clone(), self.obstacle.borrow().clone());
+        let has_just_begun = !self.had_begun.load(Ordering::Acquire) && last_entry.is_some();
+        let obstacle = self.obstacle.borrow().clone().filter(|_| !has_just_begun);
+        let role = self.role.borrow().clone();
         VoterHealth {
             leads: matches!(role, Role::Leads(_)) && obstacle.is_none(),
             follows: matches!(role, Role::Follows(_)) && self.hears_leader(),

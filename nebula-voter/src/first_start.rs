@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use nebula::Node;
@@ -78,6 +79,7 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
         if engine.failure.get().is_none() {
             let replace = |old: &mut _| std::mem::replace(old, obstacle.clone()) != obstacle;
             engine.obstacle.send_if_modified(replace);
+            engine.had_begun.store(has_begun, Ordering::Release);
         }
         tokio::select! {
             () = sleep(if has_begun { WATCH_PERIOD } else { START_PERIOD }) => {}

@@ -79,7 +79,10 @@ impl MeshInner {
                 };
                 match reason {
                     AdmissionError::OwnKey(at) if at == inner.me().addr => {}
-                    AdmissionError::Leaving | AdmissionError::GaveUp | AdmissionError::Ending => {
+                    AdmissionError::Leaving
+                    | AdmissionError::GaveUp
+                    | AdmissionError::Ending
+                    | AdmissionError::WantsOtherKey => {
                         tracing::debug!(%addr, %reason, "a peer did not stay");
                     }
                     _ => inner.not_admitted(addr, &reason, is_tool),

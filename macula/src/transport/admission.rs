@@ -27,13 +27,15 @@ const APPLICATION_ERROR: TransportErrorCode = TransportErrorCode::APPLICATION_ER
 const CONNECTION_REFUSED: TransportErrorCode = TransportErrorCode::CONNECTION_REFUSED;
 /// The alert `no_application_protocol` of TLS. All members support the protocol of members.
 const NO_PROTOCOL: u8 = 120;
+/// The alert `bad_certificate`, of a dialler that has expected another key.
+const BAD_CERTIFICATE: u8 = 42;
 /// The label under which both sides derive the value that their proofs are bound to.
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-macula-admission";
 
 /// The reason why a peer was not admitted, or did not admit this node.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum AdmissionError {
-    #[error("the connection failed: {0}")]
+    #[error("the connection failed: {}", without_code(.0))]
     Connection(ConnectionError),
     #[error("it closed the connection during admission: are realm and cookie the same there?")]
     ClosedByPeer,
@@ -43,6 +45,8 @@ pub(crate) enum AdmissionError {
     Ending,
     #[error("it waited too long for this node to prove itself: one of them is overloaded")]
     GaveUp,
+    #[error("it looks for a node with another key, which may have had this address before")]
+    WantsOtherKey,
     #[error("it has no key of its own")]
     NoIdentity,
     #[error(
@@ -63,6 +67,14 @@ pub(crate) enum AdmissionError {
     Wire(#[from] WireError),
     #[error("it took too long to prove itself")]
     TooSlow,
+}
+
+/// The description of a code of QUIC tells less than the reason beside it.
+fn without_code(error: &ConnectionError) -> String {
+    match error {
+        ConnectionError::TransportError(error) if !error.reason.is_empty() => error.reason.clone(),
+        _ => error.to_string(),
+    }
 }
 
 /// An admitted peer: its introduction, and the stream that becomes the lane.
@@ -270,6 +282,11 @@ impl From<ConnectionError> for AdmissionError {
                 if close.error_code == TransportErrorCode::crypto(NO_PROTOCOL) =>
             {
                 Self::NoHiddenNodes
+            }
+            ConnectionError::ConnectionClosed(close)
+                if close.error_code == TransportErrorCode::crypto(BAD_CERTIFICATE) =>
+            {
+                Self::WantsOtherKey
             }
             ConnectionError::LocallyClosed => Self::Ending,
             error => Self::Connection(error),

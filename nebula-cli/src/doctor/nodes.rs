@@ -80,7 +80,7 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     });
     let ended: Vec<_> = ended.collect();
     if !ended.is_empty() {
-        let text = format!("{} ended without a shutdown", some_of(&ended, 4));
+        let text = format!("{} vanished without a shutdown", some_of(&ended, 4));
         let remedy = "if that was no crash, end the program with `node.shutdown().await`";
         findings.push(notice("lost", text, remedy));
     }

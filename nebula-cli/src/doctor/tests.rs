@@ -84,7 +84,7 @@ fn lost_node_is_a_problem_unless_nobody_misses_it() {
             &[lost, "✗ services: `Orders` has no node: c was lost"],
         ),
         (json!({ "machine": "h3", "was_relay": true }), &["✗ lost…with a relay…down or cut off"]),
-        (json!({ "uptime": seconds(1) }), &["! lost: c ended without a shutdown"]),
+        (json!({ "uptime": seconds(1) }), &["! lost: c vanished without a shutdown"]),
         (json!({ "replaced_by": "b" }), &["! lost: c (replaced by b)"]),
         (json!({ "services": ["Orders"], "is_forgotten": true }), &[]),
         (json!({ "services": ["Orders"], "has_left": true }), &[]),
@@ -153,13 +153,14 @@ fn node_is_named_with_its_place_when_it_is_silent_late_or_has_a_namesake() {
 
 #[test]
 fn voter_that_does_not_vote_is_named_with_its_repair() {
-    use VoterState::{Follows, Leads, LostDirectory, Missing, NoLeader, Stopped};
+    use VoterState::{Follows, Leads, LostDirectory, Missing, NoLeader, NoVote, Stopped};
     for (states, free_bytes, expected) in [
         ([Leads, Follows, Follows], 1 << 30, &[][..]),
         ([Leads, Follows, Follows], 9 << 20, &["! voters: the disk of v3 is nearly full"]),
         ([Leads, Follows, Follows], 0, &["✗ voters: the disk of v3 is full"]),
         ([Leads, Follows, LostDirectory], 1 << 30, &["✗…`nebula voters replace v3 v3`"]),
         ([Leads, Follows, Stopped], 0, &["✗ voters: v3 does not vote: no room…restart v3"]),
+        ([NoVote; 3], 1 << 30, &["✗ voters: no lock can be taken…at their first start"]),
         ([NoLeader, Missing, Stopped], 0, &["v2", "v3", "✗…2 of 3 voters are needed…recover"]),
     ] {
         let mut survey = survey(json!({}), Vec::new());

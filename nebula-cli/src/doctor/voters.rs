@@ -15,10 +15,17 @@ pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) ->
     if voters.is_empty() {
         return Vec::new();
     }
+    let none = "no lock can be taken, and singletons and jobs do not run";
+    if !voters.iter().any(|voter| voter.state.has_vote()) {
+        let reason = voters.iter().find_map(|voter| voter.problem.as_deref());
+        let text = format!("{none}: {}", reason.unwrap_or("the voters have not begun"));
+        let remedy =
+            "at their first start, all voters must run, and have the same names in `.among(..)`";
+        return vec![problem("voters", text, remedy)];
+    }
     let mut findings: Vec<_> = voters.iter().filter_map(check_voter).collect();
     let voting = voters.iter().filter(|voter| voter.state.votes()).count();
     let leader = voters.iter().find(|voter| voter.state == VoterState::Leads);
-    let none = "no lock can be taken, and singletons and jobs do not run";
     findings.push(match (VoterRow::lacking_majority(voters), locks) {
         (Some(reason), _) if voting == 0 => problem(
             "voters",

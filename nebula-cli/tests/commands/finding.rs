@@ -49,7 +49,7 @@ async fn contexts_keep_two_clusters_apart_when_they_have_one_realm() {
         assert_eq!(file.permissions().mode() & 0o777, 0o600);
     }
     assert_says(&run(&["context", "remove", "production"]).await, 0, "");
-    assert_says(&run(&["nodes", "--wait", "1"]).await, 3, "no node");
+    assert_says(&run(&["nodes", "--wait", "1"]).await, 3, "`default`");
 }
 
 #[tokio::test(flavor = "multi_thread")]

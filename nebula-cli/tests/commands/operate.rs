@@ -34,6 +34,7 @@ async fn voters_are_added_and_removed() {
     assert_says(&run(&cluster, &["voters", "--table"]).await, 0, "`nebula voters add db-3`");
     let added = run(&cluster, &["voters", "add", "db-2", "db-3", "--table"]).await;
     assert!(added.status.success() && !text(&added.stdout).contains("no vote"), "{added:?}");
+    assert!(!text(&added.stdout).contains("grants no locks"), "{added:?}");
     assert_says(&run(&cluster, &["voters", "remove", "db-9"]).await, 4, "is not among the voters");
     assert_says(&run(&cluster, &["voters", "recover"]).await, 2, "All locks are free afterwards");
     let removed = run(&cluster, &["voters", "remove", "db-2", "db-3", "--table"]).await;

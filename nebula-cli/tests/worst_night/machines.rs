@@ -152,7 +152,7 @@ impl Machines {
             if began.elapsed() > limit {
                 for label in self.processes.keys() {
                     let log = self.log(label);
-                    let last = Vec::from_iter(log.lines().rev().take(12));
+                    let last = Vec::from_iter(log.lines().rev().take(6));
                     last.iter().rev().for_each(|line| println!("{label}: {line}"));
                 }
                 panic!("{case}: on {machine}, `doctor` ends with {status} and says:\n{said}");

@@ -68,7 +68,7 @@ pub(crate) async fn run(name: String) -> nebula::Result<()> {
             if jobs.contains("calls") {
                 let _ = UsersClient::new(&node).find().await;
                 // The voters have something to write.
-                if let Ok(Some(lock)) = node.lock(format!("{:x<200}", "mail")).try_now().await {
+                if let Ok(Some(lock)) = node.lock(format!("{:x<120}", "mail")).try_now().await {
                     lock.release().await;
                 }
             }

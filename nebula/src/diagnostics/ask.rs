@@ -30,6 +30,7 @@ pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallEr
     }
     let client = NodeDiagnosticsClient::new(node);
     let error = match client.report().to(of).no_wait().await {
+        Err(error @ CallError::Deadline(_)) => error,
         Err(error) if !node.mesh().peer(&of).connected => error,
         answer => return answer,
     };

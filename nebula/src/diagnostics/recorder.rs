@@ -90,7 +90,7 @@ impl HistoryRecorder {
             return;
         }
         let (view, now) = (mesh.view(), self.history.now());
-        self.note_vanished(mesh, |(_, at)| now - *at >= LAST_RECORD_TIME);
+        self.note_vanished(mesh, |(_, at)| now.saturating_sub(*at) >= LAST_RECORD_TIME);
         // A view may be newer than the snapshot, so that the same view is no proof that nothing has changed.
         let has_changed = |(before, known): &(Arc<View>, Nodes)| {
             !Arc::ptr_eq(before, &view) || known.len() != nodes.len()
@@ -103,7 +103,7 @@ impl HistoryRecorder {
         let mut table = self.history.table();
         self.newcomers.retain(|(id, came)| {
             let is_waiting = |node: NodeInfo| !table.replace_by(&node, *came);
-            now - *came < START_TIME && nodes.get(*id).is_some_and(is_waiting)
+            now.saturating_sub(*came) < START_TIME && nodes.get(*id).is_some_and(is_waiting)
         });
         let living = view.nodes().iter().filter_map(|node| Some(&*node.record.as_ref()?.name));
         table.prune(living, now);
