@@ -29,7 +29,7 @@ ENV VOTES=/var/lib/shop/votes
 # `nebula` finds the node of its container by the first two.
 ENV NODE__REALM=shop NODE__LISTEN=[::]:9443 NODE__LOCAL_DISCOVERY=false
 # `/live`, `/ready` and `/metrics`, without authentication.
-# `[::]` is IPv6 and IPv4. On a kernel without IPv6, set `NODE__LISTEN=0.0.0.0:9443` and `PROBES=0.0.0.0:8081`.
+# `[::]` is IPv6 and IPv4.
 ENV PROBES=[::]:8081
 EXPOSE 9443/udp 8081
 CMD ["server"]

@@ -65,7 +65,7 @@ spec:
           env:
             - name: NODE__REALM
               value: shop
-            # `[::]` is IPv6 and IPv4; on a kernel without IPv6, write `0.0.0.0` in both.
+            # `[::]` is IPv6 and IPv4.
             - name: NODE__LISTEN
               value: "[::]:9443"
             - name: PROBES

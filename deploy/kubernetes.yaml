@@ -73,8 +73,7 @@ spec:
           env:
             - name: NODE__REALM
               value: shop
-            # `[::]` is IPv6 and IPv4; on a kernel without IPv6, write `0.0.0.0` in both. The node advertises the
-            # address from which it reaches its seeds, which is that of its pod.
+            # `[::]` is IPv6 and IPv4. The node advertises the address from which it reaches its seeds: that of its pod.
             - name: NODE__LISTEN
               value: "[::]:9443"
             - name: PROBES

@@ -170,7 +170,8 @@ fn break_voters(all: &mut Machines, votes: &[String; 3]) {
 /// Most of these are problems for a minute after they have ended, so that all of them are there at once.
 fn set_up_wrongly(all: &mut Machines) {
     let (runtime, seed) = ("MACULA_RUNTIME_DIR", "MACULA_SEEDS");
-    let key = all.path("till-1.key");
+    let key = all.path("twin.key");
+    sh(&format!("cp {} {key}", all.path("till-1.key")));
     all.start_node("r2", "twin", &[("NODE__IDENTITY", &key)]);
     let same = "✗ keys…has the same key as…→…a key of its own";
     all.expect_problem("two nodes with one key", "r", &[same]);
