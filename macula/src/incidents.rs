@@ -164,8 +164,10 @@ impl IncidentLog {
             known.kind == kind && known.subject == subject && is_same_reason && is_recent
         };
         let known = self.0.iter().rposition(goes_on).and_then(|at| self.0.remove(at));
+        if known.is_none() && !self.make_room(kind, now) {
+            return;
+        }
         let mut incident = known.unwrap_or_else(|| {
-            self.make_room(kind);
             let (subject, detail) = (subject.to_owned(), String::new());
             LoggedIncident { kind, subject, detail, first: now, last: now, count: 0 }
         });
@@ -174,13 +176,20 @@ impl IncidentLog {
         self.0.push_back(incident);
     }
 
-    fn make_room(&mut self, kind: IncidentKind) {
+    /// Returns whether there is room. Overloads that go on stay, or none of many would be seen to last.
+    fn make_room(&mut self, kind: IncidentKind, now: Instant) -> bool {
         let most = if kind.is_about_members() { KEPT_OF_MEMBERS } else { KEPT };
         if self.0.iter().filter(|known| known.kind == kind).count() >= most
             && let Some(oldest) = self.0.iter().position(|known| known.kind == kind)
         {
+            let goes_on =
+                now.saturating_duration_since(self.0[oldest].last) <= Duration::from_secs(2);
+            if kind == IncidentKind::Overloaded && goes_on {
+                return false;
+            }
             self.0.remove(oldest);
         }
+        true
     }
 
     /// The incidents of the last day, the newest first.
@@ -228,6 +237,16 @@ mod tests {
         let read = log.read(now);
         assert_eq!((read.len(), &*read[0].subject, read[KEPT].kind), (KEPT + 1, "9999", Lost));
         assert_eq!(read[0].detail.len(), MAX_TEXT);
+    }
+
+    #[test]
+    fn overloads_are_seen_to_last_when_there_are_more_than_are_kept() {
+        let (mut log, start) = (IncidentLog::default(), Instant::now());
+        for (second, method) in (0..10).flat_map(|second| (0..100).map(move |at| (second, at))) {
+            log.note((Overloaded, &method.to_string(), ""), 1, start + SECOND * second);
+        }
+        let read = log.read(start + SECOND * 9);
+        assert!(read.len() == KEPT && read.iter().all(|it| it.first == SECOND * 9), "{read:?}");
     }
 
     #[test]

@@ -11,10 +11,10 @@ use tokio::time::timeout;
 use crate::cli::Cli;
 use crate::connect::connect;
 use crate::events::event_rows;
+use crate::locate::Target;
+use crate::locate::context::Contexts;
 use crate::rows::{others, served_rows, voter_rows};
 use crate::survey::{ask_all, reports};
-use crate::target::Target;
-use crate::target::context::Contexts;
 use crate::{CommandError, CommandResult, output};
 
 /// The variable with which the script of a shell asks for completions.

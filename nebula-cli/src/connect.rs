@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::CommandError;
 use crate::cli::NodeOptions;
+use crate::locate::Target;
 use crate::rows::others;
-use crate::target::Target;
 use crate::words::some_of;
 
 /// The time for the services of all nodes to come, after the first one has answered.

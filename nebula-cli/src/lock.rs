@@ -13,7 +13,7 @@ use self::signals::{Signal, Signals};
 use crate::cli;
 use crate::{CommandError, CommandResult};
 
-/// The time that the command has to end when the lock is lost. Another node gets the lock a second after that.
+/// The time that the command has to end when the lock is lost. Another node gets the lock a second after the loss.
 const STOP_TIME: Duration = Duration::from_millis(500);
 
 /// The name under which `nebula leaders` shows the holder.
@@ -148,27 +148,37 @@ mod signals {
     }
 
     #[cfg(unix)]
-    pub(super) struct Signals([tokio::signal::unix::Signal; 3]);
+    pub(super) struct Signals(
+        [tokio::signal::unix::Signal; 2],
+        Option<tokio::signal::unix::Signal>,
+    );
 
     #[cfg(unix)]
     impl Signals {
         pub(super) fn watch() -> io::Result<Self> {
             use tokio::signal::unix::{SignalKind as Kind, signal};
-            Ok(Self([
-                signal(Kind::interrupt())?,
-                signal(Kind::terminate())?,
-                signal(Kind::hangup())?,
-            ]))
+            let hangup = (!ignores_hangup()).then(|| signal(Kind::hangup())).transpose()?;
+            Ok(Self([signal(Kind::interrupt())?, signal(Kind::terminate())?], hangup))
         }
 
         pub(super) async fn next(&mut self) -> Signal {
-            let [interrupt, terminate, hangup] = &mut self.0;
+            let Self([interrupt, terminate], hangup) = self;
             tokio::select! {
                 _ = interrupt.recv() => Signal::Interrupt,
                 _ = terminate.recv() => Signal::Terminate,
-                _ = hangup.recv() => Signal::Terminate,
+                Some(()) = async { hangup.as_mut()?.recv().await } => Signal::Terminate,
             }
         }
+    }
+
+    /// Whether it runs under `nohup`. Only Linux tells it without `unsafe`.
+    #[cfg(unix)]
+    fn ignores_hangup() -> bool {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        ignored
+            .and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok())
+            .is_some_and(|mask| mask & 1 == 1)
     }
 
     #[cfg(not(unix))]

@@ -12,6 +12,7 @@ mod doctor;
 mod drain;
 mod events;
 mod inspect;
+mod locate;
 mod lock;
 mod output;
 mod own_host;
@@ -21,7 +22,6 @@ mod screen;
 mod serve;
 mod survey;
 mod table;
-mod target;
 mod top;
 mod voters;
 mod why;
@@ -34,8 +34,8 @@ use nebula::Node;
 
 use self::cli::{Cli, Command, CookieCommand};
 use self::connect::connect;
+use self::locate::Target;
 use self::output::Output;
-use self::target::Target;
 
 /// Why a command has no result.
 pub(crate) enum CommandError {
@@ -90,7 +90,8 @@ fn main() -> ExitCode {
         Err(error) => error,
     };
     if let Some(text) = error.text() {
-        eprintln!("nebula: {}", output::escaped(text));
+        // A part of it may come from another node, and must not look like a line of its own.
+        eprintln!("nebula: {}", output::escaped(text).replace('\n', "\n  "));
     }
     ExitCode::from(error.status())
 }
@@ -102,7 +103,7 @@ async fn run(cli: &Cli) -> CommandResult {
         Command::Cookie { command: CookieCommand::New } => return new_cookie(),
         Command::Completions { shell } => return complete::print_script(*shell),
         Command::Context { command } => {
-            return target::context::run(command.as_ref(), &cli.cluster, output);
+            return locate::context::run(command.as_ref(), &cli.cluster, output);
         }
         Command::Doctor => return doctor::doctor(&cli.cluster, output).await,
         Command::Relay(relay) => return serve::relay(&cli.cluster, relay).await,

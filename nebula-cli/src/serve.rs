@@ -13,10 +13,10 @@ use tracing_subscriber::EnvFilter;
 use crate::cli::{self, ClusterOptions, MethodName};
 use crate::connect::{address_for_cluster, join};
 use crate::events::is_published;
+use crate::locate::Target;
 use crate::output::escaped;
 use crate::own_host::check_host;
 use crate::rows::others;
-use crate::target::Target;
 use crate::why::unknown_method;
 use crate::{CommandError, CommandResult};
 

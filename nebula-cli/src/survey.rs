@@ -9,6 +9,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use nebula::diagnostics::{ClusterHistory, Departure, NodeReport};
 use nebula::lock::HeldLock;
 use nebula::{Node, NodeId, NodeInfo};
+use nebula_voter::VoterState;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -47,6 +48,8 @@ pub(crate) struct Survey {
     /// Also those that are gone.
     pub(crate) nodes: Vec<NodeRow>,
     pub(crate) departures: Vec<Departure>,
+    /// Whether any node has told the departures.
+    pub(crate) knows_departures: bool,
     /// One of each living node that was there at the beginning.
     pub(crate) answers: Vec<NodeAnswer>,
     pub(crate) services: Vec<ServiceRow>,
@@ -58,7 +61,7 @@ pub(crate) struct Survey {
     pub(crate) topologies: usize,
 }
 
-/// Whether a node that does not answer gets a second chance.
+/// Whether a node or voter that does not answer gets a second chance.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum Patience {
     AskOnce,
@@ -77,7 +80,19 @@ impl Survey {
             }
             answers
         };
-        let (mut answers, (voters, locks)) = tokio::join!(ask_nodes, ask_voters(node));
+        let ask_voters = async {
+            let (voters, locks) = ask_voters(node).await;
+            let is_silent = |voter: &VoterRow| {
+                voter.state == VoterState::Silent && node.nodes().by_name(&voter.name).is_some()
+            };
+            let has_no_leader = locks.is_err() && VoterRow::lacking_majority(&voters).is_none();
+            match patience == Patience::AskTwice && (has_no_leader || voters.iter().any(is_silent))
+            {
+                true => ask_voters(node).await,
+                false => (voters, locks),
+            }
+        };
+        let (mut answers, (voters, locks)) = tokio::join!(ask_nodes, ask_voters);
         let history = node.cluster_history().await;
         answers.retain(|answer| node.nodes().get(answer.id).is_some());
         let view = node.mesh().view();
@@ -100,6 +115,7 @@ impl Survey {
             services: service_rows(served, &reports, &history.departures),
             incidents: incident_rows(&reports, &history),
             voters: or_lost_voters(voters, &history.departures),
+            knows_departures: history.witnesses > 0,
             departures: history.departures,
             locks: Ok(Vec::new()),
             topologies: 0,
@@ -175,8 +191,8 @@ pub(crate) fn follow_departures(node: &Node) -> watch::Receiver<Vec<Departure>> 
         let mut changes = node.mesh().watch_view();
         while !sender.is_closed() {
             let history = node.cluster_history().await;
-            // Without any node, what was known is better than nothing.
-            if !others(&node).is_empty() {
+            // Without an answer, what was known is better than nothing.
+            if history.witnesses > 0 {
                 sender.send_replace(history.departures);
             }
             let _ = timeout(DEPARTURES_PERIOD, changes.changed()).await;

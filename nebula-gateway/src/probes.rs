@@ -13,7 +13,7 @@ use crate::server::ServerState;
 /// | path | 200 if | else |
 /// |---|---|---|
 /// | `/live` | no service of the node has failed for good | 503: restart the process |
-/// | `/ready` | the node has joined, does not shut down, and all its services accept calls | 503: wait |
+/// | `/ready` | the node has joined, is neither drained nor shuts down, and all its services accept calls | 503: wait |
 ///
 /// Under [`serve`](crate::serve), `/ready` also fails as soon as the server is told to stop.
 ///
@@ -54,6 +54,8 @@ async fn ready(
         reasons.push("the node is shutting down".to_owned());
     } else if server.is_some_and(|server| server.is_stopping()) {
         reasons.push("the server is stopping".to_owned());
+    } else if node.is_drained() {
+        reasons.push("an operator has drained the node".to_owned());
     } else if !node.mesh().has_joined() {
         reasons.push("the node has not joined its cluster yet".to_owned());
     }

@@ -291,6 +291,10 @@ async fn probes_tell_whether_the_node_takes_calls() {
     assert_eq!((status("/live").await, status("/ready").await), (200, 503));
     node.service("Users").unwrap().activate("a test").await.unwrap();
     assert_eq!(status("/ready").await, 200);
+    node.drain(node.id(), std::time::Duration::ZERO).await.unwrap();
+    assert_eq!((status("/live").await, status("/ready").await), (200, 503));
+    node.resume(node.id()).await.unwrap();
+    assert_eq!(status("/ready").await, 200);
     node.shutdown().await.unwrap();
     assert_eq!(status("/ready").await, 503);
 }

@@ -12,7 +12,7 @@ use crate::directory::listed_voters;
 use crate::exchange::{
     ChangeRefused, REFUSAL_TIME, SERVICE, VoterChange, VoterExchangeClient, VoterInfo,
 };
-use crate::status::{ListedVoter, VoterStatus, best_informed, summarize};
+use crate::status::{ListedVoter, VoterState, VoterStatus, best_informed, summarize};
 use crate::voter::check_names;
 
 /// The pause before the voters are asked again.
@@ -95,6 +95,14 @@ impl Voters {
     /// [`VoterError::Unconfirmed`] if the answer is lost.
     pub async fn recover(&self) -> Result<Vec<String>, VoterError> {
         let listed = self.ask_all().await;
+        let mut status = summarize(&listed).into_iter();
+        if let Some(leader) = status.find(|voter| voter.state == VoterState::Leads) {
+            let reason = format!(
+                "{} leads, so that voters can be removed or replaced as usual",
+                leader.name
+            );
+            return Err(VoterError::NotChanged(reason));
+        }
         let voters = best_informed(&listed).map(|info| info.voters.clone()).unwrap_or_default();
         let works = |info: &&VoterInfo| {
             let has_stopped = info.health.as_ref().is_some_and(|health| health.has_stopped);
@@ -104,8 +112,8 @@ impl Voters {
         let longest = left.iter().filter_map(|info| Some((info.last_entry()?, info.id))).max();
         let places = listed_voters(&self.node);
         let Some(place) = longest.and_then(|(_, id)| places.get(&id)) else {
-            let reason = "no voter is left that could go on: stop all voters, delete their directories, \
-                          and start them as for the first time";
+            let reason = "no voter that could go on has answered: it needs its directory, room on its disk, and a later \
+                          release than 88b674cd";
             return Err(VoterError::NotChanged(reason.to_owned()));
         };
         let kept: BTreeSet<_> = left.iter().map(|info| info.id).collect();

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use super::record::{NodeRecord, NodeStatus};
 use crate::identity::NodeId;
-use crate::sorted::SortedMap;
 
 /// A snapshot of the cluster as one node knows it: the live members and their records.
 ///
@@ -16,7 +15,7 @@ use crate::sorted::SortedMap;
 pub struct View {
     nodes: Vec<NodeView>,
     /// The providers of each method. A list is shared until a record of one of its nodes changes.
-    providers: SortedMap<u64, Arc<[Provider]>>,
+    providers: BTreeMap<u64, Arc<[Provider]>>,
     /// The number of live nodes whose records have not arrived.
     lacking: usize,
 }
@@ -48,7 +47,7 @@ impl View {
     /// Returns a new view with these changes. It copies the list of nodes, and the lists of those
     /// methods that the changed nodes serve or served. All other lists are shared.
     pub fn after(&self, changes: Changes) -> Self {
-        let mut touched: SortedMap<u64, Vec<Provider>> = SortedMap::new();
+        let mut touched: BTreeMap<u64, Vec<Provider>> = BTreeMap::new();
         for (id, after) in &changes {
             let before = self.node(id);
             let record = |node: &NodeView| node.record.clone();

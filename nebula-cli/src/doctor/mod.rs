@@ -17,10 +17,10 @@ use serde_json::json;
 
 use crate::cli::ClusterOptions;
 use crate::connect::connect;
+use crate::locate::Target;
 use crate::output::{self, Output, cut};
 use crate::rows::{NodeRow, wait_for_figures};
 use crate::survey::{Patience, Survey};
-use crate::target::Target;
 use crate::words::{count_of, some_of};
 use crate::{CommandError, CommandResult};
 

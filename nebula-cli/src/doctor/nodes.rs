@@ -34,10 +34,8 @@ pub(super) fn check_answers(survey: &Survey) -> Vec<Finding> {
         }
     }
     let mut findings = Vec::from_iter(silent.into_iter().map(|(host, (names, error))| {
-        let remedy = match error.contains("release") {
-            true => "upgrade it: nodes of the first release do not answer tools",
-            false => "look at that machine: the process may stand still, or the machine may be down or cut off",
-        };
+        let remedy = "look at that machine: the process may stand still, or the machine may be down or cut off. Nodes \
+                      of the release ec25fa9 never answer tools";
         problem("reach", format!("no answer from {} on {host}: {error}", some_of(&names, 8)), remedy)
     }));
     if !behind_nat.is_empty() {
@@ -51,6 +49,13 @@ pub(super) fn check_answers(survey: &Survey) -> Vec<Finding> {
         let text = format!("other nodes reach {}, and this tool does not", some_of(&passed_on, 8));
         let remedy = "to call them from here, open their UDP ports or run a relay";
         findings.push(notice("reach", text, remedy));
+    }
+    if survey.answers.is_empty() {
+        findings.push(problem(
+            "reach",
+            "no node answers",
+            "see whether they run, and whether this machine is cut off",
+        ));
     }
     if findings.is_empty() {
         let slowest = survey.answers.iter().map(|answer| answer.took).max().unwrap_or_default();
@@ -84,7 +89,10 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
         let remedy = "if that was no crash, end the program with `node.shutdown().await`";
         findings.push(notice("lost", text, remedy));
     }
-    if findings.is_empty() {
+    if !survey.knows_departures {
+        let remedy = "try again, or upgrade: nodes of the release 88b674cd do not remember it";
+        findings.push(notice("lost", "no node has told whether others are lost", remedy));
+    } else if findings.is_empty() {
         findings.push(fine("lost", "no node is missed"));
     }
     let drained = living.filter(|node| node.state == NodeState::Drained);

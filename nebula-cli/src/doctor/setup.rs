@@ -40,7 +40,14 @@ pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
 pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
     let figures = survey.nodes.iter().filter_map(|node| node.figures.as_ref());
     let versions = Vec::from_iter(BTreeSet::from_iter(figures.map(|figures| &figures.version)));
+    let reports = reports(&survey.answers);
+    let old = reports.iter().filter(|(_, report)| report.incidents.is_none());
+    let old = Vec::from_iter(old.map(|(name, _)| name));
     vec![match versions.len() {
+        // It has the same number as the next one.
+        0 | 1 if !old.is_empty() => {
+            fine("versions", format!("the release 88b674cd runs on {}", some_of(&old, 8)))
+        }
         0 | 1 => fine("versions", "all nodes run the same release of nebula"),
         // They work together, for example during an upgrade.
         _ => fine("versions", format!("the nodes run several releases: {}", some_of(&versions, 8))),

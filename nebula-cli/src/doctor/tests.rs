@@ -12,7 +12,7 @@ use crate::survey::samples::{answer, departure, incident, seconds};
 /// The nodes `a` on `h1` and `b` on `h2`, of which `a` serves `Users` and has these fields in its report.
 fn survey(fields: Value, departures: Vec<Departure>) -> Survey {
     let mut history = ClusterHistory::default();
-    history.departures = departures;
+    (history.departures, history.witnesses) = (departures, 1);
     let mut nodes = vec![NodeRow::sample("a", 1), NodeRow::sample("b", 2)];
     nodes[0].id = answer("a", json!({})).id.to_string();
     nodes.extend(history.departures.iter().map(NodeRow::gone));
@@ -52,6 +52,7 @@ fn warning_is_a_problem_while_it_lasts_and_ends_after_some_minutes() {
         ("no_relay", (30, 1), Some("✗ relays")),
         ("same_key", (5, 5), Some("✗ keys…key of its own")),
         ("overloaded", (10, 1), Some("✗ overload…max_concurrent")),
+        ("overloaded", (50, 1), Some("! overload")),
         ("overloaded", (1, 1), Some("! overload")),
         ("overloaded", (90, 60), Some("! overload…1 min ago")),
         ("held_thread", (60, 0), Some("! handlers")),
@@ -63,6 +64,12 @@ fn warning_is_a_problem_while_it_lasts_and_ends_after_some_minutes() {
         let survey = survey(json!({ "incidents": [incident(kind, "X", times)] }), Vec::new());
         assert_found(&survey, expected.as_slice());
     }
+}
+
+#[test]
+fn cluster_is_not_called_well_when_nobody_answers() {
+    let nothing = Survey::of(vec![], vec![], vec![], ClusterHistory::default(), vec![]);
+    assert_found(&nothing, &["✗ reach: no node answers", "! lost: no node has told"]);
 }
 
 #[test]

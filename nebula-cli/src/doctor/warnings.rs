@@ -94,8 +94,11 @@ fn judge(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
     let is_excused = match incident.kind {
         // A burst is what the limits are for.
-        IncidentKind::Overloaded => first < last + 2,
-        // That node is reported if it is missed.
+        IncidentKind::Overloaded => {
+            let lasted = first.saturating_sub(last);
+            lasted < 2 || incident.count < lasted / 4
+        }
+        // That node is listed as lost or left.
         IncidentKind::NoSeed => survey.departures.iter().any(|gone| {
             !gone.is_forgotten && gone.addr.is_some_and(|addr| addr.to_string() == incident.subject)
         }),

@@ -213,7 +213,7 @@ fn without_node(name: &str, known: &Evidence<'_>) -> Option<ServiceRow> {
     };
     let has_settled = known.instances.iter().all(|(_, instance)| instance.since >= MOVE_TIME);
     let is_missed = !known.callers.is_empty()
-        || gone.iter().any(|gone| !gone.has_left)
+        || gone.first().is_some_and(|last| !last.has_left)
         || has_settled && known.instances.iter().any(should_run);
     (!reasons.is_empty()).then(|| ServiceRow {
         service: name.to_owned(),

@@ -5,6 +5,18 @@ use nebula_voter::Voter;
 use crate::common::{Store, TestCluster};
 use crate::{assert_says, output, run, text};
 
+/// Repeats a command until the node from which the tool learns has heard of a change.
+async fn expect_soon(cluster: &TestCluster, args: &[&str], status: i32, expected: &str) {
+    for _ in 0..50 {
+        let ran = run(cluster, args).await;
+        if ran.status.code() == Some(status) && text(&ran.stdout).contains(expected) {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    }
+    assert_says(&run(cluster, args).await, status, expected);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_asks_for_force_only_when_a_service_has_no_other_node() {
     let cluster = TestCluster::start(&format!("cli-drain-{}", std::process::id())).await;
@@ -12,12 +24,13 @@ async fn drain_asks_for_force_only_when_a_service_has_no_other_node() {
     assert_says(&run(&cluster, &["drain", "db"]).await, 4, "but these: db-1");
     let other = cluster.join("db-2@h2").await;
     other.serve(Store).await.unwrap();
-    assert_says(&run(&cluster, &["drain", "db-1", "--table"]).await, 0, "db-1 is drained");
-    assert_says(&run(&cluster, &["why", "Users.find"]).await, 0, r#""can_be_asked":["db-2@h2"]"#);
+    expect_soon(&cluster, &["drain", "db-1", "--table"], 0, "db-1 is drained").await;
+    assert!(cluster.node.is_drained());
+    expect_soon(&cluster, &["why", "Users.find"], 0, r#""can_be_asked":["db-2@h2"]"#).await;
     assert_says(&run(&cluster, &["drain", "db-2", "--force"]).await, 0, r#""state":"drained""#);
-    assert_eq!(run(&cluster, &["why", "Users.find"]).await.status.code(), Some(4));
+    expect_soon(&cluster, &["why", "Users.find"], 4, "").await;
     assert_says(&run(&cluster, &["resume", "db-1"]).await, 0, r#""state":"up""#);
-    assert_says(&run(&cluster, &["call", "Users.find", "2"]).await, 0, "null");
+    expect_soon(&cluster, &["call", "Users.find", "2"], 0, "null").await;
     assert_says(&run(&cluster, &["history", "db-1", "--table"]).await, 0, "db-1 was resumed");
 }
 
@@ -31,14 +44,17 @@ async fn voters_are_added_and_removed() {
         Voter::in_memory().among(["db-1", "db-2", "db-3"]).start_on(&node).await.unwrap();
         nodes.push(node);
     }
-    assert_says(&run(&cluster, &["voters", "--table"]).await, 0, "`nebula voters add db-3`");
+    for advice in ["`nebula voters add db-2`", "`nebula voters add db-3`"] {
+        expect_soon(&cluster, &["voters", "--table"], 0, advice).await;
+    }
     let added = run(&cluster, &["voters", "add", "db-2", "db-3", "--table"]).await;
     assert!(added.status.success() && !text(&added.stdout).contains("no vote"), "{added:?}");
     assert!(!text(&added.stdout).contains("grants no locks"), "{added:?}");
     assert_says(&run(&cluster, &["voters", "remove", "db-9"]).await, 4, "is not among the voters");
     assert_says(&run(&cluster, &["voters", "recover"]).await, 2, "All locks are free afterwards");
     let removed = run(&cluster, &["voters", "remove", "db-2", "db-3", "--table"]).await;
-    assert_says(&removed, 0, "db-3   no vote");
+    assert_says(&removed, 0, "db-1");
+    expect_soon(&cluster, &["voters", "--table"], 0, "db-3   no vote").await;
     cluster.node.lock("mail").await.unwrap().release().await;
 }
 

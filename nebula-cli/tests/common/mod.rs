@@ -8,6 +8,8 @@ use nebula_voter::{RunningVoter, Voter};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
+const COOKIE: &str = "the cookie of the tests of the tool";
+
 /// A name that would change a terminal.
 pub(crate) const FOR_TERMINALS: &str = "Ada\u{1b}[2J\u{202e}";
 
@@ -68,7 +70,7 @@ pub(crate) struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts a node called `db-1` that serves `Users` and holds the lock `mail`.
+    /// Starts a node called `db-1` that serves `Users` and is the only voter.
     pub(crate) async fn start(realm: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let node = builder(&dir, "db-1", realm).tag("db").serve(Store).start().await.unwrap();
@@ -90,11 +92,17 @@ impl TestCluster {
     pub(crate) fn nebula(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_nebula"));
         command.env("MACULA_RUNTIME_DIR", self.dir.path().join("run"));
+        // A context in use would name a real cluster.
+        command.env("MACULA_CONFIG_DIR", self.dir.path()).env("MACULA_COOKIE", COOKIE);
         command.env_remove("MACULA_SEEDS").env_remove("NEBULA_REALM").env_remove("NEBULA_CONTEXT");
         command
     }
 }
 
 fn builder(dir: &TempDir, name: &str, realm: &str) -> NodeBuilder {
-    Node::builder(name).realm(realm).runtime_dir(dir.path().join("run"))
+    Node::builder(name)
+        .realm(realm)
+        .cookie(COOKIE)
+        .seeds_from_env(false)
+        .runtime_dir(dir.path().join("run"))
 }

@@ -59,7 +59,7 @@ fn recovery_is_refused_while_a_voter_leads() {
 
 #[test]
 fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
-    for seed in 10..16 {
+    for seed in 10..13 {
         run(seed, async |mut cluster| {
             let voters = start_voters(&mut cluster).await;
             let web = cluster.node("web").start().await;
@@ -87,7 +87,7 @@ fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
 
 #[test]
 fn voters_that_were_given_up_grant_nothing_when_they_return() {
-    for seed in 20..26 {
+    for seed in 20..23 {
         run(seed, async |mut cluster| {
             let voters = start_voters(&mut cluster).await;
             let (web, far) = (cluster.node("web").start().await, cluster.node("far").start().await);

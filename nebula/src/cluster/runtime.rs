@@ -65,7 +65,7 @@ pub struct Runtime {
     /// Whether an operator has [taken the node out of use](crate::Node::drain).
     pub is_drained: bool,
     /// Nodes that know the same departures have the same number. 0 if it knows none.
-    pub(crate) departures: u16,
+    pub(crate) departures_digest: u16,
 }
 
 /// The fields in order, the permille and the uptime in milliseconds. Each integer is a postcard
@@ -111,7 +111,7 @@ impl Runtime {
             micros(self.latency_p99),
         );
         // Writing integers and strings into a vector cannot fail.
-        let operator: OperatorWire = (self.is_drained, self.departures);
+        let operator: OperatorWire = (self.is_drained, self.departures_digest);
         let fields = (wire, tail, calls, operator);
         let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
         // One byte is for the length.
@@ -159,7 +159,7 @@ impl Runtime {
             latency_p99: micros(p99),
             machine: if is_sane { machine } else { "" }.into(),
             is_drained,
-            departures,
+            departures_digest: departures,
         })
     }
 }
@@ -196,7 +196,7 @@ pub(crate) mod tests {
             latency_p99: micros(calls.3),
             machine: "m1".into(),
             is_drained: s.4 % 2 == 0,
-            departures: s.8,
+            departures_digest: s.8,
         })
     }
 
@@ -209,9 +209,9 @@ pub(crate) mod tests {
             let newer = [&bytes[..], &[7]].concat();
             prop_assert_eq!(Runtime::decode(&newer), Some(runtime.clone()));
             // The samples of older versions end with the latencies, with the version, or with the uptime.
-            let last = (runtime.is_drained, runtime.departures, &runtime.machine);
+            let last = (runtime.is_drained, runtime.departures_digest, &runtime.machine);
             let bytes = &bytes[..bytes.len() - postcard::to_allocvec(&last).unwrap().len()];
-            let runtime = Runtime { machine: "".into(), is_drained: false, departures: 0, ..runtime };
+            let runtime = Runtime { machine: "".into(), is_drained: false, departures_digest: 0, ..runtime };
             prop_assert_eq!(Runtime::decode(bytes), Some(runtime.clone()));
             let micros = |time: Duration| time.as_micros() as u32;
             let times = (micros(runtime.latency_p50), micros(runtime.latency_p99));
@@ -265,7 +265,7 @@ pub(crate) mod tests {
             latency_p99: Duration::MAX,
             machine: "é".repeat(100).into(),
             is_drained: true,
-            departures: u16::MAX,
+            departures_digest: u16::MAX,
         };
         assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20 + 4 + 3);
         assert!(largest.encode().len() <= MAX_BYTES);

@@ -21,6 +21,8 @@ const MAX_BYTES: usize = 1 << 20;
 const MAX_BYTES_OF_ONE: usize = 65 << 10;
 /// Nodes notice the same departure within this time.
 const SAME_TIME: Duration = Duration::from_secs(60);
+/// A crash is noticed within this time.
+const NOTICE_TIME: Duration = Duration::from_secs(10);
 /// A node that has served nothing and has run for less time may be a program that ends without a shutdown.
 const SHORT_RUN: Duration = Duration::from_secs(60);
 
@@ -52,7 +54,8 @@ pub struct Departure {
     pub was_voter: bool,
     /// How long it had run. Zero if that is not known.
     pub uptime: Duration,
-    /// A node with a new name that has joined since, and has the same tags and a service of this one.
+    /// A node with a new name that has joined since, and has the same tags and a service of this one. If this one had no
+    /// service, the new one has none either, and has run for a minute.
     pub replaced_by: Option<String>,
     /// Whether an operator has said that it is [not expected back](crate::Node::forget).
     pub is_forgotten: bool,
@@ -90,7 +93,10 @@ impl Departure {
     /// Whether a new node does the job of this one. Only an operator replaces a voter.
     fn is_like(&self, node: &NodeInfo) -> bool {
         let does_the_same = match self.services.is_empty() {
-            true => own_services(node).next().is_none(),
+            true => {
+                let is_no_script = node.runtime().is_some_and(|it| it.uptime >= SHORT_RUN);
+                is_no_script && own_services(node).next().is_none()
+            }
             false => own_services(node).any(|name| self.services.iter().any(|own| own == name)),
         };
         let is_same_kind = self.was_relay == node.is_relay() && self.tags.iter().eq(node.tags());
@@ -173,7 +179,9 @@ impl DepartureTable {
     /// Lets a node that came at this time take the place of one that was lost before, if there is one like it.
     pub(super) fn replace_by(&mut self, node: &NodeInfo, came: Duration) -> bool {
         let fits = |(known, at): &&mut (Departure, Duration)| {
-            known.is_missed() && *at <= came && known.is_like(node)
+            // Nodes that have started together do not replace each other.
+            let unnoticed = if known.uptime >= SHORT_RUN { NOTICE_TIME } else { Duration::ZERO };
+            known.is_missed() && at.saturating_sub(unnoticed) <= came && known.is_like(node)
         };
         let lost = self.by_name.values_mut().find(fits);
         lost.map(|(known, _)| known.replaced_by = Some(node.name().to_owned())).is_some()
@@ -258,6 +266,21 @@ mod tests {
         let digest = table.digest();
         assert!(table.forget("b") && !table.forget("c"));
         assert!(table.missed() == 0 && table.digest() != digest);
+    }
+
+    #[test]
+    fn lost_node_is_replaced_when_the_new_one_was_faster_than_the_news() {
+        let (new, came) = (node("c", 3, &["Users"]), NOW - MINUTE - Duration::from_secs(4));
+        for (uptime, is_replaced) in [(MINUTE, true), (MINUTE / 10, false)] {
+            let mut table = table([Departure { uptime, ..lost("a", 1, MINUTE) }]);
+            assert_eq!(table.replace_by(&new, came), is_replaced);
+        }
+    }
+
+    #[test]
+    fn lost_client_is_not_replaced_by_a_script() {
+        let web = Departure { uptime: MINUTE, ..Departure::of(&node("web", 1, &[]), false) };
+        assert!(!table([web]).replace_by(&node("script", 2, &[]), NOW));
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What a node remembers for operators, and how the memories of several nodes are put together.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -27,6 +27,9 @@ pub struct ClusterHistory {
     /// The incidents that are [about members](macula::IncidentKind::is_about_members), in no order. Their detail is the
     /// address of the node.
     pub incidents: Vec<Incident>,
+    /// The number of other nodes that have answered. If it is 0, a hidden node knows nothing.
+    #[serde(skip)]
+    pub witnesses: usize,
 }
 
 /// What a node remembers for operators.
@@ -51,6 +54,10 @@ impl NodeHistory {
         }
     }
 
+    pub(crate) fn is_drained(&self) -> bool {
+        self.is_drained.load(Ordering::Relaxed)
+    }
+
     /// The time for the [`table`](Self::table).
     pub(super) fn now(&self) -> Duration {
         KEPT_FOR + self.began.elapsed()
@@ -72,13 +79,14 @@ impl NodeHistory {
     pub(super) fn of_cluster(&self, mesh: &Mesh) -> ClusterHistory {
         let mut incidents = mesh.incidents();
         incidents.retain(|incident| incident.kind.is_about_members());
-        ClusterHistory { departures: self.departures(), incidents }
+        ClusterHistory { departures: self.departures(), incidents, witnesses: 0 }
     }
 }
 
-/// Puts together what several nodes know. `living` are the nodes that are there now.
+/// Puts together what this node and others know. `living` are the nodes that are there now.
 pub(super) fn merge(histories: Vec<ClusterHistory>, living: &Nodes) -> ClusterHistory {
     let (mut table, mut incidents) = (DepartureTable::default(), Vec::<Incident>::new());
+    let witnesses = histories.len().saturating_sub(1);
     for history in histories {
         table.merge(history.departures, KEPT_FOR);
         let of_others = incidents.len();
@@ -96,5 +104,5 @@ pub(super) fn merge(histories: Vec<ClusterHistory>, living: &Nodes) -> ClusterHi
     }
     let living: Vec<_> = living.iter().collect();
     table.prune(living.iter().map(|node| node.name()), KEPT_FOR);
-    ClusterHistory { departures: table.read(KEPT_FOR), incidents }
+    ClusterHistory { departures: table.read(KEPT_FOR), incidents, witnesses }
 }

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
@@ -24,9 +23,9 @@ const LAST_RECORD_TIME: Duration = Duration::from_secs(2);
 const START_TIME: Duration = Duration::from_secs(120);
 /// The number of such nodes that are watched.
 const MAX_NEWCOMERS: usize = 64;
-/// Other nodes are asked for their departures when these have differed for this time. It doubles each time, up to the
-/// second value.
-const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+/// Other nodes are asked for their departures when these have differed for this time. It doubles while they go on to differ.
+const MIN_PATIENCE: Duration = Duration::from_secs(1);
+const MAX_PATIENCE: Duration = Duration::from_secs(600);
 
 /// Follows the node and its cluster.
 pub(crate) struct HistoryRecorder {
@@ -41,7 +40,8 @@ pub(crate) struct HistoryRecorder {
     /// The digest of the departures, for the task that writes their file.
     digest: watch::Sender<u64>,
     /// Since when the departures of others differ, and how long they may.
-    differ: (Option<Duration>, Duration),
+    differs_since: Option<Duration>,
+    patience: Duration,
 }
 
 impl HistoryRecorder {
@@ -62,15 +62,24 @@ impl HistoryRecorder {
             tokio::spawn(keep.boxed());
         }
         let (vanished, newcomers) = (Vec::new(), Vec::new());
-        Self { history, node, seen: None, vanished, newcomers, digest, differ: (None, ASK_AFTER.0) }
+        Self {
+            history,
+            node,
+            seen: None,
+            vanished,
+            newcomers,
+            digest,
+            differs_since: None,
+            patience: MIN_PATIENCE,
+        }
     }
 
     /// Call it each second with the sample of this node. It adds what others learn with the sample.
     pub(crate) fn add_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
         let history = &self.history;
         history.figure_log().add(sample, mesh.view().nodes().len(), history.began.elapsed());
-        sample.is_drained = history.is_drained.load(Ordering::Relaxed);
-        sample.departures = short(*self.digest.borrow());
+        sample.is_drained = history.is_drained();
+        sample.departures_digest = short(*self.digest.borrow());
         if let Some(node) = self.node.get().and_then(|node| node()) {
             note_troubles(&node);
             self.learn_departures(node);
@@ -144,7 +153,7 @@ impl HistoryRecorder {
         }
     }
 
-    /// Notes the nodes that have gone without a word, if it has come now or no longer will.
+    /// Notes the nodes that have gone without a word, once it is known whether they have shut down.
     fn note_vanished(&mut self, mesh: &Mesh, is_late: impl Fn(&(NodeInfo, Duration)) -> bool) {
         self.vanished.retain(|vanished| {
             let node = &vanished.0;
@@ -164,21 +173,21 @@ impl HistoryRecorder {
     fn learn_departures(&mut self, node: Node) {
         let (own, now) = (short(*self.digest.borrow()), self.history.now());
         let knows_others = |other: &NodeInfo| {
-            let digest = other.runtime().map_or(0, |runtime| runtime.departures);
+            let digest = other.runtime().map_or(0, |runtime| runtime.departures_digest);
             digest != 0 && digest != own && !other.is_self() && other.path().is_some()
         };
         let oldest = |other: &NodeInfo| other.runtime().map(|runtime| runtime.uptime);
         let others = self.seen.iter().flat_map(|(_, nodes)| nodes.connected());
         let Some(other) = others.filter(knows_others).max_by_key(oldest) else {
-            self.differ.0 = None;
+            (self.differs_since, self.patience) = (None, MIN_PATIENCE);
             return;
         };
-        let (since, patience) = &mut self.differ;
-        // A node that knows none has just started, or is about to see the same departure.
-        if now - *since.get_or_insert(now) < if own == 0 { *patience } else { 5 * *patience } {
+        // A node that knows none has just started. The others may be about to see the same departure.
+        let patience = if own == 0 { self.patience } else { 5 * self.patience };
+        if now.saturating_sub(*self.differs_since.get_or_insert(now)) < patience {
             return;
         }
-        (*since, *patience) = (None, (2 * *patience).min(ASK_AFTER.1));
+        (self.differs_since, self.patience) = (None, (2 * self.patience).min(MAX_PATIENCE));
         let history = Arc::clone(&self.history);
         let ask = async move {
             let client = NodeDiagnosticsClient::new(&node);

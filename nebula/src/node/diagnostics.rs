@@ -78,7 +78,8 @@ impl Node {
     }
 
     /// Takes a node out of use until it is [resumed](Self::resume) or restarted: its `global` services refuse new calls,
-    /// which go to other nodes, and its singletons move. Its own calls, events, shared state, locks, jobs and votes go on.
+    /// which go to other nodes, and its singletons move. Its own calls, events, shared state, locks, jobs and votes go on,
+    /// and so does a service that is started later.
     ///
     /// It waits until the running calls have ended, at most for `within` and for an hour, and returns the names of the
     /// services that still have work then. It can be repeated.
@@ -107,6 +108,11 @@ impl Node {
     /// As for `drain`.
     pub async fn resume(&self, node: NodeId) -> Result<Vec<String>, CallError> {
         self.on_own_runtime(ask::resume(self, node).boxed()).await
+    }
+
+    /// Whether this node is [drained](Self::drain). The probes of a gateway then say that it is not ready.
+    pub fn is_drained(&self) -> bool {
+        self.history().is_drained()
     }
 
     /// Gives work the timers of this node, wherever it is awaited.

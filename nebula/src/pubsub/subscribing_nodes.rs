@@ -2,10 +2,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula::directory::{NodeStatus, View};
-use macula::sorted::SortedMap;
 use nebula::NodeId;
 use nebula::call::NodeRef;
 
@@ -82,8 +81,8 @@ pub(super) fn read_subscribing_nodes(
     view: &View,
     this_node: NodeId,
     only: Option<&str>,
-) -> SortedMap<String, SubscribingNodes> {
-    let mut all = SortedMap::<String, SubscribingNodes>::new();
+) -> BTreeMap<String, SubscribingNodes> {
+    let mut all = BTreeMap::<String, SubscribingNodes>::new();
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     for record in records.filter(|record| record.status == NodeStatus::Serving) {
         for service in record.services.iter().filter(|known| known.name.starts_with(PREFIX)) {

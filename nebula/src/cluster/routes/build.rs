@@ -104,7 +104,7 @@ pub(crate) fn configured(
 struct NodeColumn<'a> {
     members: Vec<&'a LiveNode>,
     /// The type hashes of the methods that its nodes serve, by wire id.
-    serving: SortedMap<u64, SortedSet<[u8; 8]>>,
+    serving: BTreeMap<u64, SortedSet<[u8; 8]>>,
 }
 
 /// A row of the map.
@@ -187,8 +187,8 @@ fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (SortedMap<String, NodeColumn<
 /// Returns the methods by service and name, and the number of those left out.
 fn rows<'a>(
     input: &'a LiveRoutesInput<'_>,
-) -> (SortedMap<(&'a str, &'a str), MethodRow<'a>>, usize) {
-    let mut rows: SortedMap<(&'a str, &'a str), MethodRow<'a>> = SortedMap::new();
+) -> (BTreeMap<(&'a str, &'a str), MethodRow<'a>>, usize) {
+    let mut rows: BTreeMap<(&'a str, &'a str), MethodRow<'a>> = BTreeMap::new();
     let mut left_out = BTreeSet::new();
     for known in &input.methods {
         let names = (known.service.as_str(), known.method.as_str());

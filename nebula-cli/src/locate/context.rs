@@ -1,0 +1,206 @@
+//! Keeps realm, seeds and cookie of clusters by name.
+//!
+//! Each context is a file `contexts/<name>.json` beside the cookies, which only its user may read. `contexts/current` has
+//! the name of the one in use.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use macula::identity::Cookie;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{COOKIE, DEFAULT_REALM, SEEDS};
+use crate::cli::{self, ClusterOptions, ContextCommand};
+use crate::output::{self, Output};
+use crate::words::some_of;
+use crate::{CommandError, CommandResult};
+
+const IN_USE: &str = "current";
+
+/// How to get into one cluster.
+#[derive(Deserialize, Serialize)]
+pub(super) struct Context {
+    pub(super) realm: String,
+    #[serde(default)]
+    pub(super) seeds: Vec<String>,
+    pub(super) cookie: Option<String>,
+}
+
+/// The directory with the contexts of this user.
+pub(crate) struct Contexts(PathBuf);
+
+impl Contexts {
+    pub(crate) fn open() -> Result<Self, CommandError> {
+        let dir = macula::identity::config_dir(|name| std::env::var_os(name));
+        let nowhere =
+            || CommandError::NotRun("set HOME or MACULA_CONFIG_DIR for contexts".to_owned());
+        Ok(Self(dir.ok_or_else(nowhere)?.join("contexts")))
+    }
+
+    /// The context that `nebula context use` has chosen.
+    pub(super) fn in_use() -> Result<Option<Context>, CommandError> {
+        let Ok(contexts) = Self::open() else { return Ok(None) };
+        contexts.name_in_use().map(|name| contexts.read(&name)).transpose()
+    }
+
+    fn name_in_use(&self) -> Option<String> {
+        let text = read_text(&self.0.join(IN_USE)).ok()?;
+        Some(text.trim().to_owned()).filter(|name| !name.is_empty())
+    }
+
+    pub(crate) fn names(&self) -> Vec<String> {
+        let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        let name =
+            |file: fs::DirEntry| Some(file.file_name().to_str()?.strip_suffix(".json")?.to_owned());
+        let mut names: Vec<_> = files.filter_map(name).collect();
+        names.sort();
+        names
+    }
+
+    fn path(&self, name: &str) -> Result<PathBuf, CommandError> {
+        cli::context_name(name).map_err(|rule| CommandError::Usage(format!("`{name}`: {rule}")))?;
+        Ok(self.0.join(format!("{name}.json")))
+    }
+
+    pub(super) fn read(&self, name: &str) -> Result<Context, CommandError> {
+        let path = self.path(name)?;
+        match read_text(&path) {
+            Ok(text) => serde_json::from_str(&text).map_err(|error| {
+                let advice = format!("mend it, or write it anew with `nebula context add {name}`");
+                CommandError::NotRun(format!("{} is no context: {error}; {advice}", path.display()))
+            }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(self.unknown(name)),
+            Err(error) => Err(failed(&path, &error)),
+        }
+    }
+
+    fn unknown(&self, name: &str) -> CommandError {
+        CommandError::Usage(match self.names() {
+            names if names.is_empty() => {
+                format!("there is no context `{name}`: see `nebula context add`")
+            }
+            names => format!("there is no context `{name}`, but these: {}", some_of(&names, 20)),
+        })
+    }
+
+    /// Replaces a file as a whole.
+    fn write(&self, path: &Path, content: &str) -> CommandResult {
+        let (mut dirs, mut options) = (fs::DirBuilder::new(), File::options());
+        #[cfg(unix)]
+        {
+            std::os::unix::fs::DirBuilderExt::mode(&mut dirs, 0o700);
+            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        }
+        let new = self.0.join(format!(".{:016x}", rand::random::<u64>()));
+        let mut write = || {
+            dirs.recursive(true).create(&self.0)?;
+            let mut file = options.write(true).create_new(true).open(&new)?;
+            writeln!(file, "{content}")?;
+            file.sync_all()?;
+            fs::rename(&new, path)
+        };
+        write().map_err(|error| {
+            let _ = fs::remove_file(&new);
+            failed(path, &error)
+        })
+    }
+}
+
+/// The text of a file, without the mark that some editors begin it with.
+fn read_text(path: &Path) -> io::Result<String> {
+    let not_text = |_| io::Error::other("it is not in UTF-8: save it in that encoding");
+    let text = String::from_utf8(fs::read(path)?).map_err(not_text)?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+fn failed(path: &Path, error: &io::Error) -> CommandError {
+    CommandError::NotRun(format!("{}: {error}", path.display()))
+}
+
+/// Runs the command `context`.
+pub(crate) fn run(
+    command: Option<&ContextCommand>,
+    options: &ClusterOptions,
+    output: Output,
+) -> CommandResult {
+    let contexts = Contexts::open()?;
+    let in_use = contexts.0.join(IN_USE);
+    match command {
+        None | Some(ContextCommand::List) => list(&contexts, output),
+        Some(ContextCommand::Add { name, cookie_file }) => {
+            let context = new_context(options, cookie_file.as_deref())?;
+            contexts.write(&contexts.path(name)?, &format!("{:#}", json!(context)))?;
+            let cookie = if context.cookie.is_some() { "with" } else { "without" };
+            eprintln!("nebula: `{name}` is the realm `{}`, {cookie} its cookie", context.realm);
+            Ok(())
+        }
+        Some(ContextCommand::Use { name: Some(name) }) => {
+            contexts.read(name)?;
+            contexts.write(&in_use, name)
+        }
+        Some(ContextCommand::Use { name: None }) => contexts.write(&in_use, ""),
+        Some(ContextCommand::Remove { name }) => {
+            if contexts.name_in_use().as_ref() == Some(name) {
+                contexts.write(&in_use, "")?;
+            }
+            let path = contexts.path(name)?;
+            fs::remove_file(&path).map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => contexts.unknown(name),
+                _ => failed(&path, &error),
+            })
+        }
+    }
+}
+
+fn new_context(
+    options: &ClusterOptions,
+    cookie_file: Option<&Path>,
+) -> Result<Context, CommandError> {
+    let cookie = match cookie_file {
+        // As for nodes, a mark at the beginning is part of the cookie.
+        Some(path) => Some(fs::read_to_string(path).map_err(|error| failed(path, &error))?),
+        None => std::env::var(COOKIE).ok(),
+    };
+    if let Some(Err(error)) = cookie.clone().map(Cookie::new) {
+        return Err(CommandError::Usage(error.to_string()));
+    }
+    let mut seeds = options.seeds.clone();
+    if seeds.is_empty() {
+        let given = std::env::var(SEEDS).unwrap_or_default().replace(',', " ");
+        let given = given.split_whitespace().map(cli::seed).collect::<Result<_, _>>();
+        seeds = given.map_err(|error| CommandError::Usage(format!("{SEEDS}: {error}")))?;
+    }
+    Ok(Context {
+        realm: options.realm.clone().unwrap_or_else(|| DEFAULT_REALM.to_owned()),
+        cookie: cookie.map(|cookie| cookie.trim_end_matches(['\r', '\n']).to_owned()),
+        seeds,
+    })
+}
+
+/// Never prints a cookie.
+fn list(contexts: &Contexts, output: Output) -> CommandResult {
+    let (mut values, mut rows, in_use) = (Vec::new(), Vec::new(), contexts.name_in_use());
+    for name in contexts.names() {
+        let Context { realm, seeds, cookie } = match contexts.read(&name) {
+            Ok(context) => context,
+            Err(error) => {
+                eprintln!("nebula: {}", output::escaped(error.text().unwrap_or_default()));
+                continue;
+            }
+        };
+        let (is_in_use, has_cookie) = (in_use.as_ref() == Some(&name), cookie.is_some());
+        let yes = |is: bool| if is { "yes" } else { "" }.to_owned();
+        values.push(json!({
+            "name": name, "in_use": is_in_use, "realm": realm, "has_cookie": has_cookie, "seeds": seeds,
+        }));
+        rows.push(vec![name, yes(is_in_use), realm, yes(has_cookie), some_of(&seeds, 8)]);
+    }
+    match output {
+        Output::Json => output::json(&values.into(), output),
+        Output::Table => {
+            output::table(&["CONTEXT", "IN USE", "REALM", "COOKIE", "SEEDS"], &[], rows)
+        }
+    }
+}

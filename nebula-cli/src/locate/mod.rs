@@ -1,0 +1,109 @@
+//! Finds out which cluster is meant.
+
+pub(crate) mod context;
+mod processes;
+
+use std::collections::BTreeSet;
+use std::env;
+use std::time::Duration;
+
+use self::context::{Context, Contexts};
+use self::processes::NodeProcess;
+use crate::CommandError;
+use crate::cli::ClusterOptions;
+use crate::words::some_of;
+
+/// The variables with seeds and with the cookie, which all nodes read.
+const SEEDS: &str = "MACULA_SEEDS";
+pub(crate) const COOKIE: &str = "MACULA_COOKIE";
+const DEFAULT_REALM: &str = "default";
+
+/// A cluster, and how to get into it.
+#[derive(Clone)]
+pub(crate) struct Target {
+    pub(crate) realm: String,
+    pub(crate) seeds: Vec<String>,
+    /// `None` if it is in the environment or in the file of the realm.
+    pub(crate) cookie: Option<String>,
+    /// Whether nothing but `seeds` may be dialled: another cluster may have the same realm.
+    pub(crate) only_seeds: bool,
+    /// Whether the realm is more than a guess.
+    pub(crate) is_named: bool,
+    /// How long to look for nodes.
+    pub(crate) wait: Duration,
+}
+
+impl Target {
+    /// The first of these counts: the context that is named, seeds, the context in use, the nodes of this user on this
+    /// machine, and the other processes that run a node here.
+    pub(crate) fn find(options: &ClusterOptions) -> Result<Self, CommandError> {
+        let plain = Self {
+            realm: options.realm.clone().unwrap_or_else(|| DEFAULT_REALM.to_owned()),
+            seeds: options.seeds.clone(),
+            cookie: None,
+            only_seeds: false,
+            is_named: options.realm.is_some(),
+            wait: Duration::from_secs(options.wait),
+        };
+        if let Some(name) = &options.context {
+            return Ok(plain.in_context(Contexts::open()?.read(name)?));
+        }
+        let is_wanted = |realm: &str| options.realm.as_ref().is_none_or(|wanted| wanted == realm);
+        if plain.has_seeds() {
+            // In a container, the tool has the variables of the node.
+            let own =
+                processes::own().filter(|own| is_wanted(&own.realm) && options.seeds.is_empty());
+            return Ok(plain.beside(own.as_slice()));
+        }
+        if let Some(context) = Contexts::in_use()?.filter(|context| is_wanted(&context.realm)) {
+            return Ok(plain.in_context(context));
+        }
+        let mut local = macula::local_realms(None);
+        local.retain(|realm| is_wanted(realm));
+        let mut others = processes::find();
+        if let Some(realm) = one_realm(local)? {
+            // A node may have its cookie from a variable that this shell lacks.
+            let node = others.into_iter().find(|node| node.realm == realm && node.is_of_this_user);
+            let cookie =
+                node.and_then(|node| node.cookie).filter(|_| env::var_os(COOKIE).is_none());
+            return Ok(Self { realm, cookie, is_named: true, ..plain });
+        }
+        others.retain(|node| is_wanted(&node.realm));
+        one_realm(others.iter().map(|node| node.realm.clone()))?;
+        Ok(plain.beside(&others))
+    }
+
+    /// Options go before what the context says.
+    fn in_context(self, context: Context) -> Self {
+        let realm = if self.is_named { self.realm } else { context.realm };
+        let seeds = if self.seeds.is_empty() { context.seeds } else { self.seeds };
+        let only_seeds = !seeds.is_empty();
+        Self { realm, seeds, cookie: context.cookie, only_seeds, is_named: true, ..self }
+    }
+
+    /// The cluster of the first of these nodes.
+    fn beside(self, nodes: &[NodeProcess]) -> Self {
+        let Some(first) = nodes.first() else { return self };
+        // Another node must not learn anything about this cookie.
+        let same = nodes.iter().filter(|node| node.cookie == first.cookie);
+        let seeds = BTreeSet::from_iter(same.map(|node| node.addr.to_string()));
+        let (realm, cookie) = (first.realm.clone(), first.cookie.clone());
+        Self { realm, seeds: seeds.into_iter().collect(), cookie, is_named: true, ..self }
+    }
+
+    pub(crate) fn has_seeds(&self) -> bool {
+        !self.seeds.is_empty() || env::var_os(SEEDS).is_some_and(|seeds| !seeds.is_empty())
+    }
+}
+
+/// The realm, if all of these are the same.
+fn one_realm(realms: impl IntoIterator<Item = String>) -> Result<Option<String>, CommandError> {
+    let mut realms = Vec::from_iter(BTreeSet::from_iter(realms));
+    if realms.len() > 1 {
+        return Err(CommandError::NotRun(format!(
+            "nodes of several realms run on this machine: choose one with `--realm` ({})",
+            some_of(&realms, 20)
+        )));
+    }
+    Ok(realms.pop())
+}

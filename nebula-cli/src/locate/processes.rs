@@ -1,0 +1,175 @@
+//! Finds the nodes on this machine that local discovery does not show: those of system services and of containers.
+//!
+//! Linux lets root and the user of a process read its variables and its open files in `/proc`. Other systems have no such
+//! folder, and only the variables of the tool itself count there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use super::{COOKIE, DEFAULT_REALM};
+
+/// The most bytes that are read of the variables of a process, and of its files.
+const MAX_ENVIRONMENT: u64 = 1 << 20;
+const MAX_FILE: u64 = 8 << 10;
+
+type Variables = BTreeMap<String, String>;
+
+/// A process that runs a node.
+pub(super) struct NodeProcess {
+    pub(super) realm: String,
+    pub(super) addr: SocketAddr,
+    /// `None` only for the variables of the tool itself, which finds its cookie as a node would.
+    pub(super) cookie: Option<String>,
+    pub(super) is_of_this_user: bool,
+}
+
+/// The node that the variables of this process set up.
+pub(super) fn own() -> Option<NodeProcess> {
+    let text = |text: OsString| text.into_string().ok();
+    let variables = std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value)));
+    let (realm, addr) = configured_node(&variables.collect())?;
+    Some(NodeProcess { realm, addr, cookie: None, is_of_this_user: true })
+}
+
+/// The nodes in the network of this process. If `MACULA_RUNTIME_DIR` is set, only those that use this directory.
+pub(super) fn find() -> Vec<NodeProcess> {
+    let only = std::env::var_os("MACULA_RUNTIME_DIR").filter(|dir| !dir.is_empty());
+    let only = only.map(|dir| fs::canonicalize(&dir).unwrap_or_else(|_| dir.into()));
+    let network = |process: &Path| fs::read_link(process.join("ns/net")).ok();
+    let (own_network, lock_holders) = (network(Path::new("/proc/self")), lock_holders());
+    let (mut published, mut configured) = (Vec::new(), Vec::new());
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let (process, id) = (entry.path(), entry.file_name().into_string().unwrap_or_default());
+        let is_other = id.parse().is_ok_and(|id: u32| id != std::process::id());
+        if !is_other || network(&process) != own_network {
+            continue;
+        }
+        let Some(variables) = variables(&process) else { continue };
+        let node = |(realm, addr): (String, SocketAddr)| {
+            let cookie = variables.get(COOKIE).cloned();
+            let cookie = cookie.or_else(|| cookie_in_file(&process, &variables, &realm))?;
+            let is_of_this_user = user(&process) == user(Path::new("/proc/self"));
+            Some(NodeProcess { realm, addr, cookie: Some(cookie), is_of_this_user })
+        };
+        if lock_holders.contains(&id) {
+            published.extend(address_files(&process, only.as_deref()).filter_map(node));
+        }
+        configured.extend(configured_node(&variables).filter(|_| only.is_none()).and_then(node));
+    }
+    // Variables alone do not show that a node runs.
+    match (published.is_empty(), own()) {
+        (false, _) => published,
+        (true, Some(own)) => vec![own],
+        (true, None) => configured,
+    }
+}
+
+/// The ids of the processes that hold a lock on a file, as each node does on the one with its address.
+fn lock_holders() -> BTreeSet<String> {
+    let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
+    // 1: FLOCK  ADVISORY  WRITE 4711 00:19:92 0 EOF
+    locks.lines().filter_map(|line| line.split_whitespace().nth(4)).map(str::to_owned).collect()
+}
+
+fn variables(process: &Path) -> Option<Variables> {
+    let mut bytes = Vec::new();
+    File::open(process.join("environ")).ok()?.take(MAX_ENVIRONMENT).read_to_end(&mut bytes).ok()?;
+    let pairs = bytes
+        .split(|byte| *byte == 0)
+        .filter_map(|pair| str::from_utf8(pair).ok()?.split_once('='));
+    Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+}
+
+/// The realm and the address that variables such as `NODE__LISTEN` give to a node.
+fn configured_node(variables: &Variables) -> Option<(String, SocketAddr)> {
+    variables.iter().find_map(|(name, value)| {
+        let prefix = name.strip_suffix("__LISTEN")?;
+        let mut addr = macula::parse_listen(value).ok().filter(|addr| addr.port() != 0)?;
+        if addr.ip().is_unspecified() {
+            addr.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        let realm = variables.get(&format!("{prefix}__REALM"));
+        // Other programs have such variables too.
+        let is_node = prefix == "NODE" || realm.is_some() || variables.contains_key(COOKIE);
+        is_node.then(|| (realm.map_or(DEFAULT_REALM, String::as_str).to_owned(), addr))
+    })
+}
+
+/// The realms and addresses in the files `<realm>/<node id>.<random>.addr` that a process has open.
+fn address_files(
+    process: &Path,
+    only: Option<&Path>,
+) -> impl Iterator<Item = (String, SocketAddr)> {
+    fs::read_dir(process.join("fd")).into_iter().flatten().flatten().filter_map(move |open| {
+        let path = fs::read_link(open.path()).ok()?;
+        let (id, _) = path.file_name()?.to_str()?.strip_suffix(".addr")?.split_once('.')?;
+        id.parse::<nebula::NodeId>()
+            .ok()
+            .filter(|_| only.is_none_or(|dir| path.starts_with(dir)))?;
+        let realm = path.parent()?.file_name()?.to_str()?.to_owned();
+        Some((realm, read_own_file(process, &open.path())?.trim_end().parse().ok()?))
+    })
+}
+
+fn cookie_in_file(process: &Path, variables: &Variables, realm: &str) -> Option<String> {
+    let dir = macula::identity::config_dir(|name| variables.get(name).map(OsString::from))?;
+    let dir: PathBuf = match dir.strip_prefix("/") {
+        Ok(from_root) => process.join("root").join(from_root),
+        Err(_) => process.join("cwd").join(dir),
+    };
+    read_own_file(process, &dir.join(format!("{realm}.cookie")))
+}
+
+/// The real user of a process, whatever program it runs.
+fn user(process: &Path) -> Option<u32> {
+    let status = fs::read_to_string(process.join("status")).ok()?;
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok())
+}
+
+/// Reads a file if it belongs to the user of the process: root must not be led to a file that this user may not read.
+#[cfg(unix)]
+fn read_own_file(process: &Path, path: &Path) -> Option<String> {
+    use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+
+    // A pipe would never open.
+    let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
+    let file = File::options().read(true).custom_flags(flags).open(path).ok()?;
+    let user = user(process)?;
+    file.metadata().ok().filter(|file| file.is_file() && file.uid() == user)?;
+    let mut text = String::new();
+    file.take(MAX_FILE).read_to_string(&mut text).ok()?;
+    Some(text)
+}
+
+#[cfg(not(unix))]
+fn read_own_file(_: &Path, _: &Path) -> Option<String> {
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn variables_name_a_node_only_when_they_have_its_port() {
+        for (variables, expected) in [
+            ("NODE__LISTEN=[::]:9443 NODE__REALM=shop", Some("shop 127.0.0.1:9443")),
+            ("NODE__LISTEN=10.0.0.1:7", Some("default 10.0.0.1:7")),
+            ("APP__LISTEN=0.0.0.0:7 MACULA_COOKIE=c", Some("default 127.0.0.1:7")),
+            ("NODE__LISTEN=0.0.0.0:0 NODE__REALM=shop", None),
+            ("WEB__LISTEN=0.0.0.0:80 AUTH__REALM=staff", None),
+            ("NODE__LISTEN=nowhere", None),
+        ] {
+            let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+            let node = configured_node(&pairs.map(|(a, b)| (a.to_owned(), b.to_owned())).collect());
+            let node = node.map(|(realm, addr)| format!("{realm} {addr}"));
+            assert_eq!(node.as_deref(), expected, "{variables}");
+        }
+    }
+}
