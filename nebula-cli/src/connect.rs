@@ -39,17 +39,30 @@ pub(crate) async fn connect(target: &Target, name: &str) -> Result<Node, Command
 }
 
 fn no_node(target: &Target, reason: &str) -> CommandError {
-    let advice = match (target.is_named, target.has_seeds()) {
-        (true, true) => "Check the seed, its UDP port, the realm and the cookie",
-        (false, true) => {
-            "Check the seed, its UDP port and the cookie, and name the realm with `--realm`"
+    let seeds = some_of(&target.seeds, 3);
+    CommandError::Alone(match (&target.context, target.is_named, target.has_seeds()) {
+        (Some(name), _, true) => {
+            format!("{reason}. The context `{name}` names {seeds}: see `nebula context`")
         }
-        (true, false) => "Name a node of another machine with `--seed host:port`",
-        (false, false) => {
-            "Name the realm with `--realm`, and a node of another machine with `--seed host:port`"
+        (Some(name), _, false) => {
+            format!("{reason}. The context `{name}` has no seed: see `nebula context`")
         }
-    };
-    CommandError::Alone(format!("{reason}. {advice}"))
+        (None, true, true) => {
+            format!("{reason}. Check the seed, its UDP port, the realm and the cookie")
+        }
+        (None, false, true) => format!(
+            "{reason}. Check the seed, its UDP port and the cookie, and name the realm with `--realm`"
+        ),
+        (None, true, false) => {
+            format!("{reason}. Name a node of another machine with `--seed host:port`")
+        }
+        // The reason is about a realm that nobody has asked for.
+        (None, false, false) => {
+            "no node runs on this machine, or only as another user, whose nodes root can find. \
+                                 For another machine, name `--realm` and `--seed host:port`"
+                .to_owned()
+        }
+    })
 }
 
 /// Waits until the snapshot of the nodes, which follows a moment later, has all of them.

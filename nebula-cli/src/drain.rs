@@ -1,8 +1,11 @@
 //! Commands that change what is expected of a node: `drain`, `resume` and `forget`.
 
+use std::time::Duration;
+
 use nebula::diagnostics::is_internal_service;
 use nebula::{CallError, Node, NodeInfo};
 use serde_json::json;
+use tokio::time::{sleep, timeout};
 
 use crate::call::command_error;
 use crate::output::{self, Output};
@@ -30,7 +33,19 @@ pub(crate) async fn drain(node: &Node, options: &cli::Drain, output: Output) -> 
         );
         return Err(CommandError::Own(text));
     }
+    wait_until_shown(node, &other, true).await;
     print(other.name(), "drained", output)
+}
+
+/// Waits a moment until the next command would show the new state, which travels with the load figures.
+async fn wait_until_shown(node: &Node, other: &NodeInfo, is_drained: bool) {
+    let is_shown = |other: NodeInfo| other.runtime().is_some_and(|it| it.is_drained == is_drained);
+    let shown = async {
+        while !node.nodes().get(other.id()).is_none_or(is_shown) {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let _ = timeout(Duration::from_secs(4), shown).await;
 }
 
 /// The services that no other node serves or stands by for.
@@ -50,6 +65,7 @@ async fn only_served_by(node: &Node, other: &NodeInfo) -> Vec<String> {
 pub(crate) async fn resume(node: &Node, name: &str, output: Output) -> CommandResult {
     let other = find(node, name)?;
     let failures = node.resume(other.id()).await.map_err(not_done)?;
+    wait_until_shown(node, &other, false).await;
     match failures.is_empty() {
         true => print(other.name(), "up", output),
         false => Err(CommandError::Own(format!(
@@ -61,6 +77,7 @@ pub(crate) async fn resume(node: &Node, name: &str, output: Output) -> CommandRe
 }
 
 pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> CommandResult {
+    let departures = node.cluster_history().await.departures;
     for name in names {
         if node.nodes().by_name(name).is_some() {
             return Err(CommandError::NotRun(format!("{name} is not lost: it runs")));
@@ -71,6 +88,9 @@ pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> Com
             )));
         }
         print(name, "forgotten", output)?;
+        if departures.iter().any(|gone| gone.name == *name && gone.was_voter) {
+            eprintln!("nebula: that does not take its vote: see `nebula voters`");
+        }
     }
     Ok(())
 }

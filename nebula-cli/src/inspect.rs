@@ -109,7 +109,8 @@ pub(crate) async fn history(
         return output::json(&json!(incidents), output);
     }
     if incidents.is_empty() {
-        return output::line("nothing has happened");
+        let about = about.map(|name| format!(" to a node or service called {name}"));
+        return output::text(&format!("nothing has happened{}", about.unwrap_or_default()));
     }
     let rows = incidents.into_iter().map(|incident| {
         let lasted = match incident.first_ms.saturating_sub(incident.last_ms) / 1000 {

@@ -4,17 +4,21 @@ use std::io::{self, IsTerminal as _};
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use macula::text::Safe;
 use nebula::Node;
-use nebula::lock::Lock;
+use nebula::lock::{Lock, LockError};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::signals::{Signal, Signals};
 use crate::cli;
+use crate::voters::absent_voters;
 use crate::{CommandError, CommandResult};
 
 /// The time that the command has to end when the lock is lost. Another node gets the lock a second after the loss.
 const STOP_TIME: Duration = Duration::from_millis(500);
+/// The exit status if somebody else holds the lock: `EX_TEMPFAIL` of `sysexits.h`, which few commands have.
+const IS_HELD: u8 = 75;
 
 /// The name under which `nebula leaders` shows the holder.
 pub(crate) fn node_name() -> String {
@@ -67,23 +71,28 @@ pub(crate) async fn run(node: &Node, options: &cli::Lock) -> CommandResult {
 }
 
 async fn acquire(node: &Node, options: &cli::Lock) -> Result<Lock, CommandError> {
-    let (name, not_run) =
-        (&options.name, |error: &dyn ToString| CommandError::NotRun(error.to_string()));
+    let name = &options.name;
     let mut request = node.lock(name);
     if let Some(limit) = options.timeout {
         request = request.timeout(limit);
     }
-    if !options.no_wait {
-        return request.await.map_err(|error| not_run(&error));
-    }
-    match request.try_now().await.map_err(|error| not_run(&error))? {
-        Some(lock) => Ok(lock),
-        None => {
-            let holder = node.leader(name).await.ok().flatten();
-            let holder = holder.map_or_else(|| "another node".to_owned(), |holder| holder.node);
-            Err(not_run(&format!("{holder} holds the lock `{name}`")))
+    let lock = if options.no_wait { request.try_now().await } else { request.await.map(Some) };
+    let holder = match lock {
+        Ok(Some(lock)) => return Ok(lock),
+        Ok(None) => node.leader(name).await.ok().flatten().map(|holder| holder.node),
+        Err(LockError::Timeout { holder: holder @ Some(_), .. }) => holder,
+        Err(error @ LockError::NoVoters) => {
+            let reason = absent_voters(node).await.unwrap_or_else(|| error.to_string());
+            return Err(CommandError::NotRun(reason));
         }
+        Err(error) => return Err(CommandError::NotRun(error.to_string())),
+    };
+    // Cron would send it as a mail, from all machines but one.
+    if io::stderr().is_terminal() {
+        let holder = holder.as_deref().unwrap_or("another node");
+        eprintln!("nebula: {} holds the lock `{name}`", Safe(holder));
     }
+    Err(CommandError::Status(IS_HELD))
 }
 
 /// As a shell tells it.

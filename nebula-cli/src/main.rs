@@ -27,6 +27,7 @@ mod voters;
 mod why;
 mod words;
 
+use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -49,7 +50,7 @@ pub(crate) enum CommandError {
     NotRun(String),
     /// The method ran, or may have run.
     MayHaveRun(String),
-    /// The command of `lock` has ended with this status.
+    /// `lock` has not got its lock, or its command has ended with this status.
     Status(u8),
     /// The reader of the output is gone.
     Unread,
@@ -111,6 +112,11 @@ async fn run(cli: &Cli) -> CommandResult {
         _ => {}
     }
     let target = Target::find(&cli.cluster)?;
+    if let Some(name) = target.context.as_ref().filter(|_| cli.cluster.context.is_none())
+        && std::io::stderr().is_terminal()
+    {
+        eprintln!("nebula: in the context `{name}`");
+    }
     let (node, result) = match &cli.command {
         // It passes signals on to its command.
         Command::Lock(options) => {

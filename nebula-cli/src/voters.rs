@@ -27,12 +27,21 @@ pub(crate) async fn voters(
     }
     let (voters, locks) = ask_voters(node).await;
     let voters = or_lost_voters(voters, &node.cluster_history().await.departures);
-    if output == Output::Json {
-        return output::json(&json!(voters), output);
+    let mut findings = check_voters(&voters, &locks);
+    findings.retain(|finding| finding.remedy.is_some());
+    match output {
+        Output::Json => output::json(&json!(voters), output)?,
+        Output::Table if voters.is_empty() => output::line("the cluster has no voters")?,
+        Output::Table => print(&voters).and_then(|()| doctor::print(&findings))?,
     }
-    if voters.is_empty() {
-        return output::line("the cluster has no voters");
+    // A change has succeeded even if something else is left to do.
+    match command.is_none() && findings.iter().any(|finding| finding.is_problem) {
+        true => Err(CommandError::Own("the voters have a problem".to_owned())),
+        false => Ok(()),
     }
+}
+
+fn print(voters: &[VoterRow]) -> CommandResult {
     let rows = voters.iter().map(|voter| {
         let known = [
             voter.behind.map(|it| it.to_string()),
@@ -42,10 +51,7 @@ pub(crate) async fn voters(
         let known = known.map(|text| text.unwrap_or_else(|| "-".to_owned()));
         [voter.name.clone(), voter.state.to_string()].into_iter().chain(known).collect()
     });
-    output::table(&["VOTER", "STATE", "BEHIND", "FILE", "ROOM"], &[], rows)?;
-    let mut findings = check_voters(&voters, &locks);
-    findings.retain(|finding| finding.remedy.is_some());
-    doctor::print(&findings)
+    output::table(&["VOTER", "STATE", "BEHIND", "FILE", "ROOM"], &["FILE", "BEHIND"], rows)
 }
 
 async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
@@ -54,6 +60,10 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
     let mut names: Vec<_> = members.clone().map(|voter| voter.name.clone()).collect();
     match (command, VoterRow::lacking_majority(&now)) {
         _ if now.is_empty() => Err(CommandError::NotRun("no voter runs".to_owned())),
+        (VotersCommand::Recover { .. }, None) => Err(CommandError::NotRun(
+            "most voters vote, so that there is nothing to recover: remove or replace the others"
+                .to_owned(),
+        )),
         (VotersCommand::Recover { force: false }, _) => {
             let (kept, lost): (Vec<_>, Vec<_>) = members.partition(|voter| voter.state.votes());
             let [kept, lost] = [kept, lost].map(|voters| match &voters[..] {
@@ -65,7 +75,10 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             )))
         }
         (VotersCommand::Recover { force: true }, _) => {
-            voters.recover().await.map(drop).map_err(command_error)
+            voters.recover().await.map_err(command_error)?;
+            // It returns when they have a leader.
+            let _ = node.held_locks().await;
+            Ok(())
         }
         (_, Some(reason)) => Err(CommandError::NotRun(format!(
             "the voters cannot agree on a change: {reason}. If these are lost for good, run \
@@ -85,6 +98,9 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             }
             let left =
                 Vec::from_iter(members.filter(|voter| !nodes.contains(&voter.name)).cloned());
+            if left.is_empty() {
+                return Err(CommandError::NotRun("the last voter cannot be removed".to_owned()));
+            }
             if let Some(reason) = VoterRow::lacking_majority(&left) {
                 return Err(CommandError::NotRun(format!("no lock could be taken then: {reason}")));
             }
@@ -102,15 +118,21 @@ fn command_error(error: VoterError) -> CommandError {
     }
 }
 
+/// A sentence about the voters that have run in the last day, for a cluster in which none runs.
+pub(crate) async fn absent_voters(node: &Node) -> Option<String> {
+    let gone = or_lost_voters(Vec::new(), &node.cluster_history().await.departures);
+    let names = Vec::from_iter(gone.iter().map(|voter| &voter.name));
+    (!names.is_empty()).then(|| format!("no voter runs: start {} again", some_of(&names, 8)))
+}
+
 /// Lists locks and singletons.
 pub(crate) async fn leaders(node: &Node, output: Output) -> CommandResult {
     let cannot = |reason| CommandError::NotRun(format!("{reason}; see `nebula voters`"));
     let (voters, locks) = ask_voters(node).await;
-    if voters.is_empty() {
-        let departures = node.cluster_history().await.departures;
-        if departures.iter().any(|gone| gone.was_voter && gone.is_missed()) {
-            return Err(cannot("all voters are lost".to_owned()));
-        }
+    if voters.is_empty()
+        && let Some(reason) = absent_voters(node).await
+    {
+        return Err(CommandError::NotRun(reason));
     }
     let locks = locks.map_err(cannot)?;
     if output == Output::Json {

@@ -198,7 +198,8 @@ impl VoterEngine {
     /// Who leads, or why nobody does.
     pub(crate) fn not_leading(&self) -> NotLeading {
         let leader = match self.role.borrow().clone() {
-            Role::Follows(leader) => Some(leader),
+            // Without a majority there is no election, and the role stays.
+            Role::Follows(leader) => Some(leader).filter(|_| self.hears_leader()),
             Role::Leads(_) | Role::Searches => None,
         };
         let obstacle = self.obstacle.borrow().clone();

@@ -48,8 +48,9 @@ async fn main() -> nebula::Result<()> {
     tracing_subscriber::fmt().with_env_filter(filter).init();
     let name = env::var("HOSTNAME").unwrap_or_else(|_| "server".to_owned());
     // A port that is taken is known before the node joins.
-    let probes =
-        listen(&env::var("PROBES").unwrap_or_else(|_| "127.0.0.1:8081".to_owned())).await?;
+    let probes = env::var("PROBES").unwrap_or_else(|_| "127.0.0.1:8081".to_owned());
+    let failed = |error| nebula::Error::msg(format!("PROBES={probes}: {error}"));
+    let probes = listen(&probes).await.map_err(failed)?;
     // Nodes and services register their metrics when they start.
     let metrics = record_metrics().map_err(std::io::Error::other)?;
 

@@ -11,7 +11,7 @@ use clap::{Args, Parser, Subcommand, ValueHint};
 use clap_complete::{ArgValueCandidates as Names, Shell};
 
 pub(crate) use self::values::{MethodName, context_name, seed};
-use self::values::{method, realm, time, token};
+use self::values::{method, realm, time, token, wait};
 use crate::complete;
 
 const MORE_HELP: &str = "\
@@ -22,11 +22,12 @@ Variables:
 
 Exit status:
   0  done
-  1  the method returned an error of its own, `doctor` found a problem, or `drain` has left work
+  1  the method returned an error of its own, `doctor` or `voters` found a problem, or `drain` has left work
   2  wrong usage
   3  no node was found
   4  the command failed or was interrupted, and no method has run
-  5  the call failed or was interrupted, and the method ran or may have run";
+  5  the call failed or was interrupted, and the method ran or may have run
+ 75  `lock`: somebody else holds it";
 
 /// Looks at a nebula cluster and calls its services.
 #[derive(Debug, Parser)]
@@ -57,9 +58,9 @@ pub(crate) struct ClusterOptions {
     #[arg(long, global = true, env = "NEBULA_CONTEXT", value_name = "NAME")]
     #[arg(add = Names::new(complete::contexts))]
     pub(crate) context: Option<String>,
-    /// The time to look for nodes, in seconds
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 5)]
-    pub(crate) wait: u64,
+    /// The time to look for nodes: seconds, or minutes as in `2m`
+    #[arg(long, global = true, value_name = "TIME", default_value = "5", value_parser = wait)]
+    pub(crate) wait: Duration,
 }
 
 #[derive(Debug, Subcommand)]

@@ -52,6 +52,11 @@ pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
+/// Like [`time`], but any whole number of seconds, as in `88b674cd`.
+pub(super) fn wait(text: &str) -> Result<Duration, &'static str> {
+    text.parse().map(Duration::from_secs).or_else(|_| time(text))
+}
+
 /// Seconds, or a number with a unit.
 pub(super) fn time(text: &str) -> Result<Duration, &'static str> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));

@@ -136,12 +136,13 @@ fn describe_cluster(target: &Target, survey: &Survey) -> String {
     let living = survey.nodes.iter().filter(|node| node.is_living());
     let hosts = BTreeSet::from_iter(living.clone().map(NodeRow::host));
     let (nodes, hosts) = (count_of(living.count(), "node"), count_of(hosts.len(), "machine"));
-    format!("the realm `{}` has {nodes} on {hosts}", target.realm)
+    let context = target.context.as_ref().map(|name| format!(" of the context `{name}`"));
+    format!("the realm `{}`{} has {nodes} on {hosts}", target.realm, context.unwrap_or_default())
 }
 
 fn remedy_for_no_node(target: &Target) -> String {
     let running = macula::local_realms(None);
-    if running.contains(&target.realm) {
+    if running.contains(&target.realm) && !target.only_seeds {
         return format!("nodes of `{}` run here: check that the cookie is theirs", target.realm);
     }
     match (target.has_seeds(), running.is_empty()) {

@@ -125,7 +125,8 @@ fn lost_on(host: &str, lost: &[&Departure], has_living_nodes: bool) -> Finding {
                   If it is cut off, its nodes go on by themselves"
         }
     };
-    problem("lost", text, format!("{look}. If it is gone for good: `nebula forget {}`", names[0]))
+    let names = Vec::from_iter(names.iter().take(8).map(|name| name.as_str())).join(" ");
+    problem("lost", text, format!("{look}. If it is gone for good: `nebula forget {names}`"))
 }
 
 /// Services that no node serves.

@@ -95,10 +95,7 @@ fn lost_node_is_a_problem_unless_nobody_misses_it() {
         (json!({ "replaced_by": "b" }), &["! lost: c (replaced by b)"]),
         (json!({ "services": ["Orders"], "is_forgotten": true }), &[]),
         (json!({ "services": ["Orders"], "has_left": true }), &[]),
-        (
-            json!({ "was_voter": true }),
-            &[lost, "✗ voters: c is missing", "✗ voters: no lock can be"],
-        ),
+        (json!({ "was_voter": true }), &[lost, "✗ voters: no lock can be…c is missing"]),
     ] {
         assert_found(&survey(json!({}), vec![departure("c", fields)]), expected);
     }
@@ -168,7 +165,7 @@ fn voter_that_does_not_vote_is_named_with_its_repair() {
         ([Leads, Follows, LostDirectory], 1 << 30, &["✗…`nebula voters replace v3 v3`"]),
         ([Leads, Follows, Stopped], 0, &["✗ voters: v3 does not vote: no room…restart v3"]),
         ([NoVote; 3], 1 << 30, &["✗ voters: no lock can be taken…at their first start"]),
-        ([NoLeader, Missing, Stopped], 0, &["v2", "v3", "✗…2 of 3 voters are needed…recover"]),
+        ([NoLeader, Missing, Stopped], 0, &["v3", "✗…2 of 3 voters are needed…recover"]),
     ] {
         let mut survey = survey(json!({}), Vec::new());
         let voter = |(at, state)| VoterRow { state, ..VoterRow::missing(&format!("v{at}")) };

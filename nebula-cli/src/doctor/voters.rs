@@ -20,13 +20,25 @@ pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) ->
         let reason = voters.iter().find_map(|voter| voter.problem.as_deref());
         let text = format!("{none}: {}", reason.unwrap_or("the voters have not begun"));
         let remedy =
-            "at their first start, all voters must run, and have the same names in `.among(..)`";
+            "at their first start, all voters must run, and be given the same names of voters";
         return vec![problem("voters", text, remedy)];
     }
-    let mut findings: Vec<_> = voters.iter().filter_map(check_voter).collect();
+    // Without a majority nobody can be replaced or added, and the last finding names them all.
+    let lacking_majority = VoterRow::lacking_majority(voters);
+    let has_own_remedy = |voter: &&VoterRow| {
+        use VoterState::{LostDirectory, Missing, NoVote};
+        let has_returned = || voters.iter().any(|it| it.name == voter.name && it.state == NoVote);
+        match voter.state {
+            Missing if has_returned() => false,
+            Missing | LostDirectory | NoVote => lacking_majority.is_none(),
+            _ => true,
+        }
+    };
+    let mut findings: Vec<_> =
+        voters.iter().filter(has_own_remedy).filter_map(|it| check_voter(it, voters)).collect();
     let voting = voters.iter().filter(|voter| voter.state.votes()).count();
     let leader = voters.iter().find(|voter| voter.state == VoterState::Leads);
-    findings.push(match (VoterRow::lacking_majority(voters), locks) {
+    findings.push(match (lacking_majority, locks) {
         (Some(reason), _) if voting == 0 => problem(
             "voters",
             format!("{none}: {reason}"),
@@ -52,7 +64,7 @@ pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) ->
     findings
 }
 
-fn check_voter(voter: &VoterRow) -> Option<Finding> {
+fn check_voter(voter: &VoterRow, all: &[VoterRow]) -> Option<Finding> {
     let (name, text) = (&voter.name, voter.sentence());
     let remedy = match voter.state {
         VoterState::Missing => format!(
@@ -62,9 +74,18 @@ fn check_voter(voter: &VoterRow) -> Option<Finding> {
         VoterState::Silent => "look at its process and its machine".to_owned(),
         VoterState::Stopped => format!("make room on its disk or mend it, and then restart {name}"),
         VoterState::LostDirectory => format!("run `nebula voters replace {name} {name}`"),
+        VoterState::NoVote if all.iter().any(|it| it.name == *name && it.state.has_vote()) => {
+            format!(
+                "it has an old directory: stop it, delete that, start it, and run `nebula voters replace {name} {name}`"
+            )
+        }
         VoterState::NoVote => {
-            let remedy =
-                format!("run `nebula voters add {name}`, or start the node without a voter");
+            let remedy = match voter.problem {
+                Some(_) => "do what it says, or start the node without a voter".to_owned(),
+                None => {
+                    format!("run `nebula voters add {name}`, or start the node without a voter")
+                }
+            };
             return Some(notice("voters", text, remedy));
         }
         _ if voter.problem.is_some() => "do what it says".to_owned(),

@@ -40,9 +40,9 @@ impl Contexts {
     }
 
     /// The context that `nebula context use` has chosen.
-    pub(super) fn in_use() -> Result<Option<Context>, CommandError> {
+    pub(super) fn in_use() -> Result<Option<(String, Context)>, CommandError> {
         let Ok(contexts) = Self::open() else { return Ok(None) };
-        contexts.name_in_use().map(|name| contexts.read(&name)).transpose()
+        contexts.name_in_use().map(|name| contexts.read(&name).map(|it| (name, it))).transpose()
     }
 
     fn name_in_use(&self) -> Option<String> {

@@ -29,6 +29,8 @@ pub(crate) struct Target {
     pub(crate) only_seeds: bool,
     /// Whether the realm is more than a guess.
     pub(crate) is_named: bool,
+    /// The name of the context that it is from.
+    pub(crate) context: Option<String>,
     /// How long to look for nodes.
     pub(crate) wait: Duration,
 }
@@ -43,10 +45,11 @@ impl Target {
             cookie: None,
             only_seeds: false,
             is_named: options.realm.is_some(),
-            wait: Duration::from_secs(options.wait),
+            wait: options.wait,
+            context: None,
         };
         if let Some(name) = &options.context {
-            return Ok(plain.in_context(Contexts::open()?.read(name)?));
+            return Ok(plain.in_context(name.clone(), Contexts::open()?.read(name)?));
         }
         let is_wanted = |realm: &str| options.realm.as_ref().is_none_or(|wanted| wanted == realm);
         if plain.has_seeds() {
@@ -55,8 +58,10 @@ impl Target {
                 processes::own().filter(|own| is_wanted(&own.realm) && options.seeds.is_empty());
             return Ok(plain.beside(own.as_slice()));
         }
-        if let Some(context) = Contexts::in_use()?.filter(|context| is_wanted(&context.realm)) {
-            return Ok(plain.in_context(context));
+        if let Some((name, context)) =
+            Contexts::in_use()?.filter(|(_, context)| is_wanted(&context.realm))
+        {
+            return Ok(plain.in_context(name, context));
         }
         let mut local = macula::local_realms(None);
         local.retain(|realm| is_wanted(realm));
@@ -74,11 +79,19 @@ impl Target {
     }
 
     /// Options go before what the context says.
-    fn in_context(self, context: Context) -> Self {
+    fn in_context(self, name: String, context: Context) -> Self {
         let realm = if self.is_named { self.realm } else { context.realm };
         let seeds = if self.seeds.is_empty() { context.seeds } else { self.seeds };
         let only_seeds = !seeds.is_empty();
-        Self { realm, seeds, cookie: context.cookie, only_seeds, is_named: true, ..self }
+        Self {
+            realm,
+            seeds,
+            cookie: context.cookie,
+            only_seeds,
+            context: Some(name),
+            is_named: true,
+            ..self
+        }
     }
 
     /// The cluster of the first of these nodes.

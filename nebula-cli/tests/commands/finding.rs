@@ -48,8 +48,14 @@ async fn contexts_keep_two_clusters_apart_when_they_have_one_realm() {
         let file = home.path().join("contexts/staging.json").metadata().unwrap();
         assert_eq!(file.permissions().mode() & 0o777, 0o600);
     }
+    nodes[1].shutdown().await.unwrap();
+    assert_says(
+        &run(&["nodes", "--wait", "1s"]).await,
+        3,
+        "The context `production` names 127.0.0.1",
+    );
     assert_says(&run(&["context", "remove", "production"]).await, 0, "");
-    assert_says(&run(&["nodes", "--wait", "1"]).await, 3, "`default`");
+    assert_says(&run(&["nodes", "--wait", "1"]).await, 3, "no node runs on this machine");
 }
 
 #[tokio::test(flavor = "multi_thread")]

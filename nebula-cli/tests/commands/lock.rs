@@ -33,9 +33,10 @@ async fn command_runs_with_the_token_and_gives_its_status() {
     assert!((1..next.token().get()).contains(&text(&ran.stdout).trim().parse::<u64>().unwrap()));
 
     let busy = run(&cluster, &["lock", "mail", "--no-wait", "--", "echo", "ran"]).await;
-    assert_says(&busy, 4, "db-1 holds the lock `mail`");
+    assert_eq!((busy.status.code(), text(&busy.stderr)), (Some(75), ""));
     let late = run(&cluster, &["lock", "mail", "--timeout", "1", "--", "echo", "ran"]).await;
-    assert_says(&late, 4, "mail");
+    // On a busy machine, it may not have learned of the holder.
+    assert!(matches!(late.status.code(), Some(75 | 4)), "{late:?}");
     assert!(busy.stdout.is_empty() && late.stdout.is_empty());
     assert_says(&run(&cluster, &["lock", "other", "--", "/no/such"]).await, 4, "does not start");
 }

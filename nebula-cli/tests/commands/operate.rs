@@ -51,7 +51,7 @@ async fn voters_are_added_and_removed() {
     assert!(added.status.success() && !text(&added.stdout).contains("no vote"), "{added:?}");
     assert!(!text(&added.stdout).contains("grants no locks"), "{added:?}");
     assert_says(&run(&cluster, &["voters", "remove", "db-9"]).await, 4, "is not among the voters");
-    assert_says(&run(&cluster, &["voters", "recover"]).await, 2, "All locks are free afterwards");
+    assert_says(&run(&cluster, &["voters", "recover"]).await, 4, "nothing to recover");
     let removed = run(&cluster, &["voters", "remove", "db-2", "db-3", "--table"]).await;
     assert_says(&removed, 0, "db-1");
     expect_soon(&cluster, &["voters", "--table"], 0, "db-3   no vote").await;

@@ -155,7 +155,9 @@ fn break_voters(all: &mut Machines, votes: &[String; 3]) {
         sh(&format!("rm -r {dir}/*"));
     }
     all.expect_problem("two voters lost for good", "r", &["is missing…`nebula voters recover`"]);
-    all.expect("voters recover --force", 0, &["db-1"]);
+    all.expect("voters", 1, &["db-2…missing"]);
+    all.expect("voters recover", 2, &["db-1 would go on without db-2, db-3", "All locks are free"]);
+    all.expect("voters recover --force", 0, &["db-1…leads"]);
     all.expect("lock backup --timeout 30 -- echo done", 0, &["done"]);
     // What it has recovered is on its disk.
     all.end("db-1", "KILL");

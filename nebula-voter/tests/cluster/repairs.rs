@@ -68,6 +68,8 @@ fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
             lost.iter().for_each(|at| cluster.kill(&voters[*at as usize].0));
             sleep(30 * SECOND).await;
             assert!(!before.is_held());
+            let error = web.lock("mail").await.unwrap_err().to_string();
+            assert!(lost.iter().all(|at| error.contains(NAMES[*at as usize])), "{error}");
 
             assert_eq!(Voters::of(&web).recover().await.unwrap(), [NAMES[kept]]);
             let after = web.lock("mail").timeout(20 * SECOND).await.unwrap();
