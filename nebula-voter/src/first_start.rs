@@ -205,7 +205,8 @@ mod tests {
     #[test]
     fn voters_that_began_later_stop_when_there_are_others() {
         let group = |began| VoterInfo { began, ..info(1, &["a"], &[(1, "a")]) };
-        let others = |began| FoundVoters::from([("b".to_owned(), vec![None, Some(group(began))])]);
+        let other = |began| VoterInfo { began, ..info(2, &["b"], &[(2, "b")]) };
+        let others = |began| FoundVoters::from([("b".to_owned(), vec![None, Some(other(began))])]);
         for (own, other, stops) in
             [(7, 5, true), (5, 7, false), (5, 5, false), (0, 5, false), (5, 0, false)]
         {
@@ -247,8 +248,8 @@ mod tests {
             (
                 "a",
                 vec![("b", vec![Some(info(2, &names, &[(2, "b"), (5, "a")]))])],
-                "a is no voter yet, because its directory is new and the voters a, b exist already: call \
-                 `set_voters` on one of them, with the names of all that shall vote",
+                "a is no voter yet, because its directory is new and the voters a, b exist already: run \
+                 `nebula voters replace a a`, or call `set_voters` on one of them",
             ),
         ];
         for (name, others, reason) in cases {

@@ -199,10 +199,7 @@ fn request_for_a_lock_says_that_the_only_voter_has_stopped() {
         for seconds in [1, 3, 5, 12] {
             let error = node.lock("other").timeout(seconds * SECOND).await.unwrap_err();
             let error = error.to_string();
-            assert!(
-                error.contains("db-1 has stopped voting, and its log has the reason"),
-                "{error}"
-            );
+            assert!(error.contains("db-1 has stopped voting: raft stopped"), "{error}");
         }
         assert!(!lock.is_held());
     });

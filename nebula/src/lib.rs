@@ -191,6 +191,8 @@ mod pages {
     struct Contracts;
     #[doc = include_str!("../../docs/guide/deployment.md")]
     struct Deployment;
+    #[doc = include_str!("../../docs/guide/troubleshooting.md")]
+    struct Troubleshooting;
     #[cfg(feature = "json")]
     #[doc = include_str!("../../docs/guide/discovery.md")]
     struct Discovery;

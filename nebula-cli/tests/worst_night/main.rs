@@ -65,7 +65,7 @@ fn night() {
     cut_network(&mut all);
     break_voters(&mut all, &votes);
     set_up_wrongly(&mut all);
-    let history = ["db-3…was lost", "`Orders.place` is overloaded", "refused a node", "came"];
+    let history = ["db-3…was lost", "refused a node", "came"];
     all.expect("history", 0, &history);
     sh(&format!("umount -l {}", votes[2]));
 }
@@ -112,6 +112,7 @@ fn lose_nodes(all: &mut Machines) {
     let overload = "✗ overload: `Orders.place` is overloaded on db-3…→…`max_concurrent`";
     all.expect_problem("overloaded", "r", &[overload]);
     all.end("shopper", "TERM");
+    all.expect("history Orders", 0, &["`Orders.place` is overloaded"]);
     all.expect_health(NODES);
 }
 

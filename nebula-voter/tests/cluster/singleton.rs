@@ -66,9 +66,15 @@ fn singleton_moves_to_another_node_when_its_own_one_crashes() {
 
         let crashed = Instant::now();
         cluster.kill(if first == "a" { &a } else { &b });
-        let (second, next_token) = client.runner().timeout(20 * SECOND).await.unwrap();
+        let moved = async {
+            sleep(6 * SECOND).await;
+            assert!(handles[usize::from(first == "a")].accepts_calls());
+        };
+        let (answer, ()) = tokio::join!(client.runner().timeout(20 * SECOND).into_future(), moved);
+        let (second, next_token) = answer.unwrap();
         assert!(second != first && next_token > token, "{first} {token}, {second} {next_token}");
-        assert!(crashed.elapsed() < 8 * SECOND, "{:?}", crashed.elapsed());
+        // The call may wait at the old node until that is declared dead.
+        assert!(crashed.elapsed() < 10 * SECOND, "{:?}", crashed.elapsed());
     });
 }
 

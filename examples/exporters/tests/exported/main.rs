@@ -72,8 +72,9 @@ async fn metrics_and_spans_are_exported() {
 }
 
 fn the_metrics_are_those_of_the_guide(scraped: &Scraped) {
-    // Rows like `| `name` | kind | …` in the guide.
-    let told = GUIDE.lines().filter_map(|row| row.strip_prefix("| `nebula_")?.split_once("` | "));
+    // Rows like `| `name` | kind | …` in the guide. This program has no voter.
+    let rows = GUIDE.lines().take_while(|row| *row != "### Voters");
+    let told = rows.filter_map(|row| row.strip_prefix("| `nebula_")?.split_once("` | "));
     let known: BTreeMap<_, _> = told
         .map(|(name, row)| (format!("nebula_{name}"), row.split(' ').next().unwrap().to_owned()))
         .collect();
