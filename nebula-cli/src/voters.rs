@@ -75,7 +75,7 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             )))
         }
         (VotersCommand::Recover { force: true }, _) => {
-            voters.recover().await.map_err(command_error)?;
+            recover(node).await.map_err(command_error)?;
             // It returns when they have a leader.
             let _ = node.held_locks().await;
             Ok(())
@@ -107,6 +107,21 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
             voters.set(left.into_iter().map(|voter| voter.name)).await.map_err(command_error)
         }
     }
+}
+
+/// Looks at the voters if the answer is lost, and asks again unless they have recovered.
+async fn recover(node: &Node) -> Result<(), VoterError> {
+    for _ in 0..2 {
+        match Voters::of(node).recover().await {
+            Err(VoterError::Unconfirmed(_)) => {}
+            answer => return answer.map(drop),
+        }
+        let now = voter_rows(node).await;
+        if now.iter().any(|it| it.state.votes()) && VoterRow::lacking_majority(&now).is_none() {
+            return Ok(());
+        }
+    }
+    Voters::of(node).recover().await.map(drop)
 }
 
 fn command_error(error: VoterError) -> CommandError {

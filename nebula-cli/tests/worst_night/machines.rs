@@ -110,7 +110,8 @@ impl Machines {
     pub(crate) fn expect(&self, args: &str, status: i32, expected: &[&str]) {
         let (ended, said) = self.nebula("r", args);
         println!("$ nebula {args}\n{said}");
-        assert!(ended == status && has(&said, expected), "status {ended}, or not {expected:?}");
+        let is_right = ended == status && has(&said, expected);
+        assert!(is_right, "status {ended}, or not {expected:?}\n{}", self.log("db-1"));
     }
 
     /// Waits until `doctor` fails on a machine, and has these [parts](has).
