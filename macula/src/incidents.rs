@@ -1,4 +1,4 @@
-//! What has happened on a node, for operators.
+//! The log of incidents of a node: warnings, and nodes that came or went.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::VecDeque;
@@ -8,13 +8,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// How long an incident is kept after it has last happened.
+/// The age at which an incident is dropped, from its last occurrence.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
-/// What happens again within this time belongs to the same incident.
+/// The longest pause between two occurrences of one incident.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// The number of incidents of one kind that are kept, so that a flood of one kind hides no other.
 const KEPT: usize = 32;
-/// The same for each kind that is about members.
+/// The number of incidents that are kept of each kind that is about members.
 const KEPT_OF_MEMBERS: usize = 128;
 /// The longest subject and detail, in bytes.
 const MAX_TEXT: usize = 512;
@@ -24,7 +24,7 @@ const MAX_TEXT: usize = 512;
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Incident {
-    /// What has happened.
+    /// The kind of the incident.
     pub kind: IncidentKind,
     /// To whom or what. Each kind says what that is.
     pub subject: String,
@@ -34,7 +34,7 @@ pub struct Incident {
     pub first: Duration,
     /// The time since it last happened. What lasts is noted again each second.
     pub last: Duration,
-    /// How often it was noted.
+    /// The number of its occurrences.
     pub count: u64,
 }
 

@@ -12,7 +12,7 @@ use crate::cli::Cli;
 use crate::connect::connect;
 use crate::events::event_rows;
 use crate::locate::Target;
-use crate::locate::context::Contexts;
+use crate::locate::context::ContextDir;
 use crate::rows::{others, served_rows, voter_rows};
 use crate::survey::{ask_all, reports};
 use crate::{CommandError, CommandResult, output};
@@ -75,7 +75,7 @@ pub(crate) fn events() -> Vec<CompletionCandidate> {
 }
 
 pub(crate) fn contexts() -> Vec<CompletionCandidate> {
-    candidates(Contexts::open().map(|contexts| contexts.names()).unwrap_or_default())
+    candidates(ContextDir::open().map(|contexts| contexts.names()).unwrap_or_default())
 }
 
 /// The names that the cluster of the command line has. There are none if anything fails.

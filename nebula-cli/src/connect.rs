@@ -14,7 +14,7 @@ use crate::words::some_of;
 
 /// The time for the services of all nodes to come, after the first one has answered.
 const RECORDS_TIME: Duration = Duration::from_secs(2);
-/// How long a node that stays looks whether its cluster has other machines.
+/// The time for `gateway` and `relay` to find out whether their cluster has other machines.
 const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// Connects as a hidden node, of which the cluster learns nothing.

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::call::command_error;
 use crate::output::{self, Output};
 use crate::rows::{
-    NodeRow, NodeState, incident_rows, node_rows, served_rows, service_rows, wait_for_figures,
+    MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_figures,
 };
 use crate::survey::{ask_all, reports};
 use crate::words::{age, count_of, latency, some_of};
@@ -22,7 +22,7 @@ pub(crate) async fn nodes(node: &Node, all: bool, output: Output) -> CommandResu
     wait_for_figures(node).await;
     let nodes = node_rows(node, &node.cluster_history().await.departures);
     let (mut left, nodes): (Vec<_>, Vec<_>) =
-        nodes.into_iter().partition(|node| node.state == NodeState::Left && !all);
+        nodes.into_iter().partition(|node| node.state == MemberState::Left && !all);
     if output == Output::Json {
         return output::json(&json!(nodes), output);
     }

@@ -10,7 +10,7 @@ use nebula::lock::{Lock, LockError};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::signals::{Signal, Signals};
+use self::signals::{Signal, SignalListener};
 use crate::cli;
 use crate::voters::absent_voters;
 use crate::{CommandError, CommandResult};
@@ -32,7 +32,7 @@ pub(crate) fn node_name() -> String {
 
 pub(crate) async fn run(node: &Node, options: &cli::Lock) -> CommandResult {
     let not_run = |text: String| CommandError::NotRun(text);
-    let mut signals = Signals::watch().map_err(|error| not_run(error.to_string()))?;
+    let mut signals = SignalListener::watch().map_err(|error| not_run(error.to_string()))?;
     let lock = tokio::select! {
         lock = acquire(node, options) => lock?,
         _ = signals.next() => return Err(not_run("a signal has ended the wait for the lock".into())),
@@ -157,13 +157,13 @@ mod signals {
     }
 
     #[cfg(unix)]
-    pub(super) struct Signals(
+    pub(super) struct SignalListener(
         [tokio::signal::unix::Signal; 2],
         Option<tokio::signal::unix::Signal>,
     );
 
     #[cfg(unix)]
-    impl Signals {
+    impl SignalListener {
         pub(super) fn watch() -> io::Result<Self> {
             use tokio::signal::unix::{SignalKind as Kind, signal};
             let hangup = (!ignores_hangup()).then(|| signal(Kind::hangup())).transpose()?;
@@ -191,10 +191,10 @@ mod signals {
     }
 
     #[cfg(not(unix))]
-    pub(super) struct Signals;
+    pub(super) struct SignalListener;
 
     #[cfg(not(unix))]
-    impl Signals {
+    impl SignalListener {
         pub(super) fn watch() -> io::Result<Self> {
             Ok(Self)
         }

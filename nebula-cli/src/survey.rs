@@ -29,12 +29,12 @@ const ELECTION_TIME: Duration = Duration::from_secs(5);
 /// A view that stays open asks this often which nodes are gone.
 const DEPARTURES_PERIOD: Duration = Duration::from_secs(2);
 
-/// What a node has answered.
+/// The outcome of asking one node for its report.
 #[derive(Clone, Debug)]
-pub(crate) struct NodeAnswer {
+pub(crate) struct ReportResponse {
     pub(crate) id: NodeId,
     pub(crate) name: String,
-    /// Or why there is none.
+    /// The report, or why there is none.
     pub(crate) report: Result<NodeReport, String>,
     /// How long the answer took.
     pub(crate) took: Duration,
@@ -45,34 +45,34 @@ pub(crate) struct NodeAnswer {
 /// The state of the whole cluster at one time.
 #[derive(Debug)]
 pub(crate) struct Survey {
-    /// Also those that are gone.
+    /// The living nodes, and those that are gone.
     pub(crate) nodes: Vec<NodeRow>,
     pub(crate) departures: Vec<Departure>,
     /// Whether any node has told the departures.
     pub(crate) knows_departures: bool,
     /// One of each living node that was there at the beginning.
-    pub(crate) answers: Vec<NodeAnswer>,
+    pub(crate) answers: Vec<ReportResponse>,
     pub(crate) services: Vec<ServiceRow>,
     pub(crate) incidents: Vec<IncidentRow>,
     pub(crate) voters: Vec<VoterRow>,
-    /// Or why the voters cannot tell them.
+    /// The held locks, or why the voters cannot tell them.
     pub(crate) locks: Result<Vec<HeldLock>, String>,
     /// The number of different topologies.
     pub(crate) topologies: usize,
 }
 
-/// Whether a node or voter that does not answer gets a second chance.
+/// The number of times that a silent node or voter is asked.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Patience {
-    AskOnce,
-    AskTwice,
+pub(crate) enum Attempts {
+    One,
+    Two,
 }
 
 impl Survey {
-    pub(crate) async fn take(node: &Node, patience: Patience) -> Self {
+    pub(crate) async fn take(node: &Node, attempts: Attempts) -> Self {
         let ask_nodes = async {
             let mut answers = ask_all(node).await;
-            if patience == Patience::AskTwice && answers.iter().any(|it| it.report.is_err()) {
+            if attempts == Attempts::Two && answers.iter().any(|it| it.report.is_err()) {
                 sleep(NEWS_TIME).await;
                 let silent = answers.extract_if(.., |answer| answer.report.is_err());
                 let again = silent.filter_map(|answer| node.nodes().get(answer.id)).collect();
@@ -86,8 +86,7 @@ impl Survey {
                 voter.state == VoterState::Silent && node.nodes().by_name(&voter.name).is_some()
             };
             let has_no_leader = locks.is_err() && VoterRow::lacking_majority(&voters).is_none();
-            match patience == Patience::AskTwice && (has_no_leader || voters.iter().any(is_silent))
-            {
+            match attempts == Attempts::Two && (has_no_leader || voters.iter().any(is_silent)) {
                 true => ask_voters(node).await,
                 false => (voters, locks),
             }
@@ -106,7 +105,7 @@ impl Survey {
     pub(crate) fn of(
         nodes: Vec<NodeRow>,
         served: Vec<ServiceRow>,
-        answers: Vec<NodeAnswer>,
+        answers: Vec<ReportResponse>,
         history: ClusterHistory,
         voters: Vec<VoterRow>,
     ) -> Self {
@@ -148,7 +147,7 @@ pub(crate) async fn ask_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<HeldLo
 }
 
 /// The reports among these answers.
-pub(crate) fn reports(answers: &[NodeAnswer]) -> Vec<NamedReport<'_>> {
+pub(crate) fn reports(answers: &[ReportResponse]) -> Vec<NamedReport<'_>> {
     answers
         .iter()
         .filter_map(|answer| Some((&*answer.name, answer.report.as_ref().ok()?)))
@@ -156,12 +155,12 @@ pub(crate) fn reports(answers: &[NodeAnswer]) -> Vec<NamedReport<'_>> {
 }
 
 /// Asks all other nodes for their reports.
-pub(crate) async fn ask_all(node: &Node) -> Vec<NodeAnswer> {
+pub(crate) async fn ask_all(node: &Node) -> Vec<ReportResponse> {
     ask(node, others(node)).await
 }
 
 /// Asks these nodes, and shows the progress to a person if there are many. The answers are by name.
-pub(crate) async fn ask(node: &Node, nodes: Vec<NodeInfo>) -> Vec<NodeAnswer> {
+pub(crate) async fn ask(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportResponse> {
     let is_shown = nodes.len() >= MIN_SHOWN && io::stderr().is_terminal();
     let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
     let progress = ProgressBar::with_draw_target(Some(nodes.len() as u64), target);
@@ -174,7 +173,7 @@ pub(crate) async fn ask(node: &Node, nodes: Vec<NodeInfo>) -> Vec<NodeAnswer> {
             let (id, name, began) = (other.id(), other.name().to_owned(), Instant::now());
             let report = node.report(id).await.map_err(|error| error.to_string());
             progress.inc(1);
-            NodeAnswer { id, name, report, took: began.elapsed(), came: SystemTime::now() }
+            ReportResponse { id, name, report, took: began.elapsed(), came: SystemTime::now() }
         }
     };
     let mut answers: Vec<_> =
@@ -229,9 +228,15 @@ pub(crate) mod samples {
         with(quiet, fields)
     }
 
-    pub(crate) fn answer(name: &str, fields: Value) -> NodeAnswer {
+    pub(crate) fn answer(name: &str, fields: Value) -> ReportResponse {
         let (id, report) = (NodeId::from_bytes([0; 32]), Ok(report(fields)));
-        NodeAnswer { id, name: name.into(), report, took: Duration::ZERO, came: SystemTime::now() }
+        ReportResponse {
+            id,
+            name: name.into(),
+            report,
+            took: Duration::ZERO,
+            came: SystemTime::now(),
+        }
     }
 
     /// A node that was lost on the machine `h2` a minute ago, but for these fields.

@@ -14,7 +14,7 @@ use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, TableSt
 
 use crate::CommandResult;
 use crate::output::cut;
-use crate::rows::{NodeRow, NodeState, failure_rows, method_rows, node_rows};
+use crate::rows::{MemberState, NodeRow, failure_rows, method_rows, node_rows};
 use crate::screen;
 use crate::survey::follow_departures;
 use crate::words::{age, count_of, latency, natural_order};
@@ -118,7 +118,7 @@ impl Top {
         let width = area.width.saturating_sub(TOTALS_WIDTH).min(HISTORY as u16 / 2);
         let [text, history] =
             Layout::horizontal([Constraint::Fill(1), Constraint::Length(width)]).areas(area);
-        let lost = nodes.iter().filter(|node| node.state == NodeState::Lost).count();
+        let lost = nodes.iter().filter(|node| node.state == MemberState::Lost).count();
         let lost = if lost > 0 { format!("   {lost} lost") } else { String::new() };
         let living = nodes.iter().filter(|node| node.is_living()).count();
         let figures = || nodes.iter().filter_map(|node| node.figures.as_ref());
@@ -172,8 +172,8 @@ impl Top {
 fn row_style(node: &NodeRow) -> Style {
     let has_failures = node.figures.as_ref().is_some_and(|figures| figures.failed_per_second > 0);
     match node.state {
-        NodeState::Lost | NodeState::Silent => Style::new().fg(Color::Red),
-        NodeState::Draining | NodeState::Drained => Style::new().fg(Color::Yellow),
+        MemberState::Lost | MemberState::Silent => Style::new().fg(Color::Red),
+        MemberState::Draining | MemberState::Drained => Style::new().fg(Color::Yellow),
         _ if has_failures => Style::new().fg(Color::Yellow),
         _ => Style::new(),
     }
@@ -283,7 +283,7 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
     let (started, departures) = (std::time::Instant::now(), follow_departures(node));
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
         let mut nodes = node_rows(node, &departures.borrow());
-        nodes.retain(|node| node.state != NodeState::Left);
+        nodes.retain(|node| node.state != MemberState::Left);
         top.update(&mut nodes, key, usize::from(frame.area().height / 2));
         let second = started.elapsed().as_secs();
         top.note(&nodes, second);

@@ -11,7 +11,7 @@ use crate::cli::MethodName;
 use crate::inspect::not_served;
 use crate::output::{self, Output};
 use crate::rows::{NodeRow, others};
-use crate::survey::{NodeAnswer, ask_all};
+use crate::survey::{ReportResponse, ask_all};
 use crate::words::some_of;
 use crate::{CommandError, CommandResult};
 
@@ -78,7 +78,7 @@ pub(crate) async fn why(node: &Node, method: &MethodName, output: Output) -> Com
     unknown.map_or(Ok(()), Err)
 }
 
-fn is_overloaded(answer: &NodeAnswer, method: &str) -> bool {
+fn is_overloaded(answer: &ReportResponse, method: &str) -> bool {
     let mut incidents = answer.report.iter().flat_map(|report| report.incidents.iter().flatten());
     incidents.any(|it| {
         it.kind == IncidentKind::Overloaded && it.subject == method && it.last <= JUST_NOW
@@ -86,7 +86,7 @@ fn is_overloaded(answer: &NodeAnswer, method: &str) -> bool {
 }
 
 /// Why a node that has the service does not offer it.
-fn why_withdrawn(answer: &NodeAnswer, service: &str) -> Option<String> {
+fn why_withdrawn(answer: &ReportResponse, service: &str) -> Option<String> {
     let services = &answer.report.as_ref().ok()?.services;
     let service = services.iter().find(|it| it.name == service && !it.takes_calls)?;
     Some(match &*service.state {

@@ -54,7 +54,7 @@ pub(crate) struct VoterEngine {
     pub(crate) had_begun: AtomicBool,
     /// Why this voter has stopped voting while its node goes on.
     pub(crate) failure: OnceLock<String>,
-    /// The same of the other voters, by their ids.
+    /// Why other voters have stopped voting, by their ids.
     pub(crate) failures: watch::Sender<BTreeMap<u64, String>>,
     pub(crate) disk: watch::Sender<DiskUsage>,
     pub(crate) began: Instant,

@@ -89,7 +89,7 @@ impl VoterInfo {
     }
 }
 
-/// How a voter is.
+/// The role, problem, log and disk of a voter.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct VoterHealth {
     pub(crate) leads: bool,

@@ -12,7 +12,7 @@ use crate::exchange::VoterInfo;
 pub struct VoterStatus {
     /// The name of its node.
     pub name: String,
-    /// What it does.
+    /// Its role, or why it does not vote.
     pub state: VoterState,
     /// How many entries of the log it has fewer than the voter with the most. Like the following fields, it is `None` if
     /// the voter does not answer or has the release `88b674cd`.
@@ -25,7 +25,7 @@ pub struct VoterStatus {
     pub problem: Option<String>,
 }
 
-/// What a voter does. `Display` is one to three words.
+/// The role of a voter, or why it does not vote. `Display` is one to three words.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum VoterState {

@@ -234,7 +234,7 @@ pub(crate) struct Drain {
     /// The name or the id of the node
     #[arg(add = Names::new(complete::nodes))]
     pub(crate) node: String,
-    /// How long to wait for running calls: seconds, or minutes as in `15m`
+    /// The timeout for running calls: seconds, or minutes as in `15m`
     #[arg(long, value_name = "TIME", default_value = "30", value_parser = time)]
     pub(crate) timeout: Duration,
     /// Also if no other node serves one of its services

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::doctor::examine;
 use crate::events::event_rows;
 use crate::rows::{failure_rows, incident_rows, instance_rows, method_rows};
-use crate::survey::{Patience, Survey, reports};
+use crate::survey::{Attempts, Survey, reports};
 
 /// All browsers share one survey for this time.
 const MAX_AGE: Duration = Duration::from_secs(4);
@@ -30,7 +30,7 @@ impl SurveyCache {
         if let Some((_, survey)) = last.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
             return Arc::clone(survey);
         }
-        let survey = Arc::new(Survey::take(node, Patience::AskOnce).await);
+        let survey = Arc::new(Survey::take(node, Attempts::One).await);
         *last = Some((Instant::now(), Arc::clone(&survey)));
         survey
     }

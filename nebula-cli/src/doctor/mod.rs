@@ -20,7 +20,7 @@ use crate::connect::connect;
 use crate::locate::Target;
 use crate::output::{self, Output, cut};
 use crate::rows::{NodeRow, wait_for_figures};
-use crate::survey::{Patience, Survey};
+use crate::survey::{Attempts, Survey};
 use crate::words::{count_of, some_of};
 use crate::{CommandError, CommandResult};
 
@@ -33,7 +33,7 @@ pub(crate) struct Finding {
     check: &'static str,
     pub(crate) is_problem: bool,
     text: String,
-    /// What to do about it. `None` if all is well.
+    /// Advice for the operator. `None` if all is well.
     pub(crate) remedy: Option<String>,
 }
 
@@ -41,7 +41,7 @@ fn fine(check: &'static str, text: impl Into<String>) -> Finding {
     Finding { check, is_problem: false, text: text.into(), remedy: None }
 }
 
-/// What may be intended, or pass by itself.
+/// A finding that is no problem: it may be intended, or pass by itself.
 fn notice(check: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Finding {
     Finding { remedy: Some(remedy.into()), ..fine(check, text) }
 }
@@ -56,7 +56,7 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
     match connect(&target, "nebula-cli").await {
         Ok(node) => {
             wait_for_figures(&node).await;
-            let survey = Survey::take(&node, Patience::AskTwice).await;
+            let survey = Survey::take(&node, Attempts::Two).await;
             findings.push(fine("cluster", describe_cluster(&target, &survey)));
             findings.extend(check_own_seeds(&node));
             findings.extend(examine(&survey));

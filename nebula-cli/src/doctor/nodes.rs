@@ -6,7 +6,7 @@ use std::time::Duration;
 use nebula::diagnostics::Departure;
 
 use super::{Finding, fine, notice, problem};
-use crate::rows::{NodeRow, NodeState, ServiceState};
+use crate::rows::{MemberState, NodeRow, ServiceState};
 use crate::survey::{Survey, reports};
 use crate::words::{age, some_of};
 
@@ -18,14 +18,14 @@ const FULL_PERMILLE: u32 = 950;
 /// Nodes that the cluster lists, and that do not answer.
 pub(super) fn check_answers(survey: &Survey) -> Vec<Finding> {
     let living = || survey.nodes.iter().filter(|node| node.is_living());
-    let has_relay = living().any(|node| node.is_relay() && node.state != NodeState::Silent);
+    let has_relay = living().any(|node| node.is_relay() && node.state != MemberState::Silent);
     let rows: BTreeMap<_, _> = living().map(|node| (&node.id, node)).collect();
     let (mut silent, mut behind_nat) = (BTreeMap::<_, (Vec<_>, _)>::new(), Vec::new());
     for answer in &survey.answers {
         let Err(error) = &answer.report else { continue };
         match rows.get(&answer.id.to_string()) {
             // It refuses all calls while it shuts down.
-            Some(node) if node.state == NodeState::Draining => {}
+            Some(node) if node.state == MemberState::Draining => {}
             Some(node) if node.is_relayed() && !has_relay => behind_nat.push(&node.name),
             Some(node) => {
                 silent.entry(node.host()).or_insert((Vec::new(), error)).0.push(&node.name)
@@ -95,7 +95,7 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     } else if findings.is_empty() {
         findings.push(fine("lost", "no node is missed"));
     }
-    let drained = living.filter(|node| node.state == NodeState::Drained);
+    let drained = living.filter(|node| node.state == MemberState::Drained);
     let drained: Vec<_> = drained.map(|node| &node.name).collect();
     if let Some(first) = drained.first() {
         let remedy = format!("`nebula resume {first}` puts it back into use");

@@ -7,7 +7,7 @@ use nebula::diagnostics::ContractConflict;
 
 use super::{Finding, fine, notice, problem};
 use crate::rows::NodeRow;
-use crate::survey::{NodeAnswer, Survey, reports};
+use crate::survey::{ReportResponse, Survey, reports};
 use crate::words::{age, some_of};
 
 /// The difference of two clocks that is reported.
@@ -56,7 +56,7 @@ pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
 
 pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
     /// How far the clock is ahead of that of this machine, and how far behind.
-    fn difference(answer: &NodeAnswer) -> Option<(Duration, Duration)> {
+    fn difference(answer: &ReportResponse) -> Option<(Duration, Duration)> {
         let theirs = answer.report.as_ref().ok()?.time;
         // The node has read its clock at some time while the call took place.
         let asked = answer.came.checked_sub(answer.took)?;

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::rows::{ServiceRow, VoterRow};
-use crate::survey::NodeAnswer;
+use crate::survey::ReportResponse;
 use crate::survey::samples::{answer, departure, incident, seconds};
 
 /// The nodes `a` on `h1` and `b` on `h2`, of which `a` serves `Users` and has these fields in its report.
@@ -149,7 +149,7 @@ fn node_is_named_with_its_place_when_it_is_silent_late_or_has_a_namesake() {
 
     let mut survey = survey(json!({}), Vec::new());
     survey.nodes[1].name = "a".into();
-    let silent = NodeAnswer { report: Err("no answer".into()), ..answer("a", json!({})) };
+    let silent = ReportResponse { report: Err("no answer".into()), ..answer("a", json!({})) };
     survey.answers = vec![silent];
     let namesake = "✗ names: 2 nodes are called a: 10.0.0.1:9443 on h1, 10.0.0.2:9443 on h2";
     assert_found(&survey, &["✗ reach: no answer from a on h1 (10.0.0.1)…stand still", namesake]);

@@ -12,7 +12,7 @@ use crate::words::{age, some_of};
 pub(super) const START_A_RELAY: &str = "start a relay that all nodes reach: nodes behind NATs cannot connect to each other without one";
 const SAME_SECRET: &str = "give the node there the realm and cookie of this cluster, or stop it";
 
-/// What lasts is noted each second. It has ended if that was so many seconds ago.
+/// The seconds without an occurrence after which a lasting incident has ended.
 const LASTS: u64 = 5;
 /// A warning is shown for so many seconds after it has ended.
 const SHOWN: u64 = 300;

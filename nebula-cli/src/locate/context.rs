@@ -19,7 +19,7 @@ use crate::{CommandError, CommandResult};
 
 const IN_USE: &str = "current";
 
-/// How to get into one cluster.
+/// The realm, seeds and cookie of one cluster.
 #[derive(Deserialize, Serialize)]
 pub(super) struct Context {
     pub(super) realm: String,
@@ -29,9 +29,9 @@ pub(super) struct Context {
 }
 
 /// The directory with the contexts of this user.
-pub(crate) struct Contexts(PathBuf);
+pub(crate) struct ContextDir(PathBuf);
 
-impl Contexts {
+impl ContextDir {
     pub(crate) fn open() -> Result<Self, CommandError> {
         let dir = macula::identity::config_dir(|name| std::env::var_os(name));
         let nowhere =
@@ -125,7 +125,7 @@ pub(crate) fn run(
     options: &ClusterOptions,
     output: Output,
 ) -> CommandResult {
-    let contexts = Contexts::open()?;
+    let contexts = ContextDir::open()?;
     let in_use = contexts.0.join(IN_USE);
     match command {
         None | Some(ContextCommand::List) => list(&contexts, output),
@@ -180,7 +180,7 @@ fn new_context(
 }
 
 /// Never prints a cookie.
-fn list(contexts: &Contexts, output: Output) -> CommandResult {
+fn list(contexts: &ContextDir, output: Output) -> CommandResult {
     let (mut values, mut rows, in_use) = (Vec::new(), Vec::new(), contexts.name_in_use());
     for name in contexts.names() {
         let Context { realm, seeds, cookie } = match contexts.read(&name) {

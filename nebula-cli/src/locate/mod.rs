@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::env;
 use std::time::Duration;
 
-use self::context::{Context, Contexts};
+use self::context::{Context, ContextDir};
 use self::processes::NodeProcess;
 use crate::CommandError;
 use crate::cli::ClusterOptions;
@@ -49,7 +49,7 @@ impl Target {
             context: None,
         };
         if let Some(name) = &options.context {
-            return Ok(plain.in_context(name.clone(), Contexts::open()?.read(name)?));
+            return Ok(plain.in_context(name.clone(), ContextDir::open()?.read(name)?));
         }
         let is_wanted = |realm: &str| options.realm.as_ref().is_none_or(|wanted| wanted == realm);
         if plain.has_seeds() {
@@ -59,7 +59,7 @@ impl Target {
             return Ok(plain.beside(own.as_slice()));
         }
         if let Some((name, context)) =
-            Contexts::in_use()?.filter(|(_, context)| is_wanted(&context.realm))
+            ContextDir::in_use()?.filter(|(_, context)| is_wanted(&context.realm))
         {
             return Ok(plain.in_context(name, context));
         }

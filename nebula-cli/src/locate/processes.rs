@@ -16,7 +16,7 @@ use super::{COOKIE, DEFAULT_REALM};
 const MAX_ENVIRONMENT: u64 = 1 << 20;
 const MAX_FILE: u64 = 8 << 10;
 
-type Variables = BTreeMap<String, String>;
+type EnvVars = BTreeMap<String, String>;
 
 /// A process that runs a node.
 pub(super) struct NodeProcess {
@@ -75,7 +75,7 @@ fn lock_holders() -> BTreeSet<String> {
     locks.lines().filter_map(|line| line.split_whitespace().nth(4)).map(str::to_owned).collect()
 }
 
-fn variables(process: &Path) -> Option<Variables> {
+fn variables(process: &Path) -> Option<EnvVars> {
     let mut bytes = Vec::new();
     File::open(process.join("environ")).ok()?.take(MAX_ENVIRONMENT).read_to_end(&mut bytes).ok()?;
     let pairs = bytes
@@ -85,7 +85,7 @@ fn variables(process: &Path) -> Option<Variables> {
 }
 
 /// The realm and the address that variables such as `NODE__LISTEN` give to a node.
-fn configured_node(variables: &Variables) -> Option<(String, SocketAddr)> {
+fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
     variables.iter().find_map(|(name, value)| {
         let prefix = name.strip_suffix("__LISTEN")?;
         let mut addr = macula::parse_listen(value).ok().filter(|addr| addr.port() != 0)?;
@@ -115,7 +115,7 @@ fn address_files(
     })
 }
 
-fn cookie_in_file(process: &Path, variables: &Variables, realm: &str) -> Option<String> {
+fn cookie_in_file(process: &Path, variables: &EnvVars, realm: &str) -> Option<String> {
     let dir = macula::identity::config_dir(|name| variables.get(name).map(OsString::from))?;
     let dir: PathBuf = match dir.strip_prefix("/") {
         Ok(from_root) => process.join("root").join(from_root),

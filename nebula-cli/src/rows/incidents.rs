@@ -1,4 +1,4 @@
-//! What has happened in the cluster.
+//! Merges the incidents of all nodes into rows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{NamedReport, millis};
 use crate::words::some_of;
 
-/// What several nodes have noted within this time is one incident, in milliseconds.
+/// Equal incidents of several nodes within these milliseconds are one row.
 const SAME_TIME: u64 = 60_000;
 /// Seeds and relays may be silent for this time while nodes start.
 const START_TIME: Duration = Duration::from_secs(5);

@@ -10,7 +10,7 @@ pub(crate) use self::calls::{failure_rows, method_rows};
 pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]
 pub(crate) use self::nodes::NodeFigures;
-pub(crate) use self::nodes::{NodeRow, NodeState, node_rows, others, wait_for_figures};
+pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_figures};
 pub(crate) use self::services::{
     ServiceRow, ServiceState, instance_rows, served_rows, service_rows,
 };

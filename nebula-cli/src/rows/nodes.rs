@@ -20,7 +20,7 @@ const FIGURES_TIMEOUT: Duration = Duration::from_millis(1500);
 pub(crate) struct NodeRow {
     pub(crate) name: String,
     pub(crate) id: String,
-    pub(crate) state: NodeState,
+    pub(crate) state: MemberState,
     pub(crate) tags: Vec<String>,
     pub(crate) services: Vec<String>,
     /// Behind a NAT, the one in its own network.
@@ -37,7 +37,7 @@ pub(crate) struct NodeRow {
 /// The states of a node, the worst first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum NodeState {
+pub(crate) enum MemberState {
     Lost,
     Silent,
     /// It shuts down.
@@ -130,10 +130,10 @@ impl NodeRow {
             name: node.name().to_owned(),
             id: node.id().to_string(),
             state: match node.runtime() {
-                _ if node.draining() => NodeState::Draining,
-                _ if !node.connected() => NodeState::Silent,
-                Some(runtime) if runtime.is_drained => NodeState::Drained,
-                _ => NodeState::Up,
+                _ if node.draining() => MemberState::Draining,
+                _ if !node.connected() => MemberState::Silent,
+                Some(runtime) if runtime.is_drained => MemberState::Drained,
+                _ => MemberState::Up,
             },
             tags: node.tags().iter().cloned().collect(),
             services: services.map(str::to_owned).collect(),
@@ -152,9 +152,9 @@ impl NodeRow {
             id: node.id.to_string(),
             // Nobody waits for one that is forgotten.
             state: if node.has_left || node.is_forgotten {
-                NodeState::Left
+                MemberState::Left
             } else {
-                NodeState::Lost
+                MemberState::Lost
             },
             tags: node.tags.clone(),
             services: node.services.clone(),
@@ -216,7 +216,7 @@ fn roles(is_relay: bool, is_voter: bool) -> Vec<Role> {
     is_relay.then_some(Role::Relay).into_iter().chain(is_voter.then_some(Role::Voter)).collect()
 }
 
-impl fmt::Display for NodeState {
+impl fmt::Display for MemberState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
     }
@@ -229,7 +229,7 @@ impl NodeRow {
         Self {
             name: name.to_owned(),
             id: name.to_owned(),
-            state: NodeState::Up,
+            state: MemberState::Up,
             tags: Vec::new(),
             services: Vec::new(),
             address: Some(([10, 0, 0, machine], 9443).into()),

@@ -106,7 +106,7 @@ pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
 
 /// What the reports and departures say of one service.
 #[derive(Default)]
-struct Evidence<'r> {
+struct ServiceFacts<'r> {
     calls: f64,
     failed: f64,
     overloaded: Vec<String>,
@@ -147,8 +147,8 @@ pub(crate) fn service_rows(
 fn gather<'r>(
     reports: &[NamedReport<'r>],
     departures: &'r [Departure],
-) -> BTreeMap<&'r str, Evidence<'r>> {
-    let mut all = BTreeMap::<_, Evidence<'_>>::new();
+) -> BTreeMap<&'r str, ServiceFacts<'r>> {
+    let mut all = BTreeMap::<_, ServiceFacts<'_>>::new();
     let add_once = |nodes: &mut Vec<String>, node: &str| {
         if nodes.last().is_none_or(|last| last != node) {
             nodes.push(node.to_owned());
@@ -186,7 +186,7 @@ fn gather<'r>(
 }
 
 /// The row of a service that the directory does not have. `None` if that is only late, or nobody knows of the service.
-fn without_node(name: &str, known: &Evidence<'_>) -> Option<ServiceRow> {
+fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
     if known.instances.iter().any(|(_, instance)| instance.takes_calls) {
         return None;
     }

@@ -16,7 +16,7 @@ const RELAY: &str = "10.99.0.1:9444";
 /// The time in which `doctor` has to name a failure.
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
-type Variables<'a> = &'a [(&'a str, &'a str)];
+type EnvVars<'a> = &'a [(&'a str, &'a str)];
 
 pub(crate) struct Machines {
     dir: TempDir,
@@ -44,7 +44,7 @@ impl Machines {
     }
 
     /// Starts a node as a system service does: with a runtime directory of its own, and the cookie in a variable.
-    fn start(&mut self, machine: &str, label: &str, program: &[&str], variables: Variables) {
+    fn start(&mut self, machine: &str, label: &str, program: &[&str], variables: EnvVars) {
         let mut command = self.command(machine);
         command.args(program).env("NAME", label).env("NEBULA_MACHINE", machine);
         command.env("NODE__REALM", "shop").env("NODE__LISTEN", "0.0.0.0:0");
@@ -56,7 +56,7 @@ impl Machines {
     }
 
     /// Starts the [program](crate::node) on a machine.
-    pub(crate) fn start_node(&mut self, machine: &str, label: &str, variables: Variables) {
+    pub(crate) fn start_node(&mut self, machine: &str, label: &str, variables: EnvVars) {
         let program = std::env::current_exe().unwrap();
         let program = [program.to_str().unwrap(), "--nocapture"];
         let has_own_clock = variables.iter().any(|(name, _)| *name == "FAKETIME");

@@ -1,4 +1,4 @@
-//! What a node remembers for operators, and how the memories of several nodes are put together.
+//! The departures and figures that a node keeps, and the history of the cluster from those of several nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -32,7 +32,7 @@ pub struct ClusterHistory {
     pub witnesses: usize,
 }
 
-/// What a node remembers for operators.
+/// The departures, past figures and drain of one node.
 #[derive(Debug)]
 pub(crate) struct NodeHistory {
     pub(super) began: Instant,
