@@ -11,6 +11,7 @@ mod directory_sync;
 mod hidden;
 mod join;
 mod missed_deaths;
+mod own_record;
 mod own_relays;
 mod peer;
 mod peer_log;
