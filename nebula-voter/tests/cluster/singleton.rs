@@ -69,11 +69,13 @@ fn singleton_moves_to_another_node_when_its_own_one_crashes() {
         let moved = async {
             sleep(6 * SECOND).await;
             assert!(handles[usize::from(first == "a")].accepts_calls());
+            assert_ne!(client.runner().await.unwrap().0, first);
+            assert!(crashed.elapsed() < 8 * SECOND, "{:?}", crashed.elapsed());
         };
         let (answer, ()) = tokio::join!(client.runner().timeout(20 * SECOND).into_future(), moved);
         let (second, next_token) = answer.unwrap();
         assert!(second != first && next_token > token, "{first} {token}, {second} {next_token}");
-        // The call may wait at the old node until that is declared dead.
+        // This call had no other candidate, and waits at the old node until that is declared dead.
         assert!(crashed.elapsed() < 10 * SECOND, "{:?}", crashed.elapsed());
     });
 }
