@@ -7,7 +7,6 @@
 //! after the first poll is spawned there.
 
 use std::io;
-use std::sync::Mutex;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use futures_util::FutureExt;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
-use crate::util::lock;
+use crate::sync::Mutex;
 
 /// The place where the I/O of a node runs: its socket, its connections and its gossip.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -105,7 +104,7 @@ impl IoThread {
     pub(crate) async fn end(&self, max_wait: Duration) {
         self.quit.cancel();
         if tokio::time::timeout(max_wait, self.ended.cancelled()).await.is_ok()
-            && let Some(thread) = lock(&self.thread).take()
+            && let Some(thread) = self.thread.lock().take()
         {
             // The thread has no work left. A panic there would have been the panic of a task.
             let _ = thread.join();

@@ -31,6 +31,8 @@ pub mod rpc;
 mod sim;
 #[doc(hidden)]
 pub mod sorted;
+#[doc(hidden)]
+pub mod sync;
 pub mod text;
 mod traffic;
 mod transport;

@@ -30,8 +30,8 @@ pub(crate) mod verify;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -41,6 +41,16 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::addr_finality::AdvertisedAddrState;
+pub use self::builder::MeshBuilder;
+pub use self::calls::MethodCalls;
+use self::connections::pool::PeerConnectionPool;
+use self::reach::ReachabilityState;
+pub use self::reach::{PeerPath, Reach, RelayLimits};
+use self::refresh::RefreshRounds;
+pub use self::services::HeldServices;
+use self::shared_key::DuplicateNodeKeyDetector;
+use self::state::{LockedClusterState, NodeLaunchParts};
 use crate::directory::facts::LoadReportTable;
 use crate::directory::replica::DirectoryReplica;
 use crate::directory::{NodeRecord, RecordError, View};
@@ -55,21 +65,10 @@ use crate::membership::{Member, MembershipHandle};
 use crate::news::{MemberEvent, Refusal};
 use crate::rpc::channel::Channel;
 use crate::rpc::server::SharedServerState;
+use crate::sync::{Mutex, MutexGuard};
 use crate::traffic::{ControlTrafficCounters, Traffic};
 use crate::transport::endpoint::Endpoint;
-use crate::util::lock;
 use crate::util::log_throttle::{LogEventKind, LogSubject, LogThrottle};
-
-use self::addr_finality::AdvertisedAddrState;
-pub use self::builder::MeshBuilder;
-pub use self::calls::MethodCalls;
-use self::connections::pool::PeerConnectionPool;
-use self::reach::ReachabilityState;
-pub use self::reach::{PeerPath, Reach, RelayLimits};
-use self::refresh::RefreshRounds;
-pub use self::services::HeldServices;
-use self::shared_key::DuplicateNodeKeyDetector;
-use self::state::{LockedClusterState, NodeLaunchParts};
 
 /// A handle to a node of the mesh. It is cheap to clone, and all clones refer to the same node.
 ///
@@ -186,7 +185,7 @@ impl Mesh {
     /// Returns the time of the last change of the [`view`](Self::view): a node joined, left, or
     /// changed its record.
     pub fn view_changed_at(&self) -> Instant {
-        *lock(&self.0.changed_at)
+        *self.0.changed_at.lock()
     }
 
     /// Returns the membership events from now on. A receiver that falls 1024 events behind receives
@@ -329,19 +328,19 @@ impl MeshInner {
     }
 
     pub(crate) fn me(&self) -> Member {
-        *lock(&self.me)
+        *self.me.lock()
     }
 
     pub(crate) fn set_me(&self, me: Member) {
-        *lock(&self.me) = me;
+        *self.me.lock() = me;
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, LockedClusterState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     pub(crate) fn pool(&self) -> MutexGuard<'_, PeerConnectionPool> {
-        lock(&self.pool)
+        self.pool.lock()
     }
 
     /// Returns the channel on which calls to a peer are sent, if there is one.

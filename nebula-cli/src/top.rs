@@ -1,8 +1,9 @@
 //! Shows the load, the calls and the errors of all nodes.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use macula::sync::Mutex;
 use nebula::diagnostics::NodeReport;
 use nebula::{Node, NodeId};
 use ratatui::Frame;
@@ -12,12 +13,11 @@ use ratatui::style::{Color, Modifier, Style, Stylize as _};
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, TableState};
 
-use crate::CommandResult;
 use crate::output::cut;
 use crate::rows::{MemberState, NodeRow, failure_rows, method_rows, node_rows};
-use crate::screen;
 use crate::survey::follow_departures;
 use crate::words::{age, count_of, latency, natural_order};
+use crate::{CommandResult, screen};
 
 /// The number of seconds in the history of the calls.
 const HISTORY: usize = 120;
@@ -295,7 +295,7 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
         {
             ask(node, id, &reports);
         }
-        let reports = reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let reports = reports.lock();
         top.draw(frame, &nodes, selected.and_then(|id| reports.get(&id)));
     };
     screen::run(draw).await
@@ -307,7 +307,7 @@ fn ask(node: &Node, id: &str, reports: &Arc<Mutex<BTreeMap<String, ReportResult>
     let (node, reports) = (node.clone(), Arc::clone(reports));
     tokio::spawn(async move {
         let report = node.report(id).await.map_err(|error| error.to_string());
-        let mut reports = reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = reports.lock();
         reports.retain(|known, _| *known == id.to_string());
         reports.insert(id.to_string(), report);
     });

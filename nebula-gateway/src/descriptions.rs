@@ -1,9 +1,10 @@
 //! The descriptions of the exposed services, as the cluster gives them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use macula::sync::Mutex;
 use nebula::Node;
 use nebula::nodes::ServiceDescription;
 use tokio::time::{Instant, timeout};
@@ -37,7 +38,7 @@ impl Descriptions {
     /// Returns the description of a service. An old one is returned at once, and replaced in the background.
     pub(crate) async fn get(self: &Arc<Self>, service: &str) -> Option<Arc<ServiceDescription>> {
         let now = Instant::now();
-        let known = self.lock().get(service).cloned();
+        let known = self.known.lock().get(service).cloned();
         match known {
             Some(known) if now < known.stale => known.description,
             Some(KnownDescription { description: Some(old), .. }) => {
@@ -57,17 +58,13 @@ impl Descriptions {
         let new = described.ok().and_then(Result::ok).map(Arc::new);
         let age = if new.is_some() { MAX_AGE } else { PAUSE };
         // The service may just be restarting.
-        let old = || self.lock().get(service).and_then(|known| known.description.clone());
+        let old = || self.known.lock().get(service).and_then(|known| known.description.clone());
         let description = new.or_else(old);
         self.store(service, description.clone(), Instant::now() + age);
         description
     }
 
     fn store(&self, service: &str, description: Option<Arc<ServiceDescription>>, stale: Instant) {
-        self.lock().insert(service.to_owned(), KnownDescription { description, stale });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, KnownDescription>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock().insert(service.to_owned(), KnownDescription { description, stale });
     }
 }

@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Query, Request, State};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
+use macula::sync::{Mutex, MutexGuard};
 use nebula::diagnostics::WatchedEvent;
 use nebula::pubsub::Pattern;
 use nebula::{Node, Status};
@@ -56,7 +57,7 @@ impl EventFeed {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Arc<RunningFeed>>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 
     /// Begins to collect events, unless that has begun.
@@ -105,7 +106,7 @@ impl EventFeed {
 
 impl RunningFeed {
     fn log(&self) -> MutexGuard<'_, EventLog<WatchedEvent>> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 
     /// The id of a client that has got all events before this number.

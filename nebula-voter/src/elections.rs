@@ -6,9 +6,9 @@
 //! implementations call a pre-vote.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use macula::sync::Mutex;
 use openraft::LogId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -32,11 +32,11 @@ pub(crate) struct LastLeaderContact(Mutex<Option<Instant>>);
 impl LastLeaderContact {
     /// The leader has sent something, or is being elected.
     pub(crate) fn renew(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.lock() = Some(Instant::now());
     }
 
     fn is_recent(&self) -> bool {
-        let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = *self.0.lock();
         last.is_some_and(|last| last.elapsed() < MAX_SILENCE)
     }
 }

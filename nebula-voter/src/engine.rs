@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use macula::sync::Mutex;
 use nebula::Node;
 pub(crate) use nebula::lock::contract::time_of_day;
 use nebula::lock::contract::{NotLeading, SessionId};
@@ -153,7 +154,7 @@ impl VoterEngine {
     /// Records that a renewal of this lock session has arrived.
     pub(crate) fn heard(&self, session: SessionId) -> Result<(), NotLeading> {
         let leader = self.leader()?;
-        let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut times = self.times.lock();
         times.begin(leader);
         times.heard(session, self.began.elapsed());
         Ok(())
@@ -214,7 +215,7 @@ impl VoterEngine {
             membership.log_id().is_some_and(|own| own.index < last.changed) && self.may_belong(last)
         };
         // The log ends for a voter that is removed.
-        match self.last_change().as_ref().filter(is_later) {
+        match self.last_change.lock().as_ref().filter(is_later) {
             Some(last) => last.voters.clone(),
             None => names(&membership),
         }
@@ -223,7 +224,7 @@ impl VoterEngine {
     /// Takes the voters from another one if it knows of a later change.
     pub(crate) fn learn_voters(&self, other: &VoterInfo) {
         if self.may_belong(other) && !cfg!(mutant = "removed_voter_knows_nothing") {
-            let mut last = self.last_change();
+            let mut last = self.last_change.lock();
             if last.as_ref().is_none_or(|last| last.changed < other.changed) {
                 *last = Some(other.clone());
             }
@@ -234,10 +235,6 @@ impl VoterEngine {
     fn may_belong(&self, other: &VoterInfo) -> bool {
         let began = self.state.borrow().table.began();
         began == 0 || began == other.began
-    }
-
-    fn last_change(&self) -> MutexGuard<'_, Option<VoterInfo>> {
-        self.last_change.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether all voters know the commands that `88b674cd` does not. One that is away knows them if all have known them

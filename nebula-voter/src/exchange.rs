@@ -1,10 +1,11 @@
 //! How voters talk to each other: the service [`VoterExchange`], and the network of `openraft` on top of it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use macula::sync::{Mutex, MutexGuard};
 use nebula::{Node, NodeId, api, service};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -234,7 +235,7 @@ impl VoterNetwork {
     }
 
     fn places(&self) -> MutexGuard<'_, BTreeMap<u64, NodeId>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+        self.places.lock()
     }
 }
 

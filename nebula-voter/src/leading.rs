@@ -1,6 +1,5 @@
 //! Which voter leads, and what one does while it leads: it lets tokens rise, and ends sessions that are silent.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use nebula::lock::contract::EXPIRES_AFTER;
@@ -132,7 +131,7 @@ impl VoterEngine {
         {
             let state = self.state.borrow();
             let sessions: Vec<_> = state.table.sessions().collect();
-            let mut times = self.times.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut times = self.times.lock();
             times.begin(leader);
             let expired = times.expired(&sessions, self.began.elapsed(), EXPIRES_AFTER);
             commands

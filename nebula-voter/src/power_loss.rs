@@ -1,10 +1,11 @@
 //! Voters that lose their power, and with it whatever their disks had not written. In virtual time.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use macula::sync::Mutex;
 use nebula::testing::{self, Cluster, TestNode};
 use openraft::{Entry, EntryPayload};
 use rand::rngs::StdRng;
@@ -95,7 +96,7 @@ async fn take_locks(node: TestNode, tokens: Arc<Mutex<BTreeMap<String, Vec<u64>>
         let name = format!("lock-{}", number % 3);
         let Ok(lock) = node.lock(&name).timeout(30 * SECOND).await else { continue };
         {
-            let mut tokens = tokens.lock().unwrap();
+            let mut tokens = tokens.lock();
             let tokens = tokens.entry(name).or_default();
             let is_new = tokens.iter().all(|old| *old < lock.token().get());
             assert!(is_new, "{} after {tokens:?}", lock.token());
@@ -146,7 +147,7 @@ async fn lose_power(mut cluster: Cluster) {
     sleep(2 * SECOND).await;
     let tables: Vec<_> = voters.iter().map(SimulatedVoter::table).collect();
     assert!(tables.iter().all(|table| *table == tables[0]), "{tables:#?}");
-    let granted = tokens.lock().unwrap().values().map(Vec::len).sum::<usize>();
+    let granted = tokens.lock().values().map(Vec::len).sum::<usize>();
     assert!(granted > 50, "only {granted} locks were granted");
 }
 

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use macula::sync::Mutex;
 use openraft::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{
     AnyError, Entry, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader,
@@ -78,10 +79,6 @@ pub(crate) struct TableStore {
     snapshot: Arc<Mutex<Option<Snapshot<VoterTypes>>>>,
     unsynced: Arc<UnsyncedEntries>,
     disk: JournalWriter,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn storage_error(reason: impl Display) -> StoreError {
@@ -176,7 +173,7 @@ impl LogView {
     pub(crate) fn whole_table(&self, state: &AgreedState) -> LockTable {
         let (mut table, next) =
             (state.table.clone(), state.applied.map_or(0, |last| last.index + 1));
-        for (_, Entry { log_id, payload }) in lock(&self.0).entries.range(next..) {
+        for (_, Entry { log_id, payload }) in self.0.lock().entries.range(next..) {
             if let EntryPayload::Normal(commands) = payload {
                 for command in commands {
                     table.apply(leader_of(log_id), command, &mut Vec::new());
@@ -208,7 +205,7 @@ impl RaftLogReader<VoterTypes> for VoterLogStore {
         &mut self,
         range: R,
     ) -> Result<Vec<Entry<VoterTypes>>, StoreError> {
-        Ok(lock(&self.memory).entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(self.memory.lock().entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 }
 
@@ -216,7 +213,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<VoterTypes>, StoreError> {
-        let memory = lock(&self.memory);
+        let memory = self.memory.lock();
         Ok(LogState { last_purged_log_id: memory.purged, last_log_id: memory.last() })
     }
 
@@ -226,12 +223,12 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StoreError> {
         self.disk.written(vec![named("vote", vote)?]).await.map_err(storage_error)?;
-        lock(&self.memory).vote = Some(*vote);
+        self.memory.lock().vote = Some(*vote);
         Ok(())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StoreError> {
-        Ok(lock(&self.memory).vote)
+        Ok(self.memory.lock().vote)
     }
 
     async fn append<I>(
@@ -255,7 +252,7 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
         let changes_voters =
             entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
         // Locked until the order of the writes is fixed.
-        let mut memory = lock(&self.memory);
+        let mut memory = self.memory.lock();
         let previous = memory.last();
         memory.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
         if memory.leads(self.id) && !changes_voters {
@@ -270,13 +267,13 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
     }
 
     async fn truncate(&mut self, from: LogId<u64>) -> Result<(), StoreError> {
-        drop(lock(&self.memory).entries.split_off(&from.index));
+        drop(self.memory.lock().entries.split_off(&from.index));
         self.disk.written(vec![Change::Truncate(from.index)]).await.map_err(storage_error)
     }
 
     async fn purge(&mut self, last: LogId<u64>) -> Result<(), StoreError> {
         {
-            let mut memory = lock(&self.memory);
+            let mut memory = self.memory.lock();
             memory.entries = memory.entries.split_off(&(last.index + 1));
             memory.purged = Some(last);
         }
@@ -291,7 +288,7 @@ impl TableStore {
         let stored = named("snapshot", &(&snapshot.meta, &*snapshot.snapshot))?;
         let written = {
             // Locked until the order of the writes is fixed.
-            let mut last = lock(&self.snapshot);
+            let mut last = self.snapshot.lock();
             let is_older =
                 last.as_ref().is_some_and(|last| last.meta.last_log_id > snapshot.meta.last_log_id);
             if is_older && !cfg!(mutant = "older_snapshot_is_stored") {
@@ -387,7 +384,7 @@ impl RaftStateMachine<VoterTypes> for TableStore {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<VoterTypes>>, StoreError> {
-        Ok(lock(&self.snapshot).clone())
+        Ok(self.snapshot.lock().clone())
     }
 }
 

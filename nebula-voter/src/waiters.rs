@@ -1,8 +1,8 @@
 //! Calls that wait until a lock has another holder: [`LockWaiters`].
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use macula::sync::Mutex;
 use nebula::lock::contract::Claim;
 use tokio::sync::oneshot;
 
@@ -27,13 +27,13 @@ impl LockWaiters {
     /// Returns what is ready after the next such change. Look at the table after calling this, and before awaiting.
     pub(crate) fn next(&self, change: WaitFor) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        self.lock().entry(change).or_default().push(sender);
+        self.0.lock().entry(change).or_default().push(sender);
         receiver
     }
 
     /// Wakes those who wait for these changes.
     pub(crate) fn notify(&self, changed: Vec<ChangedLock>) {
-        let mut calls = self.lock();
+        let mut calls = self.0.lock();
         for ChangedLock { name, holder } in changed {
             // Dropping the senders wakes the receivers.
             calls.remove(&WaitFor::Change(name));
@@ -45,18 +45,14 @@ impl LockWaiters {
 
     /// Wakes everybody, since the whole table has changed.
     pub(crate) fn notify_all(&self) {
-        self.lock().clear();
+        self.0.lock().clear();
     }
 
     /// Forgets the calls that do not wait any more.
     pub(crate) fn remove_closed(&self) {
-        self.lock().retain(|_, calls| {
+        self.0.lock().retain(|_, calls| {
             calls.retain(|call| !call.is_closed());
             !calls.is_empty()
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, WaitingCalls> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

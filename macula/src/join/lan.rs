@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use mdns_sd::{ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 
 use crate::identity::Realm;
-use crate::util::lock;
+use crate::sync::Mutex;
 
 const SERVICE: &str = "_macula._udp.local.";
 /// The key of the mark in the TXT record.
@@ -52,14 +52,14 @@ impl LanDiscovery {
                 match event {
                     ServiceEvent::ServiceResolved(node) if !node.fullname.starts_with(&own) => {
                         let addrs = addrs_of(&node, &of_realm);
-                        let mut nodes = lock(&nodes);
+                        let mut nodes = nodes.lock();
                         if addrs.is_empty() {
                             nodes.remove(&node.fullname);
                         } else if nodes.len() < MAX_NODES || nodes.contains_key(&node.fullname) {
                             nodes.insert(node.fullname.clone(), addrs);
                         }
                     }
-                    ServiceEvent::ServiceRemoved(_, name) => drop(lock(&nodes).remove(&name)),
+                    ServiceEvent::ServiceRemoved(_, name) => drop(nodes.lock().remove(&name)),
                     _ => {}
                 }
             }
@@ -76,7 +76,7 @@ impl LanDiscovery {
                 tracing::warn!(%error, "this node is not announced in the local network");
             }
         }
-        lock(&self.found).values().flatten().copied().collect()
+        self.found.lock().values().flatten().copied().collect()
     }
 
     fn announce(&self, day: u64) -> Result<(), mdns_sd::Error> {

@@ -17,13 +17,13 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use super::programs::{self, ProgramNameFileGuard};
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
 use crate::identity::{FileError, NodeId};
 use crate::sorted::{SortedMap, SortedSet};
+use crate::sync::Mutex;
 
 /// The number of files that are read.
 const ENTRY_LIMIT: usize = 4096;
@@ -110,7 +110,7 @@ impl RealmAddressFileDir {
         id: NodeId,
         addr: SocketAddr,
     ) -> Result<AddressFileGuard, LocalError> {
-        self.published.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+        self.published.lock().insert(id);
         for _ in 0..ATTEMPTS {
             if let Some(published) = self.try_publish(id, addr)? {
                 return Ok(published);
@@ -133,8 +133,8 @@ impl RealmAddressFileDir {
     ) -> Result<Vec<(NodeId, SocketAddr)>, LocalError> {
         let entries =
             fs::read_dir(&self.path).map_err(|error| failed("list", &self.path, error))?;
-        let own = self.published.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = self.published.lock().clone();
+        let mut read = self.read.lock();
         let found = entries.take(ENTRY_LIMIT).flatten().filter_map(|entry| {
             let name = entry.file_name();
             let known = read.get(&name).filter(|(id, addr)| is_member(id, *addr));

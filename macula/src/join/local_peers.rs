@@ -7,15 +7,15 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use super::local::{AddressFileGuard, LocalError, RealmAddressFileDir, RuntimeBaseDir};
 use super::programs::own_program;
 use crate::identity::realm::DEFAULT_REALM;
 use crate::identity::{FileError, NodeId};
 use crate::sorted::SortedMap;
+use crate::sync::Mutex;
 use crate::text::Safe;
-use crate::util::lock;
 
 /// The number of tries to make a directory that another node removes at the same time.
 const ATTEMPTS: usize = 8;
@@ -34,16 +34,16 @@ struct OwnAddressFilesState {
 impl OwnAddressFiles {
     /// Removes the files. No more are published afterwards.
     pub(crate) fn leave(&self) {
-        *lock(&self.0) = OwnAddressFilesState { published: SortedMap::new(), has_left: true };
+        *self.0.lock() = OwnAddressFilesState { published: SortedMap::new(), has_left: true };
     }
 
     /// Returns whether the file in this directory is in place.
     fn is_in(&self, base: &RuntimeBaseDir) -> bool {
-        lock(&self.0).published.get(base).is_some_and(AddressFileGuard::is_there)
+        self.0.lock().published.get(base).is_some_and(AddressFileGuard::is_there)
     }
 
     fn take(&self, base: RuntimeBaseDir, published: AddressFileGuard) {
-        let mut files = lock(&self.0);
+        let mut files = self.0.lock();
         if !files.has_left {
             files.published.insert(base, published);
         }
@@ -85,7 +85,7 @@ impl LocalPeerDiscovery {
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Vec<(NodeId, SocketAddr)> {
         // Its directory may be gone.
-        if lock(&self.place.0).has_left {
+        if self.place.0.lock().has_left {
             return Vec::new();
         }
         let (mut peers, mut fault, mut is_seen) = (SortedMap::new(), None, false);

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
+use crate::sync::Mutex;
 
 /// The time for which a result is kept that no caller received. It is longer than the pause of a
 /// seed and than the lookups of the seeds before it.
@@ -64,7 +65,8 @@ impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
 
     /// Returns whether the lookup of the host has not begun because of the limit.
     pub(crate) fn waits(&self, host: &str) -> bool {
-        lock(&self.hosts)
+        self.hosts
+            .lock()
             .get(host)
             .is_some_and(|known| matches!(known.stage, HostLookupStage::Waiting))
     }
@@ -75,7 +77,7 @@ impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
         lookup: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> Shared<BoxFuture<'static, HostLookupResult<T>>> {
         self.forget_old();
-        let mut hosts = lock(&self.hosts);
+        let mut hosts = self.hosts.lock();
         if let Some(known) = hosts.get(host) {
             return known.answer.clone();
         }
@@ -111,7 +113,7 @@ impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
     }
 
     fn forget_old(&self) {
-        let mut hosts = lock(&self.hosts);
+        let mut hosts = self.hosts.lock();
         let old: Vec<_> = hosts.extract_if(.., |_, known| known.is_old()).collect();
         drop(hosts);
         drop(old);
@@ -119,7 +121,7 @@ impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
 
     /// Removes a result that a caller has received.
     fn forget(&self, host: &str, heard: &Shared<BoxFuture<'static, HostLookupResult<T>>>) {
-        let mut hosts = lock(&self.hosts);
+        let mut hosts = self.hosts.lock();
         let is_same = hosts.get(host).is_some_and(|known| known.answer.ptr_eq(heard));
         let removed = if is_same { hosts.remove(host) } else { None };
         drop(hosts);
@@ -151,7 +153,7 @@ struct LookupCompletionGuard<T: Clone> {
 
 impl<T: Clone> LookupCompletionGuard<T> {
     fn mark_running(&self) {
-        if let Some(known) = lock(&self.hosts).get_mut(&self.host) {
+        if let Some(known) = self.hosts.lock().get_mut(&self.host) {
             known.stage = HostLookupStage::Running;
         }
     }
@@ -159,7 +161,7 @@ impl<T: Clone> LookupCompletionGuard<T> {
 
 impl<T: Clone> Drop for LookupCompletionGuard<T> {
     fn drop(&mut self) {
-        let mut hosts = lock(&self.hosts);
+        let mut hosts = self.hosts.lock();
         let mut removed = None;
         // An error may not occur again at the next attempt.
         let is_kept = matches!(self.answer, Some(Ok(_))) && hosts.len() <= MAX_HOSTS;
@@ -174,12 +176,6 @@ impl<T: Clone> Drop for LookupCompletionGuard<T> {
             let _ = sender.send(answer);
         }
     }
-}
-
-fn lock<T: Clone>(
-    hosts: &HostLookupTable<T>,
-) -> MutexGuard<'_, BTreeMap<String, HostLookupEntry<T>>> {
-    hosts.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -219,7 +215,7 @@ mod tests {
         assert_eq!((one.unwrap(), other.unwrap()), (9, 9));
         // A received result is not kept, so the host is looked up again.
         assert_eq!(next().await.unwrap(), 1);
-        assert!(lookups.hosts.lock().unwrap().is_empty());
+        assert!(lookups.hosts.lock().is_empty());
     }
 
     /// A result that arrives after its callers have gone is kept for the next caller, once and for
@@ -242,7 +238,7 @@ mod tests {
         late("site".into(), Ok(1)).await;
         sleep(RESULT_LIFETIME + SECOND).await;
         assert_eq!(next("site").await, 2);
-        assert!(lookups.hosts.lock().unwrap().is_empty());
+        assert!(lookups.hosts.lock().is_empty());
         // Errors are not kept, because they may not occur again.
         late("site".into(), Err(io::Error::other("no server answered"))).await;
         sleep(SECOND).await;
@@ -250,7 +246,7 @@ mod tests {
         // Results that arrive while there are too many hosts are not kept.
         join_all((0..2 * MAX_HOSTS).map(|n| late(format!("h{n}"), Ok(1)))).await;
         sleep(RESULT_LIFETIME / 2).await;
-        assert_eq!(lookups.hosts.lock().unwrap().len(), MAX_HOSTS);
+        assert_eq!(lookups.hosts.lock().len(), MAX_HOSTS);
     }
 
     #[tokio::test(start_paused = true)]
@@ -299,7 +295,7 @@ mod tests {
             let _entered = handle.enter();
             let lookups = SharedHostLookups::default();
             let looked = lookups.run("site", async { Ok(1) }).now_or_never();
-            let open = lookups.hosts.lock().unwrap().len();
+            let open = lookups.hosts.lock().len();
             let _ = sender.send((looked.map(|looked| looked.is_err()), open));
         });
         // Only a failure takes that long.

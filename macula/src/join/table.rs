@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 
 use super::resolve::{NameResolver, ResolveFuture};
 use super::srv::SrvRecord;
+use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
 pub(crate) struct TestTableResolver {
@@ -33,7 +34,7 @@ impl TestTableResolver {
     /// Replaces the addresses of the host.
     pub(crate) fn set(&self, host: &str, addrs: &[&str]) {
         let addrs = addrs.iter().map(|addr| addr.parse().unwrap()).collect();
-        self.hosts.lock().unwrap().insert(host.into(), addrs);
+        self.hosts.lock().insert(host.into(), addrs);
     }
 
     pub(crate) fn srv(
@@ -81,7 +82,7 @@ impl TestTableResolver {
     }
 
     fn note(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.asked.lock()
     }
 }
 
@@ -91,7 +92,7 @@ impl NameResolver for TestTableResolver {
         if self.never || self.silent.as_deref() == Some(host) {
             return Box::pin(std::future::pending());
         }
-        let addrs = self.hosts.lock().unwrap().get(host).cloned();
+        let addrs = self.hosts.lock().get(host).cloned();
         Box::pin(async move {
             self.most.fetch_max(self.now.fetch_add(1, SeqCst) + 1, SeqCst);
             tokio::task::yield_now().await;

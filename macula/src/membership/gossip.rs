@@ -2,13 +2,14 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use foca::{BroadcastHandler, Invalidates};
 use serde::{Deserialize, Serialize};
 
 use super::Member;
 use crate::identity::NodeId;
+use crate::sync::Mutex;
 
 /// A custom broadcast in membership packets: the directory record of a node has a new version.
 /// Packets are small, so nodes without that version pull the record separately.
@@ -71,7 +72,7 @@ impl BroadcastHandler<Member> for RecordHintBroadcastHandler {
             self.newest.pop_first();
         }
         self.newest.insert(hint.node, version);
-        let mut inbox = self.inbox.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inbox = self.inbox.lock();
         inbox.push((hint, sender.copied()));
         Ok(Some(hint))
     }
@@ -89,7 +90,7 @@ mod tests {
         assert_eq!(hints.receive_item(&hint(2).encode(), None).unwrap(), Some(hint(2)));
         assert_eq!(hints.receive_item(&hint(2).encode(), None).unwrap(), None);
         assert_eq!(hints.receive_item(&hint(1).encode(), None).unwrap(), None);
-        assert_eq!(inbox.lock().unwrap().len(), 1);
+        assert_eq!(inbox.lock().len(), 1);
         for other in 2..9 {
             let node = NodeId::from_bytes([other; 32]);
             let hint = RecordVersionHint { node, incarnation: 1, version: 1 };

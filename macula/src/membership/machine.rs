@@ -346,7 +346,7 @@ impl MembershipStateMachine {
             }
         }
         let hints = {
-            let mut inbox = self.inbox.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+            let mut inbox = self.inbox.lock();
             std::mem::take(&mut *inbox)
         };
         for (hint, from) in hints {

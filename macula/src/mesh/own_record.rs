@@ -7,7 +7,6 @@ use super::shared_key::DuplicateNodeKeyVerdict;
 use crate::directory::record::{NodeRecord, RecordError, SignedNodeRecord};
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::text::Safe;
-use crate::util::lock;
 use crate::util::log_throttle::{LogEventKind, LogSubject};
 use crate::wire::Message;
 
@@ -82,7 +81,7 @@ impl MeshInner {
         let ours = self.state().own.record().clone();
         if theirs.stamp() > ours.stamp() {
             let verdict = {
-                let mut detector = lock(&self.shared_key);
+                let mut detector = self.shared_key.lock();
                 if !theirs.needs_relay() && theirs.addr() != ours.addr() {
                     detector.suspect = theirs.addr();
                 }

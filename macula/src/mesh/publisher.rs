@@ -7,7 +7,6 @@ use tokio::time::Instant;
 use super::{LockedClusterState, MeshInner};
 use crate::directory::{Changes, NodeView};
 use crate::identity::NodeId;
-use crate::util::lock;
 
 impl MeshInner {
     /// Marks a node as changed. The next view contains the change, together with all others until
@@ -19,7 +18,7 @@ impl MeshInner {
 
     /// Publishes a view with all changes, and then sends the membership events.
     pub(crate) fn publish(&self) {
-        let turn = lock(&self.publishing);
+        let turn = self.publishing.lock();
         let (changes, events) = {
             let me = self.me();
             let mut state = self.state();
@@ -39,7 +38,7 @@ impl MeshInner {
         };
         if !changes.is_empty() {
             let next = self.view.load().after(changes);
-            *lock(&self.changed_at) = Instant::now();
+            *self.changed_at.lock() = Instant::now();
             self.view.store(Arc::new(next));
             self.changed.send_modify(|version| *version += 1);
         }

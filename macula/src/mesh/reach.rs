@@ -1,15 +1,14 @@
 //! The reachability of a node: its settings, and the relays and addresses that it has found.
 
 use std::net::SocketAddr;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::membership::Member;
 use crate::sorted::{SortedMap, SortedSet};
+use crate::sync::Mutex;
 use crate::transport::relay::node_addr::NodeIdPrefix;
-use crate::util::lock;
 
 /// Whether a node uses relays to reach others and to be reached.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -104,16 +103,16 @@ impl ReachabilityState {
     }
 
     pub(super) fn relays(&self) -> SortedMap<NodeId, ObservedAddr> {
-        lock(&self.relays).clone()
+        self.relays.lock().clone()
     }
 
     /// Returns whether other relays are connected than before.
     pub(super) fn set_relays(&self, new: SortedMap<NodeId, ObservedAddr>) -> bool {
         let own: SortedSet<_> = new.values().filter_map(|addr| addr.own).collect();
         if !own.is_empty() {
-            *lock(&self.own) = own;
+            *self.own.lock() = own;
         }
-        let old = std::mem::replace(&mut *lock(&self.relays), new.clone());
+        let old = std::mem::replace(&mut *self.relays.lock(), new.clone());
         !old.keys().eq(new.keys())
     }
 
@@ -121,7 +120,7 @@ impl ReachabilityState {
     /// another one, and those that name its relays.
     pub(crate) fn addrs(&self, me: &Member) -> Vec<SocketAddr> {
         let relays = self.relays();
-        let own = lock(&self.own).clone().into_iter().filter(|_| needs_relay(me));
+        let own = self.own.lock().clone().into_iter().filter(|_| needs_relay(me));
         let itself = self.is_relay.then_some(&me.id);
         let named = relays.keys().chain(itself).map(|relay| NodeIdPrefix::of(relay).relay_addr());
         [me.addr].into_iter().chain(own).chain(named).collect()

@@ -7,7 +7,6 @@ use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES, NodeRecord};
 use crate::error::ServeError;
 use crate::rpc::Service;
 use crate::rpc::services::ServiceTable;
-use crate::util::lock;
 
 /// The most bytes of a record without its services.
 const MAX_BYTES_WITHOUT_SERVICES: usize = 8 << 10;
@@ -73,7 +72,7 @@ impl MeshInner {
         // The handler of a removed service belongs to the application, and may call this function
         // when it is dropped. So values that contain handlers are dropped after the lock.
         let (mut services, next, mut before);
-        let _turn = lock(&self.server.services.changing);
+        let _turn = self.server.services.changing.lock();
         services = self.server.services.load().services().to_vec();
         change(&mut services)?;
         let grows = services.len() > self.server.services.load().services().len();
@@ -126,7 +125,7 @@ pub struct HeldServices(Mesh);
 impl Drop for HeldServices {
     fn drop(&mut self) {
         let inner = &self.0.0;
-        let _turn = lock(&inner.server.services.changing);
+        let _turn = inner.server.services.changing.lock();
         let is_last = inner.server.services.held.fetch_sub(1, Ordering::SeqCst) == 1;
         if !is_last || inner.stop.is_cancelled() {
             return;

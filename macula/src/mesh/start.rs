@@ -32,7 +32,6 @@ use crate::rpc::services::{ServiceRegistry, ServiceTable};
 use crate::text::Safe;
 use crate::transport::endpoint::{Endpoint, ListenAddr, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
-use crate::util::lock;
 use crate::wire::Message;
 
 /// The time for the last packets of closed connections to be sent.
@@ -289,7 +288,7 @@ impl MeshInner {
     /// Stops all tasks without a message to the cluster.
     pub(crate) fn abort(&self) {
         self.published.leave();
-        *lock(&self.key_lock) = None;
+        *self.key_lock.lock() = None;
         self.server.drain();
         self.stop.cancel();
         self.tasks.close();
@@ -330,7 +329,7 @@ impl MeshInner {
         if let Some(thread) = &self.io {
             thread.end(max_wait).await;
         }
-        *lock(&self.key_lock) = None;
+        *self.key_lock.lock() = None;
     }
 }
 

@@ -14,7 +14,6 @@ use crate::text::Safe;
 use crate::transport::DialError;
 use crate::transport::admission::AdmissionError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
-use crate::util::lock;
 use crate::util::log_throttle::{LogEventKind, LogSubject};
 
 /// The number of refused peers that are remembered, and for how long.
@@ -38,7 +37,7 @@ impl Mesh {
     /// # }
     /// ```
     pub fn incidents(&self) -> Vec<Incident> {
-        lock(&self.0.incidents).read(Instant::now())
+        self.0.incidents.lock().read(Instant::now())
     }
 
     /// Adds to the [incidents](Self::incidents). If one of this kind and subject has happened in the last minute, it goes
@@ -49,7 +48,7 @@ impl Mesh {
 
     /// Returns the peers that were refused in the last five minutes: at most 64, the oldest first.
     pub fn refusals(&self) -> Vec<Refusal> {
-        let refusals = lock(&self.0.refusals);
+        let refusals = self.0.refusals.lock();
         let recent = refusals.iter().filter(|(at, _)| at.elapsed() < REFUSAL_TIME);
         recent.map(|(_, refusal)| refusal.clone()).collect()
     }
@@ -57,7 +56,7 @@ impl Mesh {
 
 impl MeshInner {
     pub(crate) fn note_incident(&self, kind: IncidentKind, subject: &str, detail: &str) {
-        lock(&self.incidents).note((kind, subject, detail), 1, Instant::now());
+        self.incidents.lock().note((kind, subject, detail), 1, Instant::now());
     }
 
     /// Notes a peer that has not proved itself. A tool asks once, and a node goes on trying.
@@ -91,7 +90,7 @@ impl MeshInner {
         {
             tracing::warn!(%addr, reason = %Safe(&reason), left_out, "a peer was refused");
         }
-        let mut refusals = lock(&self.refusals);
+        let mut refusals = self.refusals.lock();
         if refusals.len() == REFUSALS {
             refusals.pop_front();
         }
@@ -127,7 +126,7 @@ impl MeshInner {
                 self.note_incident(IncidentKind::NoRelay, "", "");
             }
             if period.is_multiple_of(SAME_KEY_PERIODS)
-                && let Some(addr) = lock(&self.shared_key).suspect.take()
+                && let Some(addr) = self.shared_key.lock().suspect.take()
             {
                 self.spawn(Arc::clone(&self).look_for_same_key(addr));
             }
@@ -140,7 +139,7 @@ impl MeshInner {
                 let name = || format!("{}.{}", service.name, method.name);
                 if let refused @ 1.. = method.counters.take_overloads() {
                     let overload = (IncidentKind::Overloaded, &*name(), "");
-                    lock(&self.incidents).note(overload, refused, Instant::now());
+                    self.incidents.lock().note(overload, refused, Instant::now());
                 }
                 if let millis @ 1.. = method.polls.take_longest_hold() {
                     self.note_incident(IncidentKind::HeldThread, &name(), &format!("{millis} ms"));
@@ -154,7 +153,7 @@ impl MeshInner {
         let dialled = self.connect(addr, Some(self.me().id)).await;
         if let Err(DialError::Refused(AdmissionError::OwnKey(at))) = dialled {
             self.note_same_key(at);
-            lock(&self.shared_key).suspect.get_or_insert(addr);
+            self.shared_key.lock().suspect.get_or_insert(addr);
         }
     }
 }

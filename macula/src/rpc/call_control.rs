@@ -1,6 +1,6 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 use super::deadline_budget::{DeadlineBudget, NotExtended};
 use super::reply_headers::ReplyHeaderCollector;
 use crate::limits::MAX_TIME_LEFT;
+use crate::sync::Mutex;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError};
 use crate::transport::link::PeerLink;
-use crate::util::lock;
 use crate::wire::Message;
 use crate::wire::headers::{HeaderError, Headers};
 
@@ -101,7 +101,7 @@ impl CallControl {
             return token;
         }
         // Under the lock, so that a cancellation at this moment finds the token or is found here.
-        let state = lock(&self.0.state);
+        let state = self.0.state.lock();
         let token = self.0.token.get_or_init(CancellationToken::new);
         if state.cancelled {
             token.cancel();
@@ -116,7 +116,7 @@ impl CallControl {
         }
         let cancelled = self.cancelled();
         // Under the lock, as in `cancelled`.
-        let state = lock(&self.0.state);
+        let state = self.0.state.lock();
         let over = self.0.over.get_or_init(|| cancelled.child_token());
         if state.ended {
             over.cancel();
@@ -127,7 +127,7 @@ impl CallControl {
     /// Cancels the call: the caller no longer waits, or no more work must be done for it.
     pub fn cancel(&self) {
         let token = {
-            lock(&self.0.state).cancelled = true;
+            self.0.state.lock().cancelled = true;
             self.0.token.get()
         };
         if let Some(token) = token {
@@ -139,7 +139,7 @@ impl CallControl {
     pub fn is_cancelled(&self) -> bool {
         match self.0.token.get() {
             Some(token) => token.is_cancelled(),
-            None => lock(&self.0.state).cancelled,
+            None => self.0.state.lock().cancelled,
         }
     }
 
@@ -151,7 +151,7 @@ impl CallControl {
     /// The call has ended or was cancelled, or all extensions that its caller allows are used.
     pub fn extend(&self, by: Duration) -> Result<Duration, NotExtended> {
         let is_cancelled = self.is_cancelled();
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         if state.ended || is_cancelled {
             return Err(NotExtended::Over);
         }
@@ -169,7 +169,7 @@ impl CallControl {
 
     /// Lifts the deadline: the call may take any time from now on.
     pub fn lift_deadline(&self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.term.lift();
         let moved = state.term.deadline().saturating_duration_since(self.0.first);
         let micros = u64::try_from(moved.as_micros()).unwrap_or(u64::MAX);
@@ -179,11 +179,11 @@ impl CallControl {
     /// Sets why the handler is stopped. Its caller gets this reason in place of the error that the
     /// handler then returns.
     pub fn set_stop_reason(&self, reason: StopReason) {
-        lock(&self.0.state).stop_reason = Some(reason);
+        self.0.state.lock().stop_reason = Some(reason);
     }
 
     pub(crate) fn take_stop_reason(&self) -> Option<StopReason> {
-        lock(&self.0.state).stop_reason.take()
+        self.0.state.lock().stop_reason.take()
     }
 
     /// Whether the deadline is [lifted](Self::lift_deadline).
@@ -214,7 +214,7 @@ impl CallControl {
         let items = ItemWriter::of_reply(link, id, self.reply_headers());
         self.lift_deadline();
         self.0.has_items.store(true, Ordering::Release);
-        lock(&self.0.state).replies_with_items = true;
+        self.0.state.lock().replies_with_items = true;
         Ok(items)
     }
 
@@ -226,7 +226,7 @@ impl CallControl {
 
     /// Whether items are the result of the call.
     pub(super) fn replies_with_items(&self) -> bool {
-        lock(&self.0.state).replies_with_items
+        self.0.state.lock().replies_with_items
     }
 
     /// Inserts a header of the reply, in place of another one under its key. Returns false if the
@@ -256,7 +256,7 @@ impl CallControl {
     /// body](Self::reply_header_of_body) are removed, so that those of [others](Self::reply_header)
     /// apply again.
     pub fn give_up_body(&self) {
-        lock(&self.0.state).reply_headers.give_up_body();
+        self.0.state.lock().reply_headers.give_up_body();
     }
 
     fn set_reply_header(
@@ -264,20 +264,20 @@ impl CallControl {
         set: impl FnOnce(&mut ReplyHeaderCollector) -> Result<bool, HeaderError>,
     ) -> Result<bool, HeaderError> {
         let is_cancelled = self.is_cancelled();
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         if state.ended || is_cancelled { Ok(false) } else { set(&mut state.reply_headers) }
     }
 
     /// The headers of the reply so far.
     pub fn reply_headers(&self) -> Headers {
-        lock(&self.0.state).reply_headers.all().clone()
+        self.0.state.lock().reply_headers.all().clone()
     }
 
     /// Ends the call: it cannot be extended any more, and the returned headers of its reply are
     /// final.
     pub fn end(&self) -> Headers {
         let headers = {
-            let mut state = lock(&self.0.state);
+            let mut state = self.0.state.lock();
             state.ended = true;
             state.reply_headers.all().clone()
         };
@@ -289,7 +289,7 @@ impl CallControl {
 
     /// Ends the call if its deadline has passed, and returns whether it had.
     pub fn expire(&self) -> bool {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         let over = Instant::now() >= state.term.deadline();
         state.ended |= over;
         over

@@ -17,7 +17,7 @@ mod silence;
 mod tests;
 mod usage;
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use tokio::time::Instant;
@@ -36,8 +36,8 @@ pub(crate) use self::silence::PeerHealthChange;
 use self::usage::LastCallTime;
 use super::RpcError;
 use super::server::SharedServerState;
+use crate::sync::{Mutex, MutexGuard};
 use crate::transport::link::{LaneStream, PeerLink, ProtocolViolation};
-use crate::util::lock;
 use crate::util::log_throttle::{LogEventKind, LogSubject};
 
 /// The calls of one connection.
@@ -82,7 +82,7 @@ impl Channel {
 
     /// The pending requests of this node.
     pub(super) fn calls(&self) -> MutexGuard<'_, CallTable<PendingCall, UnpolledCallResult>> {
-        lock(&self.calls)
+        self.calls.lock()
     }
 
     /// The number of requests that wait for their reply, and of replies that came too late.

@@ -6,8 +6,8 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex};
 
 use arc_swap::{ArcSwap, Guard};
 
@@ -15,6 +15,7 @@ use super::{Method, Service};
 use crate::directory::{MAX_RECORD_BYTES, ServiceRecord};
 use crate::error::ServeError;
 use crate::sorted::{SortedMap, SortedSet};
+use crate::sync::Mutex;
 
 /// The current table and the state of its changes.
 pub(crate) struct ServiceRegistry {

@@ -1,13 +1,12 @@
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::limits;
-use crate::util::lock;
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::{Message, put_frame};
 
 /// The time that a closed lane waits for the peer to acknowledge the last bytes.
@@ -207,7 +206,7 @@ impl BatchedLaneSender {
     }
 
     fn buffer(&self) -> MutexGuard<'_, LaneSendBuffer> {
-        lock(&self.buffer)
+        self.buffer.lock()
     }
 }
 

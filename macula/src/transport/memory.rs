@@ -22,7 +22,7 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -37,6 +37,7 @@ use self::nat::Nat;
 pub use self::nat::NatMapping;
 pub(crate) use self::runtime::MemoryNetworkRuntime;
 use crate::sorted::{SortedMap, SortedSet};
+use crate::sync::{Mutex, MutexGuard};
 use crate::traffic::TrafficCount;
 
 /// The first port that is assigned for port 0, from the dynamic range of IANA.
@@ -222,7 +223,7 @@ impl MemoryNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, MemoryNetworkState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

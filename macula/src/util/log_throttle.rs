@@ -7,13 +7,13 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::net::IpAddr;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
 use crate::sorted::SortedMap;
+use crate::sync::Mutex;
 
 /// The period in which lines are counted.
 const PERIOD: Duration = Duration::from_secs(60);
@@ -94,7 +94,7 @@ impl LogThrottle {
     /// Whether a line may be written now: then how many lines of this kind were left out since the
     /// last, about the same peer or about peers that are not remembered.
     pub(crate) fn may_log(&self, kind: LogEventKind, who: LogSubject, now: Instant) -> Option<u64> {
-        let mut kinds = crate::util::lock(&self.0);
+        let mut kinds = self.0.lock();
         let kind_lines = kinds.entry(kind).or_default();
         if let Some(lines) = kind_lines.peers.get_mut(&who) {
             if now < lines.until && lines.written < kind.max_per_peer() {
@@ -168,7 +168,7 @@ mod tests {
                 lines += 1;
                 left_out += others;
             }
-            assert!(crate::util::lock(&throttle.0)[&LogEventKind::Refused].peers.len() <= 16);
+            assert!(throttle.0.lock()[&LogEventKind::Refused].peers.len() <= 16);
         }
         assert!((160..=176).contains(&lines), "{lines}");
         // All are accounted for, but for those since the last line.

@@ -1,6 +1,3 @@
 //! Utilities for all parts of the mesh.
 
-mod lock;
 pub(crate) mod log_throttle;
-
-pub(crate) use lock::lock;

@@ -1,12 +1,14 @@
 //! The history of the methods that a node calls: their latency, and the encodings that other nodes
 //! take.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use macula::Mesh;
 use macula::identity::NodeId;
 use macula::sorted::SortedMap;
+use macula::sync::Mutex;
 
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::candidates::call_batcher::CallBatcher;
@@ -21,7 +23,7 @@ pub(crate) struct LearnedMethodDataTable(Mutex<SortedMap<u64, Arc<LearnedMethodD
 impl LearnedMethodDataTable {
     /// Returns the history of this method.
     pub(crate) fn of(&self, method: u64) -> Arc<LearnedMethodData> {
-        Arc::clone(locked(&self.0).entry(method).or_default())
+        Arc::clone(self.0.lock().entry(method).or_default())
     }
 }
 
@@ -57,7 +59,7 @@ impl LearnedMethodData {
     }
 
     fn find_encoding(&self, incarnation: u64, caller: EncodingKey) -> Option<NegotiatedEncoding> {
-        let known = locked(&self.encodings).get(&caller).copied();
+        let known = self.encodings.lock().get(&caller).copied();
         known.filter(|(then, _)| *then == incarnation).map(|(_, encoding)| encoding)
     }
 
@@ -69,7 +71,7 @@ impl LearnedMethodData {
         types: MethodTypesFingerprint,
         encoding: NegotiatedEncoding,
     ) {
-        let mut encodings = locked(&self.encodings);
+        let mut encodings = self.encodings.lock();
         // Entries of nodes that have gone or were restarted are removed.
         encodings.retain(|(node, _), (then, _)| incarnation(mesh, node) == *then);
         encodings.insert((node, key_of(types)), (incarnation(mesh, &node), encoding));
@@ -84,8 +86,4 @@ fn key_of(types: MethodTypesFingerprint) -> [u8; 8] {
 /// Returns a number that changes with each start of the node.
 fn incarnation(mesh: &Mesh, node: &NodeId) -> u64 {
     mesh.record(node).map_or(0, |record| record.incarnation)
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

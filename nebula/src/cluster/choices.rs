@@ -5,10 +5,11 @@
 //!
 //! Limits: 4096 counters, and one more for each method beyond those.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use macula::sorted::SortedMap;
+use macula::sync::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -87,7 +88,7 @@ impl CallRandomSource {
     /// Counters start at a random value, so that the nodes of a cluster do not choose the same
     /// targets in step.
     fn turn(&self, mut of: RoundRobinKey) -> u64 {
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.turns.lock();
         if turns.len() >= MAX_COUNTERS && !turns.contains_key(&of) {
             // Programs that build a new selector for each call would fill the map.
             of = RoundRobinKey::of_method(of.method);
@@ -154,6 +155,6 @@ mod tests {
             assert_eq!(turn(selector(more)), method.wrapping_add(number));
         }
         assert_eq!(turn(selector(0)), first.wrapping_add(1), "who has turns keeps them");
-        assert_eq!(choices.turns.lock().unwrap().len(), MAX_COUNTERS + 1);
+        assert_eq!(choices.turns.lock().len(), MAX_COUNTERS + 1);
     }
 }

@@ -2,7 +2,7 @@
 //! nodes over which a majority is counted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -10,6 +10,7 @@ use macula::Mesh;
 use macula::directory::{MAX_METHODS, NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
 use macula::sorted::SortedMap;
+use macula::sync::Mutex;
 use macula::text::Safe;
 
 use super::callers::{CallerDirectory, caller};
@@ -104,7 +105,7 @@ impl ClusterStateCache {
     /// left gracefully since: live and crashed ones.
     pub(crate) fn seen_serving(&self, mesh: &Mesh, method: u64, selector: &Selector) -> usize {
         self.remember(mesh, &mesh.view());
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen.lock();
         let counts = |(name, seen): &(&String, &RememberedServingNode)| {
             seen.methods.contains(&method) && selector.matches(name, &seen.record.tags)
         };
@@ -113,7 +114,7 @@ impl ClusterStateCache {
 
     /// Whether the live node with this name serves the method or has served it since it joined.
     pub(crate) fn has_served(&self, name: &str, method: u64) -> bool {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen.lock();
         seen.get(name)
             .is_some_and(|seen| seen.methods.contains(&method) || seen.withdrawn.contains(&method))
     }
@@ -126,7 +127,7 @@ impl ClusterStateCache {
         wanted: impl Fn(&str) -> bool,
     ) -> BTreeMap<String, BTreeSet<u64>> {
         self.remember(mesh, &mesh.view());
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = self.seen.lock();
         let seen = seen.iter().filter(|(name, _)| wanted(name));
         seen.map(|(name, seen)| (name.clone(), seen.methods.clone())).collect()
     }
@@ -142,7 +143,7 @@ impl ClusterStateCache {
         self.nodes.store(Arc::new(Nodes::new(known.collect())));
         #[cfg(feature = "testing")]
         self.refreshed.send_replace(());
-        let mut last_refresh = self.last_refresh.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_refresh = self.last_refresh.lock();
         if Arc::ptr_eq(&last_refresh.view, &view) {
             // Only samples and final records of departed nodes can be new.
             return self.forget_departed(mesh, &view);
@@ -173,7 +174,7 @@ impl ClusterStateCache {
             .filter(|record| !names.insert(record.name.as_str()))
             .map(|record| record.name.clone())
             .collect();
-        let mut said = self.shared_names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut said = self.shared_names.lock();
         for name in shared.difference(&said) {
             let name = Safe(name);
             tracing::warn!(%name, "several living nodes have this name; a vote counts it once");
@@ -183,7 +184,7 @@ impl ClusterStateCache {
 
     fn warn_of_conflicts(&self, view: &View, itself: &NodeId) {
         let found = conflicts(view, itself);
-        let mut logged = self.conflicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.conflicts.lock();
         // A node that has returned is in the view before its record has arrived.
         let known = |node: &NodeId| {
             let record = view.node(node).and_then(|node| node.record.as_ref());
@@ -205,7 +206,7 @@ impl ClusterStateCache {
         mesh: &Mesh,
         contracts: &ContractRegistry,
     ) -> Vec<ContractConflict> {
-        let mut known = self.contract_conflicts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.contract_conflicts.lock();
         let new = known.update(mesh.view(), &mesh.id(), contracts.with_roles());
         let current = known.current().to_vec();
         drop(known);
@@ -216,7 +217,7 @@ impl ClusterStateCache {
     }
 
     fn remember(&self, mesh: &Mesh, view: &View) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         for record in view.nodes().iter().filter_map(|node| node.record.as_ref()) {
             let known = seen.get(&record.name);
             if known.is_some_and(|seen| Arc::ptr_eq(&seen.record, record)) {
@@ -244,7 +245,7 @@ impl ClusterStateCache {
     }
 
     fn forget_departed(&self, mesh: &Mesh, view: &View) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = self.seen.lock();
         forget_departed(&mut seen, view, |node| mesh.record(node));
     }
 }

@@ -1,11 +1,12 @@
 //! Records the results of attempts in the [`OutlierTable`] of a node. Its lock is taken only while some
 //! node has failures.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::identity::NodeId;
+use macula::sync::Mutex;
 use macula::text::Safe;
 use tokio::time::Instant;
 
@@ -53,7 +54,7 @@ impl OutlierDetector {
     /// Records the start of an attempt on another node. Returns true if it probes an ejected node:
     /// its end must be reported to [`ended`](Self::ended), whatever the result.
     pub(crate) fn begins(&self, node: &NodeId, began: Instant) -> bool {
-        self.any() && self.lock().begins(node, began)
+        self.any() && self.outliers.lock().begins(node, began)
     }
 
     /// Records the end of an attempt on the node with this name.
@@ -92,7 +93,7 @@ impl OutlierDetector {
             AttemptVerdict::Answered | AttemptVerdict::Neither => {}
         }
         if is_probe {
-            self.lock().probe_ended(&node, began);
+            self.outliers.lock().probe_ended(&node, began);
         }
     }
 
@@ -107,7 +108,7 @@ impl OutlierDetector {
     /// Marks the ejected nodes among the candidates of a call as suspect.
     pub(crate) fn pass_over(&self, candidates: &mut [Candidate], now: Instant) {
         if self.any() {
-            self.lock().pass_over(candidates, now);
+            self.outliers.lock().pass_over(candidates, now);
         }
     }
 
@@ -120,7 +121,7 @@ impl OutlierDetector {
 
     /// Whether the last call to this node has failed.
     pub(crate) fn has_failed(&self, node: &NodeId) -> bool {
-        self.any() && self.lock().contains(node)
+        self.any() && self.outliers.lock().contains(node)
     }
 
     fn any(&self) -> bool {
@@ -128,14 +129,10 @@ impl OutlierDetector {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut OutlierTable) -> T) -> T {
-        let mut outliers = self.lock();
+        let mut outliers = self.outliers.lock();
         let changed = change(&mut outliers);
         self.count.store(outliers.len(), Relaxed);
         changed
-    }
-
-    fn lock(&self) -> MutexGuard<'_, OutlierTable> {
-        self.outliers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

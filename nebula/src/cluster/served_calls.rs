@@ -1,10 +1,10 @@
 //! The calls of other nodes that this node has served lately.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use macula::rpc::CallCounts;
+use macula::sync::Mutex;
 use macula::{Mesh, MethodCalls};
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ impl ServedCallHistory {
     /// Returns the calls of the last 30 to 60 s by method, and how long that is.
     pub(crate) fn recent(&self, mesh: &Mesh) -> (Duration, Vec<MethodCalls>) {
         let mut calls = mesh.served_calls();
-        let stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let stored = self.0.lock();
         let Some((since, before)) = stored.front() else { return (Duration::ZERO, calls) };
         // Both lists have the order of registration, and mostly the same methods.
         let mut before = before.iter().peekable();
@@ -38,7 +38,7 @@ impl ServedCallHistory {
     }
 
     fn store(&self, mesh: &Mesh, now: Instant) {
-        let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.0.lock();
         let is_due = |(last, _): &(Instant, _)| now.duration_since(*last) >= STORE_INTERVAL;
         if stored.back().is_none_or(is_due) {
             stored.push_back((now, mesh.served_calls()));

@@ -1,6 +1,5 @@
 //! Takes a node out of use while it runs, and puts it back.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
         node.mesh().note_incident(IncidentKind::Drained, node.name(), "");
     }
     let drained = {
-        let mut drained = history.drained.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drained = history.drained.lock();
         for service in offered_services(node) {
             let status = service.status();
             // What somebody else has stopped stays so when the node is resumed.
@@ -65,8 +64,7 @@ pub(super) async fn resume(node: &Node) -> Vec<String> {
         tracing::info!("{RESUMED}");
         node.mesh().note_incident(IncidentKind::Resumed, node.name(), "");
     }
-    let drained =
-        std::mem::take(&mut *history.drained.lock().unwrap_or_else(PoisonError::into_inner));
+    let drained = std::mem::take(&mut *history.drained.lock());
     let offer = async |DrainedService { name, is_singleton }| {
         let service: ServiceHandle = node.service(&name)?;
         let status = service.status();

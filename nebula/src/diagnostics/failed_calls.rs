@@ -1,9 +1,9 @@
 //! The last calls of a node that failed.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use macula::sync::Mutex;
 use tokio::time::Instant;
 
 use super::contract::FailedCall;
@@ -27,7 +27,7 @@ impl FailedCallLog {
     pub(crate) fn note(&self, (service, method): (&str, &str), error: &CallError) {
         let now = Instant::now();
         let is_recent = |(last, _): &(Instant, _)| now.duration_since(*last) < MIN_PAUSE;
-        if self.lock().back().is_some_and(is_recent) {
+        if self.0.lock().back().is_some_and(is_recent) {
             return;
         }
         let mut text = error.to_string();
@@ -35,7 +35,7 @@ impl FailedCallLog {
         let (service, method) = (service.to_owned(), method.to_owned());
         let cause = outcome_of_error(error).to_owned();
         let failed = FailedCall { age: Duration::ZERO, service, method, error: text, cause };
-        let mut failures = self.lock();
+        let mut failures = self.0.lock();
         if failures.len() == KEPT {
             failures.pop_front();
         }
@@ -44,15 +44,11 @@ impl FailedCallLog {
 
     /// The calls, the newest first.
     pub(super) fn read(&self) -> Vec<FailedCall> {
-        let failures = self.lock();
+        let failures = self.0.lock();
         let aged = |(at, failed): &(Instant, FailedCall)| FailedCall {
             age: at.elapsed(),
             ..failed.clone()
         };
         failures.iter().rev().map(aged).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<(Instant, FailedCall)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,9 +1,9 @@
 //! The departures and figures that a node keeps, and the history of the cluster from those of several nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use macula::sync::{Mutex, MutexGuard};
 use macula::{Incident, Mesh};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -64,11 +64,11 @@ impl NodeHistory {
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, DepartureTable> {
-        self.departures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.departures.lock()
     }
 
     pub(super) fn figure_log(&self) -> MutexGuard<'_, FigureLog> {
-        self.figures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.figures.lock()
     }
 
     pub(super) fn departures(&self) -> Vec<Departure> {

@@ -4,9 +4,9 @@
 //! meanwhile.
 
 use std::fs;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use macula::sync::Mutex;
 use tokio::time::Instant;
 
 /// If the time of day has moved by this much more or less than `Instant`, the machine may have been suspended.
@@ -28,7 +28,7 @@ impl LeaseClock {
     }
 
     pub(super) fn now(&self) -> Duration {
-        let mut suspended = self.suspended.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut suspended = self.suspended.lock();
         self.began.elapsed() + suspended.update(&SystemClocks::read(), uptime)
     }
 }

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use macula::sync::Mutex;
 use nebula::Node;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -136,7 +137,7 @@ impl LockHub {
     }
 
     fn remaining(&self, session: &Session) -> Duration {
-        let lease = session.lease.lock().unwrap_or_else(PoisonError::into_inner);
+        let lease = session.lease.lock();
         lease.remaining(self.clock.now())
     }
 
@@ -287,15 +288,15 @@ impl LockHub {
     /// Returns what the voters know of the session.
     async fn renew(&self, session: &Session) -> Result<Option<Vec<(String, u64)>>, LockError> {
         let sent = Mutex::new(Duration::ZERO);
-        let set_sent = |time| *sent.lock().unwrap_or_else(PoisonError::into_inner) = time;
+        let set_sent = |time| *sent.lock() = time;
         let renewed = self.voters.ask(LEASE_DURATION, |voters, to| {
             set_sent(self.clock.now());
             voters.renew(session.id).to(to).no_wait()
         });
         let claims = renewed.await?;
         if claims.is_some() {
-            let sent = *sent.lock().unwrap_or_else(PoisonError::into_inner);
-            let mut lease = session.lease.lock().unwrap_or_else(PoisonError::into_inner);
+            let sent = *sent.lock();
+            let mut lease = session.lease.lock();
             lease.renew(sent, self.clock.now());
         }
         Ok(claims)

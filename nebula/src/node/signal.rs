@@ -1,14 +1,13 @@
 //! Runs a node until the process receives a signal to terminate.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
 
+use macula::sync::Mutex;
 use tokio::select;
 use tokio::sync::watch;
 
 use super::Node;
-use crate::error::Error;
-use crate::error::Result;
+use crate::error::{Error, Result};
 
 impl Node {
     /// Runs until ctrl-c or SIGTERM, which `docker stop`, Kubernetes and systemd send, then [shuts
@@ -95,7 +94,7 @@ impl ReceivedSignals {
 
     /// Begins to watch, unless a task does.
     fn watch(&self) -> Result<watch::Receiver<Vec<Signal>>> {
-        let mut watched = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.0.lock();
         // The task may have ended with its runtime.
         if let Some(received) = watched.as_ref().filter(|known| known.has_changed().is_ok()) {
             return Ok(received.clone());

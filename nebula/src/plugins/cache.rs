@@ -5,11 +5,12 @@ mod lru;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula::rpc::Headers;
+use macula::sync::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -237,7 +238,7 @@ impl Cache {
 
 impl ReplyCacheInner {
     fn state(&self) -> MutexGuard<'_, ReplyCacheState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Answers the call from the cache. Returns whether there was a reply.

@@ -2,10 +2,10 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use macula::sorted::SortedMap;
+use macula::sync::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::settings::{PluginSettings, require_methods};
@@ -122,7 +122,7 @@ impl ConcurrencyLimit {
     }
 
     fn running(&self) -> MutexGuard<'_, RunningCallCounts> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }
 

@@ -11,12 +11,12 @@ use std::error::Error;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
 use std::task::{self, Poll};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use macula::sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tower_layer::Layer;
 use tower_service::Service;
@@ -194,7 +194,7 @@ where
             args: self.encodes.then(|| call.encoded_args()).flatten(),
             requests,
         };
-        let mut service = self.service.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut service = self.service.lock().clone();
         let mut response = pin!(async move {
             poll_fn(|task| service.poll_ready(task)).await?;
             service.call(request).await

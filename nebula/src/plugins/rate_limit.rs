@@ -3,9 +3,9 @@
 mod buckets;
 
 use std::borrow::Cow;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use macula::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use self::buckets::{KeyedTokenBuckets, TokenBucketConfig};
@@ -131,7 +131,7 @@ impl Plugin for RateLimit {
         let config = self.settings.current();
         let caller = if config.per_caller { call.caller().map(|caller| caller.id) } else { None };
         let (rate, now) = (config.rate(), self.clock.nanos());
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.buckets.lock();
         buckets.take(caller, &rate, now).map_err(|wait| {
             // The wire format has microseconds: rounded up, so that a retry is not too early.
             let retry_after = Duration::from_micros(wait.div_ceil(1000));

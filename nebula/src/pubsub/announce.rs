@@ -1,7 +1,7 @@
 //! Tells the publishing nodes which events this node wants.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -127,7 +127,7 @@ impl Topic {
     /// Forgets publishers that have left, if there are many.
     fn forget_departed_publishers(&self, node: &Node) {
         let view = node.mesh().view();
-        let mut links = self.publishers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.publishers.lock();
         let departed: Vec<_> =
             links.keys().filter(|publisher| view.node(publisher).is_none()).copied().collect();
         if departed.len() > MAX_DEPARTED {

@@ -1,12 +1,13 @@
 //! All types of events that a node publishes or subscribes to.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::sorted::SortedMap;
+use macula::sync::RwLock;
 use nebula::call::NodeRef;
 use nebula::diagnostics::is_internal_service;
 use nebula::plugin::{Host, Plugin};
@@ -61,13 +62,13 @@ impl Hub {
     /// The topic for events of the type `E`.
     pub(super) fn topic<E: Event>(&self, node: &Node) -> Result<Arc<Topic>, SameName> {
         let name = (E::INFO.name, E::INFO.version);
-        let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
+        let topics = self.topics.read();
         let known = topics.get(&name).cloned();
         drop(topics);
         let topic = known.unwrap_or_else(|| {
             // Made without the lock, since it runs code of the application.
             let topic = Arc::new(Topic::new::<E>(node));
-            let mut topics = self.topics.write().unwrap_or_else(PoisonError::into_inner);
+            let mut topics = self.topics.write();
             Arc::clone(topics.entry(name).or_insert(topic))
         });
         match topic.other_type::<E>() {
@@ -104,18 +105,18 @@ impl Hub {
 
     /// The topics with subscriptions.
     pub(super) fn subscribed(&self) -> Vec<Arc<Topic>> {
-        let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
+        let topics = self.topics.read();
         topics.values().filter(|topic| topic.subscribers().len() > 0).cloned().collect()
     }
 
     /// The topics with this name, in all versions.
     pub(super) fn named(&self, name: &str) -> Vec<Arc<Topic>> {
-        let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
+        let topics = self.topics.read();
         topics.values().filter(|topic| topic.info.name == name).cloned().collect()
     }
 
     pub(super) fn published(&self) -> Vec<Arc<Topic>> {
-        let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
+        let topics = self.topics.read();
         topics.values().filter(|topic| topic.is_published()).cloned().collect()
     }
 
@@ -136,7 +137,7 @@ impl Hub {
     /// Ends all queues and subscriptions, because the node stops.
     pub(super) fn close(&self) {
         self.closed.cancel();
-        let topics = self.topics.read().unwrap_or_else(PoisonError::into_inner);
+        let topics = self.topics.read();
         topics.values().for_each(|topic| topic.close());
     }
 }

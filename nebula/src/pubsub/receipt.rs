@@ -2,8 +2,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use macula::sync::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -57,7 +58,7 @@ pub(super) fn receipt() -> (ReceiptSender, Receipt) {
 impl ReceiptSender {
     /// Begins to send the event. Returns `false` if the publisher has withdrawn it.
     pub(super) fn begin(&self) -> bool {
-        let mut handling = self.handling.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handling = self.handling.lock();
         if *handling == Handling::Waiting {
             *handling = Handling::Begun;
         }
@@ -66,12 +67,12 @@ impl ReceiptSender {
 
     /// The event was certainly not handled, and waits again.
     pub(super) fn wait_again(&self) {
-        *self.handling.lock().unwrap_or_else(PoisonError::into_inner) = Handling::Waiting;
+        *self.handling.lock() = Handling::Waiting;
     }
 
     /// Whether the publisher has given up before the event was sent.
     pub(super) fn is_withdrawn(&self) -> bool {
-        *self.handling.lock().unwrap_or_else(PoisonError::into_inner) == Handling::Withdrawn
+        *self.handling.lock() == Handling::Withdrawn
     }
 }
 
@@ -82,7 +83,7 @@ impl Receipt {
         if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
             return delivery.unwrap_or(Delivery::Unknown);
         }
-        let mut handling = self.handling.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handling = self.handling.lock();
         if *handling == Handling::Begun {
             return Delivery::Unknown;
         }

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
 
 use bytes::Bytes;
@@ -82,7 +82,7 @@ impl EventReceiver for EventReceiverService {
 impl Topic {
     /// The state of a publishing node.
     pub(super) fn link(&self, publisher: nebula::NodeId) -> Arc<PublisherLink> {
-        let mut publishers = self.publishers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut publishers = self.publishers.lock();
         Arc::clone(publishers.entry(publisher).or_default())
     }
 
@@ -251,7 +251,7 @@ impl Topic {
             tracing::debug!(%error, "a service for events was not stopped");
         }
         // What is published until the next subscription is not missed.
-        self.publishers.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.publishers.lock().clear();
     }
 }
 

@@ -5,10 +5,11 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use macula::sync::Mutex;
 use nebula::call::NodeRef;
 use nebula::{NodeId, TraceContext};
 
@@ -88,17 +89,13 @@ impl LocalSubscription {
         Self { wanted, is_lossless, skipped, state }
     }
 
-    fn lock(&self) -> MutexGuard<'_, SubscriberState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Takes events, unless they are left out. Returns whether it took one.
     fn push<'e>(
         &self,
         events: impl IntoIterator<Item = &'e DeliveredEvent<'e>>,
         deferred: &mut Deferred,
     ) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut took = false;
         for event in events {
             took |= self.push_one(&mut state, event, deferred);
@@ -134,13 +131,13 @@ impl LocalSubscription {
     }
 
     pub(super) fn push_missed(&self, missed: Missed, deferred: &mut Deferred) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.buffer.push_missed(missed, &mut deferred.dropped);
         deferred.wakers.extend(state.waker.take());
     }
 
     fn is_full(&self) -> bool {
-        self.lock().buffer.is_full()
+        self.state.lock().buffer.is_full()
     }
 
     /// Begins with the last events of some publishers. `begins` has the run of each, and the first of its numbers
@@ -152,7 +149,7 @@ impl LocalSubscription {
         not_kept: Vec<Missed>,
     ) {
         let first = begins.iter().map(|(publisher, (_, next))| (*publisher, *next)).collect();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let replaced = state.buffer.begin_with(&first, last, not_kept);
         state.begins.extend(begins);
         drop(state);
@@ -161,7 +158,7 @@ impl LocalSubscription {
 
     /// Begins now: losses from before are not reported.
     pub(super) fn begin(&self) {
-        let before = self.lock().buffer.begin_after_losses();
+        let before = self.state.lock().buffer.begin_after_losses();
         drop(before);
     }
 
@@ -172,7 +169,7 @@ impl LocalSubscription {
         task: &mut Context<'_>,
         taken: &mut VecDeque<Entry>,
     ) -> Poll<Option<bool>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let was_full = state.buffer.is_full();
         taken.extend(std::iter::from_fn(|| state.buffer.pop()).take(TAKEN_AT_ONCE));
         if !taken.is_empty() {
@@ -190,7 +187,7 @@ impl LocalSubscription {
 
     /// Ends the subscription after the events that wait.
     fn close(&self, deferred: &mut Deferred) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_closed = true;
         deferred.wakers.extend(state.waker.take());
     }

@@ -2,11 +2,12 @@
 
 use std::any::{TypeId, type_name};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use macula::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use nebula::call::NodeRef;
 use nebula::codec::{self, CodecError, Format};
 use nebula::{Node, NodeId, ServiceHandle, TraceContext};
@@ -133,19 +134,19 @@ impl Topic {
     }
 
     pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox> {
-        self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.outbox.lock()
     }
 
     pub(super) fn subscribers(&self) -> RwLockReadGuard<'_, LocalSubscriptions> {
-        self.subscribers.read().unwrap_or_else(PoisonError::into_inner)
+        self.subscribers.read()
     }
 
     pub(super) fn subscribers_mut(&self) -> RwLockWriteGuard<'_, LocalSubscriptions> {
-        self.subscribers.write().unwrap_or_else(PoisonError::into_inner)
+        self.subscribers.write()
     }
 
     pub(super) fn newest(&self) -> MutexGuard<'_, NewestTimes> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.newest.lock()
     }
 
     /// The time of an event that is published now, in nanoseconds since the Unix epoch.

@@ -4,12 +4,13 @@
 //! publishers give their events to others. A publisher may also ask for a slot before it sends an event.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::sorted::SortedMap;
+use macula::sync::Mutex;
 use nebula::NodeId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
@@ -65,7 +66,7 @@ impl WorkerSlots {
         publisher: NodeId,
         waits_longer: bool,
     ) -> Option<WorkerSlot> {
-        let kept = lock(&self.kept).remove(&publisher);
+        let kept = self.kept.lock().remove(&publisher);
         let permit = match kept {
             Some((_, permit)) => permit,
             None => self.wait(waits_longer).await?,
@@ -98,12 +99,12 @@ impl WorkerSlots {
         let permit = timeout(MAX_QUESTION_WAIT, Arc::clone(&self.free).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else { return false };
         let (slots, until) = (Arc::clone(self), Instant::now() + KEPT_FOR);
-        lock(&slots.kept).insert(publisher, (until, permit));
+        slots.kept.lock().insert(publisher, (until, permit));
         tokio::spawn(
             async move {
                 slots.watch().await;
                 sleep_until(until).await;
-                lock(&slots.kept).retain(|_, (until, _)| *until > Instant::now());
+                slots.kept.lock().retain(|_, (until, _)| *until > Instant::now());
             }
             .boxed(),
         );
@@ -117,11 +118,11 @@ impl WorkerSlots {
     }
 
     fn note_change(&self) {
-        *lock(&self.changed) = Instant::now();
+        *self.changed.lock() = Instant::now();
     }
 
     fn is_stalled(&self) -> bool {
-        *lock(&self.changed) + BUSY_AFTER <= Instant::now()
+        *self.changed.lock() + BUSY_AFTER <= Instant::now()
     }
 
     /// Called whenever a slot is taken: tells the events that wait if nothing happens afterwards. So they need not
@@ -152,10 +153,6 @@ impl Drop for WorkerSlot {
     fn drop(&mut self) {
         self.slots.note_change();
     }
-}
-
-fn lock<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use macula::sync::Mutex;
 
 use super::groups::SharedNameTable;
 
@@ -46,7 +48,7 @@ impl<T> Deref for Added<T> {
 
 impl<T> Drop for Added<T> {
     fn drop(&mut self) {
-        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.lock();
         // This is not the last `Arc` of the value, which is dropped after this, without any lock.
         groups.remove(&self.key, self.number);
     }

@@ -35,16 +35,17 @@ mod tests;
 mod values;
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use macula::sync::Mutex;
 
 pub use added::Added;
+use any_value::AnyValue;
 pub use domain::Domain;
 pub use error::{NameTaken, ValueError};
-pub use registered::Registered;
-
-use any_value::AnyValue;
 use groups::SharedNameTable;
 use names::UniqueNameTable;
+pub use registered::Registered;
 use shared_values::LockedValuesByDomain;
 
 /// Values by name, for all code that runs on a node: [`Node::registry`](crate::Node::registry). A
@@ -109,7 +110,7 @@ impl Registry {
         value: T,
     ) -> Result<Registered<T>, NameTaken> {
         let value = Arc::new(value);
-        let taken = lock(&self.names).take(name, AnyValue::new(Arc::clone(&value)));
+        let taken = self.names.lock().take(name, AnyValue::new(Arc::clone(&value)));
         match taken {
             Ok(()) => Ok(Registered::new(value, name, &self.names)),
             Err(holder) => Err(NameTaken::new(name, holder)),
@@ -118,29 +119,29 @@ impl Registry {
 
     /// The value that has this name, if there is one and it is of this type.
     pub fn get<T: Send + Sync + 'static>(&self, name: &str) -> Option<Arc<T>> {
-        lock(&self.names).get(name)?.get()
+        self.names.lock().get(name)?.get()
     }
 
     /// Whether a value has this name, of whatever type.
     pub fn contains(&self, name: &str) -> bool {
-        lock(&self.names).get(name).is_some()
+        self.names.lock().get(name).is_some()
     }
 
     /// Adds a value to a key, after the others, until the returned guard is dropped.
     pub fn add<T: Send + Sync + 'static>(&self, key: &str, value: T) -> Added<T> {
         let value = Arc::new(value);
-        let number = lock(&self.groups).add(key, AnyValue::new(Arc::clone(&value)));
+        let number = self.groups.lock().add(key, AnyValue::new(Arc::clone(&value)));
         Added::new(value, key, number, &self.groups)
     }
 
     /// The values of a key that are of this type, in the order in which they were added.
     pub fn values<T: Send + Sync + 'static>(&self, key: &str) -> Vec<Arc<T>> {
-        lock(&self.groups).values(key).filter_map(AnyValue::get).collect()
+        self.groups.lock().values(key).filter_map(AnyValue::get).collect()
     }
 
     /// The number of values of a key, of all types.
     pub fn count(&self, key: &str) -> usize {
-        lock(&self.groups).count(key)
+        self.groups.lock().count(key)
     }
 
     /// The domain with this name. It is created with its first value.
@@ -156,15 +157,11 @@ impl Registry {
     }
 }
 
-fn lock<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl fmt::Debug for Registry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Registry")
-            .field("names", &*lock(&self.names))
-            .field("groups", &*lock(&self.groups))
+            .field("names", &*self.names.lock())
+            .field("groups", &*self.groups.lock())
             .field("values", &self.values)
             .finish()
     }

@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use macula::sync::Mutex;
 
 use super::names::UniqueNameTable;
 
@@ -40,7 +42,7 @@ impl<T> Deref for Registered<T> {
 impl<T> Drop for Registered<T> {
     fn drop(&mut self) {
         // This is not the last `Arc` of the value, which is dropped after this, without any lock.
-        self.names.lock().unwrap_or_else(PoisonError::into_inner).free(&self.name);
+        self.names.lock().free(&self.name);
     }
 }
 

@@ -2,9 +2,8 @@
 //! clients.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use macula::sorted::SortedMap;
+use macula::sync::Mutex;
 
 use super::info::{MethodInfo, ServiceInfo};
 
@@ -31,17 +30,17 @@ impl ContractRegistry {
 
     /// Adds the contract of a client.
     pub(crate) fn add_client_contract(&self, info: &'static ServiceInfo) {
-        self.lock().called.entry(info.service_name()).or_insert(info);
+        self.0.lock().called.entry(info.service_name()).or_insert(info);
     }
 
     /// Adds the contract of a service that the node serves.
     pub(crate) fn serve(&self, info: &'static ServiceInfo) {
-        self.lock().served.insert(info.service_name(), info);
+        self.0.lock().served.insert(info.service_name(), info);
     }
 
     /// Removes the contract of a service that the node no longer serves.
     pub(crate) fn withdraw(&self, service: &str) {
-        self.lock().served.remove(service);
+        self.0.lock().served.remove(service);
     }
 
     /// Finds a contract and its method by their wire names.
@@ -50,7 +49,7 @@ impl ContractRegistry {
         service: &str,
         method: &str,
     ) -> Option<(&'static ServiceInfo, &'static MethodInfo)> {
-        let known = self.lock();
+        let known = self.0.lock();
         let info = known.served.get(service).or_else(|| known.called.get(service)).copied()?;
         let mut methods = info.methods().iter();
         Some((info, methods.find(|known| known.method_name() == method)?))
@@ -58,7 +57,7 @@ impl ContractRegistry {
 
     /// Returns the contracts of [`all`](Self::all), each with whether the node serves it.
     pub(crate) fn with_roles(&self) -> Vec<(&'static ServiceInfo, bool)> {
-        let known = self.lock();
+        let known = self.0.lock();
         let called = known.called.iter().filter(|(name, _)| !known.served.contains_key(*name));
         let served = known.served.values().map(|info| (*info, true));
         served.chain(called.map(|(_, info)| (*info, false))).collect()
@@ -66,14 +65,10 @@ impl ContractRegistry {
 
     /// Returns all contracts, sorted by name.
     pub(crate) fn all(&self) -> Vec<&'static ServiceInfo> {
-        let known = self.lock();
+        let known = self.0.lock();
         let mut all = known.called.clone();
         all.extend(known.served.clone());
         all.into_values().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ServedAndCalledContracts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

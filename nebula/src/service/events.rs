@@ -1,13 +1,15 @@
 //! The event stream of a node: status changes of its services, and nodes that join or leave.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use futures_util::stream::{self, Stream};
 use macula::MemberEvent;
 use macula::identity::NodeId;
-use tokio::sync::broadcast::{self, error::RecvError};
+use macula::sync::Mutex;
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::RecvError;
 
 use crate::service::lifecycle::ServiceStatus;
 
@@ -120,7 +122,7 @@ enum ServiceEventBusState {
 
 impl ServiceEventBus {
     fn subscribe(&self) -> broadcast::Receiver<ServiceEvent> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         match &*state {
             ServiceEventBusState::Subscribed(sender) => sender.subscribe(),
             ServiceEventBusState::Idle => {
@@ -133,7 +135,7 @@ impl ServiceEventBus {
     }
 
     fn send(&self, event: impl FnOnce() -> ServiceEvent) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         if let ServiceEventBusState::Subscribed(sender) = &*state
             && sender.send(event()).is_err()
         {
@@ -143,7 +145,7 @@ impl ServiceEventBus {
 
     /// Closes the channel when the node has stopped.
     pub(crate) fn close(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = ServiceEventBusState::Closed;
+        *self.0.lock() = ServiceEventBusState::Closed;
     }
 }
 

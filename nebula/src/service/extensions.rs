@@ -2,9 +2,10 @@
 
 use std::any::{Any, TypeId, type_name};
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use macula::sorted::SortedMap;
+use macula::sync::RwLock;
 
 use super::lifecycle::hooks::log_panic;
 
@@ -31,14 +32,14 @@ pub struct Extensions(RwLock<ExtensionsByType>);
 impl Extensions {
     /// Returns the value of this type.
     pub fn get<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        let values = self.read();
+        let values = self.0.read();
         typed(&values.get(&TypeId::of::<T>())?.1)
     }
 
     /// Inserts a value, and returns the previous value of this type.
     pub fn insert<T: Send + Sync + 'static>(&self, value: T) -> Option<Arc<T>> {
         let value = (type_name::<T>(), Arc::new(value) as _);
-        let before = self.write().insert(TypeId::of::<T>(), value)?;
+        let before = self.0.write().insert(TypeId::of::<T>(), value)?;
         typed(&before.1)
     }
 
@@ -48,7 +49,7 @@ impl Extensions {
         if let Some(value) = self.get() {
             return value;
         }
-        let mut values = self.write();
+        let mut values = self.0.write();
         if let Some(value) = values.get(&TypeId::of::<T>()).and_then(|(_, value)| typed(value)) {
             return value;
         }
@@ -59,25 +60,17 @@ impl Extensions {
 
     /// Removes the value of this type, and returns it.
     pub fn remove<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        let before = self.write().remove(&TypeId::of::<T>())?;
+        let before = self.0.write().remove(&TypeId::of::<T>())?;
         typed(&before.1)
     }
 
     /// Removes all values.
     pub(crate) fn clear(&self) {
         // The destructors may access these extensions, and may panic.
-        let all = std::mem::take(&mut *self.write());
+        let all = std::mem::take(&mut *self.0.write());
         for value in all.into_values() {
             log_panic("drop what a service shared", || drop(value));
         }
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, ExtensionsByType> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, ExtensionsByType> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -87,7 +80,7 @@ fn typed<T: Send + Sync + 'static>(value: &Arc<dyn Any + Send + Sync>) -> Option
 
 impl fmt::Debug for Extensions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.read().values().map(|(name, _)| name)).finish()
+        f.debug_list().entries(self.0.read().values().map(|(name, _)| name)).finish()
     }
 }
 

@@ -2,11 +2,13 @@
 
 use std::any::TypeId;
 use std::fmt;
-use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use macula::rpc::admission::Gate;
+use macula::sync::Mutex;
 use tokio::sync::Notify;
 
 use super::info::ServiceInfo;
@@ -184,7 +186,7 @@ impl ServedService {
 
     /// Drops the strong reference to the implementation. Running calls keep theirs until they end.
     pub(crate) fn release_owner(&self) {
-        let owner = self.gates.owner.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let owner = self.gates.owner.lock().take();
         // The destructor belongs to the application, and may panic. No lock is held while it runs.
         log_panic("drop a service", || drop(owner));
     }

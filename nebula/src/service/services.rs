@@ -1,8 +1,9 @@
 //! The services that run on a node, by name.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use macula::sorted::SortedMap;
+use macula::sync::{Mutex, MutexGuard};
 
 use super::instance::{ServiceError, ServiceHandle};
 
@@ -71,7 +72,7 @@ impl LocalServiceRegistry {
     }
 
     fn lock(&self) -> MutexGuard<'_, ServiceRegistryState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

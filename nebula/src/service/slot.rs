@@ -7,10 +7,11 @@
 use std::fmt;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
 use macula::sorted::SortedMap;
+use macula::sync::Mutex;
 
 use super::served::ServedService;
 
@@ -54,7 +55,7 @@ impl ServiceSlot {
 
     /// Stores a service, and replaces the current one.
     pub(crate) fn put(&self, served: Arc<ServedService>) {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         match self.first.set(Arc::clone(&served)) {
             Ok(()) => self.state.store(FIRST, Ordering::Release),
             Err(_) => {
@@ -66,7 +67,7 @@ impl ServiceSlot {
 
     /// Removes the current service.
     pub(crate) fn clear(&self) {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         self.state.store(EMPTY, Ordering::Release);
         self.later.store(None);
     }
@@ -108,7 +109,7 @@ impl ServiceSlotMap {
     /// Returns the slot of this name, and creates it if necessary. The number of slots is bounded
     /// by the number of service names in the program.
     pub(crate) fn slot(&self, service: &str) -> Arc<ServiceSlot> {
-        let mut slots = lock(&self.0);
+        let mut slots = self.0.lock();
         if let Some(slot) = slots.get(service) {
             return Arc::clone(slot);
         }
@@ -117,7 +118,7 @@ impl ServiceSlotMap {
 
     /// Returns the slot of this name, if it exists.
     pub(crate) fn known(&self, service: &str) -> Option<Arc<ServiceSlot>> {
-        lock(&self.0).get(service).cloned()
+        self.0.lock().get(service).cloned()
     }
 
     /// Returns the current service of this name.
@@ -127,10 +128,6 @@ impl ServiceSlotMap {
 
     /// Returns all current services, sorted by name.
     pub(crate) fn all(&self) -> Vec<Arc<ServedService>> {
-        lock(&self.0).values().filter_map(|slot| slot.get()).map(ServedServiceRef::keep).collect()
+        self.0.lock().values().filter_map(|slot| slot.get()).map(ServedServiceRef::keep).collect()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

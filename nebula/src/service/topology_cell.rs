@@ -1,16 +1,16 @@
 //! Holds the topology of a node, checks it against the node, and replaces it at run time.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use macula::Mesh;
 use macula::sorted::SortedSet;
+use macula::sync::Mutex;
 use tokio::runtime::Handle;
 
 use crate::cluster::topology::{Topology, TopologyHash};
-use crate::error::Error;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::service::info::{ServiceInfo, parse_selector};
 
 /// A topology, and its hash.
@@ -79,13 +79,13 @@ impl TopologyCell {
             &TopologyWithHash,
         ) -> Option<UncountedVotesWarning>,
     ) -> Result<()> {
-        let _replacing = self.replacing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _replacing = self.replacing.lock();
         let _entered = self.runtime.enter();
         mesh.set_topology(Some(declared.hash.to_bytes()))
             .map_err(|error| Error::msg(error.to_string()))?;
         let declared = Arc::new(declared);
         let old = self.current.swap(Some(Arc::clone(&declared)));
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         clients.retain(|(hash, _)| *hash == declared.hash);
         drop(clients);
         if let Some(warning) = warning(old.as_deref(), &declared) {
@@ -103,7 +103,7 @@ impl TopologyCell {
     ) -> Option<Error> {
         // Most services have no selectors, and need no lock.
         selectors(info).next()?;
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         if !clients.insert((declared.hash, info.service_name())) {
             return None;
         }

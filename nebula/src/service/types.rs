@@ -6,9 +6,9 @@
 //! types.
 
 use std::any::TypeId;
-use std::sync::{PoisonError, RwLock};
 
 use macula::sorted::SortedMap;
+use macula::sync::RwLock;
 
 use super::args::Args as _;
 use super::info::MethodInfo;
@@ -81,12 +81,12 @@ fn look_up(
     shapes: [fn() -> Result<u64, ShapeError>; 2],
     input: fn() -> Option<Result<u64, ShapeError>>,
 ) -> MethodTypesFingerprint {
-    if let Some(types) = FOUND.read().unwrap_or_else(PoisonError::into_inner).get(&method) {
+    if let Some(types) = FOUND.read().get(&method) {
         return *types;
     }
     // No lock is held while the application's code runs.
     let types = find(info, shapes, input);
-    FOUND.write().unwrap_or_else(PoisonError::into_inner).insert(method, types);
+    FOUND.write().insert(method, types);
     types
 }
 

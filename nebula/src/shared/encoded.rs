@@ -5,8 +5,9 @@ use std::borrow::Borrow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use macula::sync::Mutex;
 use nebula::codec::{self, Format, Wire};
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -92,7 +93,7 @@ fn visit_items(mut bytes: &mut [u8], mut visit: impl FnMut(u8, &mut [u8])) {
 /// Logs that an entry cannot be read, once for each object, since it may be read often.
 fn warn_once(name: &str, error: &codec::CodecError) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut warned = WARNED.lock();
     if warned.len() < MAX_WARNED && warned.insert(name.to_owned()) {
         tracing::warn!(name, %error, "entries of a shared object have another type in this program");
     }

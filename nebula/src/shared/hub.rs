@@ -3,11 +3,12 @@
 use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::iter::once;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use macula::sync::Mutex;
 use nebula::call::NodeRef;
 use nebula::{Node, NodeId};
 use tokio::sync::watch;
@@ -125,7 +126,7 @@ impl<S: ExchangeProtocol> Hub<S> {
 
     /// Calls `work` with the state. It must not run code of the application.
     pub(super) fn with<R>(&self, work: impl FnOnce(&mut S) -> R) -> R {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let result = work(&mut state);
         let (wakers, figures) = (state.objects().take_wakers(), state.figures());
         drop(state);
@@ -142,7 +143,7 @@ impl<S: ExchangeProtocol> Hub<S> {
     ) -> R {
         let keys = self.read_keys(id, reader);
         // This runs code of the application, which must not use the object itself.
-        let mut keys = keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = keys.lock();
         loop {
             let next = self.with(|state| {
                 let watch = || state.objects().watch(id, None);
@@ -178,14 +179,14 @@ impl<S: ExchangeProtocol> Hub<S> {
     }
 
     fn read_keys(&self, id: &S::Id, reader: &KeyReader) -> Arc<Mutex<ReadKeys>> {
-        let mut all = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.keys.lock();
         let keys = Arc::clone(all.entry((id.clone(), reader.types)).or_default());
         if all.len() > MAX_READ_KEYS
             && let Some(((id, _), old)) =
                 all.extract_if(.., |_, old| Arc::strong_count(old) == 1).next()
         {
             drop(all);
-            let watcher = old.lock().unwrap_or_else(PoisonError::into_inner).watcher.take();
+            let watcher = old.lock().watcher.take();
             self.with(|state| watcher.inspect(|watcher| state.objects().unwatch(&id, *watcher)));
         }
         keys
@@ -203,7 +204,7 @@ impl<S: ExchangeProtocol> Hub<S> {
             return Ok(());
         }
         let keys = self.read_keys(id, reader);
-        let mut keys = keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = keys.lock();
         if keys.stable < MIN_STABLE {
             if !(reader.is_stable)(key) {
                 return Err(SharedError::Unordered);

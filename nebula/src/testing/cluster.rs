@@ -1,10 +1,12 @@
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use macula::sync::{Mutex, MutexGuard};
 use macula::{Faults, MemoryNetwork};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -14,8 +16,7 @@ use super::links::{LinkSelection, Links};
 use super::machine::TestMachine;
 use super::node::TestNode;
 use super::settle::{self, ClusterSnapshot};
-use crate::error::Error;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::node::Node;
 
 /// The minimum time for which the clock is observed to check whether it is paused.
@@ -323,7 +324,7 @@ impl SharedClusterState {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<TestMachine>> {
-        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
+        self.machines.lock()
     }
 }
 

@@ -5,10 +5,12 @@
 //! freed slot goes to the first call in the queue.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use tokio::sync::{Notify, oneshot};
+
+use crate::sync::Mutex;
 
 /// The layout of the packed counters: how many calls run, how many wait, and how many have ever
 /// taken a slot, of which only the lowest bits are kept.
@@ -90,7 +92,7 @@ impl<T> CallSlots<T> {
     /// Joins the queue if fewer than `capacity` calls wait. If a slot has become free meanwhile,
     /// takes it instead.
     pub(super) fn join(&self, capacity: usize) -> QueueJoinResult<T> {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         let capacity = (capacity as u64).min((1 << WAITING_BITS) - 1);
         let mut counts = self.counts.load(SeqCst);
         loop {
@@ -114,7 +116,7 @@ impl<T> CallSlots<T> {
 
     /// Leaves the queue, unless its turn has come already.
     pub(super) fn leave(&self, number: u64) {
-        let mut queue = self.queue();
+        let mut queue = self.queue.lock();
         if queue.waiting.remove(&number).is_some() {
             self.counts.fetch_sub(ONE_WAITING, SeqCst);
         }
@@ -145,7 +147,7 @@ impl<T> CallSlots<T> {
     fn hand_over(&self, turn: impl Fn() -> T, taken_back: impl Fn(T)) {
         loop {
             let first = {
-                let mut queue = self.queue();
+                let mut queue = self.queue.lock();
                 let first = queue.waiting.pop_first();
                 if first.is_some() {
                     self.counts.fetch_add(ONE_TAKEN.wrapping_sub(ONE_WAITING), SeqCst);
@@ -176,10 +178,6 @@ impl<T> CallSlots<T> {
             }
             free.await;
         }
-    }
-
-    fn queue(&self) -> MutexGuard<'_, SlotWaitQueue<T>> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

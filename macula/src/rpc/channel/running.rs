@@ -1,11 +1,10 @@
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio_util::sync::CancellationToken;
 
+use crate::sync::Mutex;
 use crate::transport::link::ProtocolViolation;
-use crate::util::lock;
 
 /// The number of remembered cancellations that arrived before their requests, or just after their
 /// replies were sent, which cannot be distinguished. Only a request on a stream of its own can be
@@ -83,13 +82,13 @@ impl RunningCalls {
 
     /// Forgets a request that was registered.
     pub(in crate::rpc) fn end(&self, id: u64) {
-        lock(&self.cancellations).running.remove(&id);
+        self.cancellations.lock().running.remove(&id);
     }
 
     /// Cancels a request for which the peer no longer waits.
     pub(super) fn cancel(&self, id: u64) {
         let token = {
-            let mut cancellations = lock(&self.cancellations);
+            let mut cancellations = self.cancellations.lock();
             let token = cancellations.running.remove(&id);
             // A request on the lane arrived before its cancellation, and has ended.
             if token.is_none() && has_own_stream(id) && !cancellations.closed {
@@ -108,13 +107,13 @@ impl RunningCalls {
     /// Returns whether the peer cancelled this request before it arrived, and forgets the
     /// cancellation.
     pub(in crate::rpc) fn take_cancelled(&self, id: u64) -> bool {
-        has_own_stream(id) && lock(&self.cancellations).take_early(id)
+        has_own_stream(id) && self.cancellations.lock().take_early(id)
     }
 
     /// The connection has ended: cancels all requests, and those that are registered later.
     pub(super) fn close(&self) {
         let running = {
-            let mut cancellations = lock(&self.cancellations);
+            let mut cancellations = self.cancellations.lock();
             cancellations.closed = true;
             std::mem::take(&mut cancellations.running)
         };
@@ -124,7 +123,7 @@ impl RunningCalls {
     /// Stores the token of a request, or cancels it if the request is already cancelled. Returns
     /// the previous token with the same id.
     fn register(&self, id: u64, cancel: CancellationToken) -> Option<CancellationToken> {
-        let mut cancellations = lock(&self.cancellations);
+        let mut cancellations = self.cancellations.lock();
         if cancellations.closed || (has_own_stream(id) && cancellations.take_early(id)) {
             drop(cancellations);
             cancel.cancel();

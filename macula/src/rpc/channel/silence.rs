@@ -1,6 +1,5 @@
 //! Detects a peer that no longer answers, and one whose process has ended.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -10,8 +9,8 @@ use super::Channel;
 use super::health::{SilenceDetector, SilenceDetectorEvent};
 use super::port_evidence::{PeerLivenessSigns, PortRefusalReliability};
 use crate::rpc::RpcError;
+use crate::sync::Mutex;
 use crate::transport::port_probe::PortRefusalProbe;
-use crate::util::lock;
 use crate::wire::Message;
 
 /// The time that a remote port has to refuse a probe, in addition to two round trips.
@@ -60,7 +59,7 @@ impl Channel {
         // acknowledgements can change the round trip although no message arrives.
         let trip = if heard || busy { self.link.round_trip() } else { self.link.last_round_trip() };
         let (event, unanswered) = {
-            let mut health = lock(&self.silence.health);
+            let mut health = self.silence.health.lock();
             (health.tick(busy, heard, trip), health.awaits_answer())
         };
         match event {
@@ -104,7 +103,7 @@ impl Channel {
         if !self.link.accepts_port_probes() {
             return false;
         }
-        let mut port = lock(&self.silence.port);
+        let mut port = self.silence.port.lock();
         let mut refused = port.probe.as_ref().is_some_and(PortRefusalProbe::is_refused);
         let now = Instant::now();
         if !refused && port.evidence.wants_probe(signs) && port.next.is_none_or(|next| next <= now)
@@ -129,7 +128,7 @@ impl Channel {
     /// Pings the peer, unless a ping is pending. Called when a call was not answered in time, or
     /// when other peers have stopped answering.
     pub(crate) fn check_peer(&self) {
-        if lock(&self.silence.health).needs_ping() {
+        if self.silence.health.lock().needs_ping() {
             // Messages that arrived before the ping do not answer it.
             self.link.forget_heard();
             self.ping();

@@ -10,8 +10,8 @@ mod credit;
 mod receiver;
 mod sender;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ pub use self::receiver::ItemReader;
 pub use self::sender::ItemWriter;
 use crate::limits::STREAMING_CALLS;
 use crate::sorted::SortedMap;
-use crate::util::lock;
+use crate::sync::Mutex;
 use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 
 /// The reason why items can no longer be sent or received.
@@ -102,7 +102,7 @@ impl ItemStreamTable {
     /// Expects these items of the peer. Others are refused. `allow` is told the number of streams
     /// that the peer must be allowed to open for that, if it has grown.
     pub(super) fn expect(&self, id: ItemStreamId, allow: impl FnOnce(u32)) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let reader = Waker::noop().clone();
         let (first, has_begun, stream, is_aborted) = (None, false, None, false);
         let expected = ExpectedItems { reader, first, has_begun, stream, is_aborted };
@@ -115,7 +115,7 @@ impl ItemStreamTable {
         let expected = expected.min(2 * STREAMING_CALLS);
         // QUIC announces places that have become free only when they are an eighth of all.
         let needed = expected * 8 / 7 + 2;
-        let mut allowed = lock(&self.allowed);
+        let mut allowed = self.allowed.lock();
         if needed > *allowed {
             *allowed = needed.next_power_of_two().max(MIN_STREAMS_ALLOWED);
             allow(*allowed);
@@ -124,12 +124,12 @@ impl ItemStreamTable {
 
     /// Whether this node has as many calls with streams to the peer as it may.
     pub(crate) fn is_full(&self) -> bool {
-        lock(&self.state).calls >= STREAMING_CALLS as usize
+        self.state.lock().calls >= STREAMING_CALLS as usize
     }
 
     /// Refuses the items from now on.
     pub(crate) fn forget(&self, id: ItemStreamId) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let forgotten = state.receiving.remove(&id);
         if forgotten.is_some() {
             state.calls -= usize::from(!id.is_input);
@@ -141,7 +141,7 @@ impl ItemStreamTable {
 
     /// Whether the peer may still send this result, and has not begun to.
     pub(crate) fn is_awaited(&self, id: ItemStreamId) -> bool {
-        lock(&self.state).receiving.get(&id).is_some_and(|expected| !expected.has_begun)
+        self.state.lock().receiving.get(&id).is_some_and(|expected| !expected.has_begun)
     }
 
     /// Resolves when the peer has begun to send a result.
@@ -168,7 +168,7 @@ impl ItemStreamTable {
         cx: &Context<'_>,
         take: impl FnOnce(&mut ExpectedItems) -> Option<T>,
     ) -> Poll<Result<T, ItemsError>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_closed = state.is_closed;
         let Some(expected) = state.receiving.get_mut(&id) else {
             return Poll::Ready(Err(ItemsError::Lost));
@@ -200,7 +200,7 @@ impl ItemStreamTable {
     }
 
     fn arrive(&self, id: ItemStreamId, put: impl FnOnce(&mut ExpectedItems)) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Some(expected) = state.receiving.get_mut(&id) else { return false };
         put(expected);
         let reader = expected.reader.clone();
@@ -211,7 +211,7 @@ impl ItemStreamTable {
 
     /// The peer may receive so many more bytes on a stream of this node; zero if it reads no more.
     pub(super) fn add_credit(&self, id: ItemStreamId, bytes: u64) {
-        let credit = lock(&self.state).sending.get(&id).cloned();
+        let credit = self.state.lock().sending.get(&id).cloned();
         // The stream may have ended just before.
         match (credit, bytes) {
             (None, _) => {}
@@ -222,7 +222,7 @@ impl ItemStreamTable {
 
     /// Ends the stream that this node sends, if there is one: the call is over.
     pub(crate) fn stop_sending(&self, id: ItemStreamId) {
-        let credit = lock(&self.state).sending.remove(&id);
+        let credit = self.state.lock().sending.remove(&id);
         if let Some(credit) = credit {
             credit.close();
         }
@@ -231,7 +231,7 @@ impl ItemStreamTable {
     /// The connection has ended.
     pub(super) fn close(&self) {
         let (sending, readers) = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             state.is_closed = true;
             let readers = state.receiving.values().map(|expected| expected.reader.clone());
             let readers: Vec<_> = readers.collect();
@@ -244,7 +244,7 @@ impl ItemStreamTable {
     /// Registers a stream that this node sends.
     fn send(&self, id: ItemStreamId, credit: u64) -> Arc<SendCredit> {
         let credit = Arc::new(SendCredit::new(credit));
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_closed {
             drop(state);
             credit.close();

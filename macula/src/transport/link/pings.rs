@@ -1,10 +1,9 @@
 use std::pin::pin;
-use std::sync::Mutex;
 
 use tokio::sync::Notify;
 
 use crate::sorted::SortedSet;
-use crate::util::lock;
+use crate::sync::Mutex;
 
 /// The pings that a peer has not answered yet, by number. Several may be open at once, and their
 /// answers may come together. Pings of the number zero ask for any sign of life, and are not here.
@@ -17,18 +16,18 @@ pub(crate) struct PendingPings {
 impl PendingPings {
     /// Opens a ping of this number, which is unique and cannot be guessed.
     pub(crate) fn open(&self, number: u64) -> PendingPingGuard<'_> {
-        lock(&self.open).insert(number);
+        self.open.lock().insert(number);
         PendingPingGuard { number, pings: self }
     }
 
     /// Whether none is open.
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.open).is_empty()
+        self.open.lock().is_empty()
     }
 
     /// The peer has answered this ping, if it is open.
     pub(super) fn answer(&self, number: u64) {
-        if lock(&self.open).remove(&number) {
+        if self.open.lock().remove(&number) {
             self.answered.notify_waiters();
         }
     }
@@ -42,7 +41,7 @@ pub(crate) struct PendingPingGuard<'p> {
 
 impl PendingPingGuard<'_> {
     pub(crate) fn is_answered(&self) -> bool {
-        !lock(&self.pings.open).contains(&self.number)
+        !self.pings.open.lock().contains(&self.number)
     }
 
     /// Waits for the answer.

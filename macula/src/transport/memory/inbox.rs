@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use quinn::udp::EcnCodepoint;
 use tokio::time::{Instant, Sleep};
+
+use crate::sync::{Mutex, MutexGuard};
 
 /// The number of datagrams that wait at a socket.
 pub(super) const QUEUE_LIMIT: usize = 4096;
@@ -76,7 +77,7 @@ impl Inbox {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, DatagramDelayQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

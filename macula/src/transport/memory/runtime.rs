@@ -1,12 +1,12 @@
 //! The runtime of connections in a network in memory: [`MemoryNetworkRuntime`].
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 
-use crate::util::lock;
+use crate::sync::Mutex;
 
 /// Tokio, with a clock that moves whenever it is read.
 ///
@@ -34,7 +34,7 @@ impl Runtime for MemoryNetworkRuntime {
     }
 
     fn now(&self) -> Instant {
-        let mut last = lock(&self.last);
+        let mut last = self.last.lock();
         let now = TokioRuntime.now();
         let now = last.map_or(now, |last| now.max(last + Duration::from_nanos(1)));
         *last = Some(now);

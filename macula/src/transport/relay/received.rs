@@ -2,12 +2,11 @@
 
 use std::collections::VecDeque;
 use std::io::IoSliceMut;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quinn::udp::RecvMeta;
 
-use crate::util::lock;
+use crate::sync::Mutex;
 
 /// Packets for QUIC that arrived in one buffer with other ones.
 #[derive(Debug, Default)]
@@ -21,7 +20,7 @@ impl ReceivedPacketQueue {
     /// Adds packets of `stride` bytes, of which the last one may be shorter.
     pub(super) fn push(&self, info: RecvMeta, stride: usize, packets: &[u8]) {
         let info = RecvMeta { len: packets.len(), stride, ..info };
-        lock(&self.queue).push_back((info, packets.to_vec()));
+        self.queue.lock().push_back((info, packets.to_vec()));
         self.has_some.store(true, Ordering::Release);
     }
 
@@ -33,7 +32,7 @@ impl ReceivedPacketQueue {
 
     /// Fills buffers, and returns how many. The packets fit, because they have arrived in such buffers.
     pub(super) fn pop(&self, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> usize {
-        let mut queue = lock(&self.queue);
+        let mut queue = self.queue.lock();
         let mut count = 0;
         for (buf, info) in bufs.iter_mut().zip(meta) {
             let Some((arrived, packets)) = queue.pop_front() else { break };

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ use super::node_addr::NodeIdPrefix;
 use super::probes::Probes;
 use super::received::ReceivedPacketQueue;
 use super::table::{Forwarding, PeerAddr, RelayTable};
+use crate::sync::Mutex;
 use crate::traffic::{SentTrafficCounter, TrafficCount};
-use crate::util::lock;
 
 /// The number of times that the socket is read before other tasks run, if all that arrives is for other nodes.
 const MAX_READS: usize = 32;
@@ -72,12 +73,12 @@ impl RelaySocket {
 
     /// There is a new connection, whose packets come from this address.
     pub(crate) fn add_link(&self, link: LinkToken, node: NodeIdPrefix, addr: PeerAddr) {
-        lock(&self.table).add_link(link, node, addr);
+        self.table.lock().add_link(link, node, addr);
     }
 
     /// The packets of a connection come from this address now.
     pub(crate) fn set_addr(&self, link: LinkToken, addr: PeerAddr) {
-        lock(&self.table).set_addr(link, addr);
+        self.table.lock().set_addr(link, addr);
     }
 
     /// The packets that this node has passed on, and the number of those that it has not.
@@ -87,12 +88,12 @@ impl RelaySocket {
 
     /// The connections whose frames have come from another address since the last call.
     pub(crate) fn take_moved(&self) -> BTreeSet<LinkToken> {
-        lock(&self.table).take_moved()
+        self.table.lock().take_moved()
     }
 
     /// A connection has ended.
     pub(crate) fn remove_link(&self, link: LinkToken) {
-        lock(&self.table).remove_link(link);
+        self.table.lock().remove_link(link);
     }
 
     /// Sends packets for a node through a relay from now on. The receiver is told if the relay has no connection to the
@@ -102,23 +103,23 @@ impl RelaySocket {
         node: NodeIdPrefix,
         relay: NodeIdPrefix,
     ) -> oneshot::Receiver<()> {
-        lock(&self.table).set_route(node, relay)
+        self.table.lock().set_route(node, relay)
     }
 
     /// The relay through which packets for a node go.
     pub(crate) fn relay_of(&self, node: NodeIdPrefix) -> Option<NodeIdPrefix> {
-        lock(&self.table).relay_of(&node)
+        self.table.lock().relay_of(&node)
     }
 
     /// The nodes for which this one has passed on something within this time.
     pub(crate) fn users(&self, time: Duration) -> BTreeSet<NodeIdPrefix> {
-        lock(&self.table).users(time, Instant::now())
+        self.table.lock().users(time, Instant::now())
     }
 
     /// Asks the node at this address from where the packets of this node come. Only relays answer.
     pub(crate) fn request_addr(&self, of: SocketAddr) -> oneshot::Receiver<SocketAddr> {
         let token = rand::random();
-        let observed = lock(&self.probes).request_addr(token);
+        let observed = self.probes.lock().request_addr(token);
         self.send_frame(of.into(), &RelayFrame::AddrRequest { token });
         observed
     }
@@ -130,19 +131,19 @@ impl RelaySocket {
         link: LinkToken,
         node: NodeIdPrefix,
     ) -> watch::Receiver<Option<SocketAddr>> {
-        lock(&self.probes).begin(link, node)
+        self.probes.lock().begin(link, node)
     }
 
     /// Tests whether the node answers at this address, if this node looks for it and has not sent very many probes.
     pub(crate) fn probe(&self, link: LinkToken, addr: impl Into<PeerAddr>) {
-        if lock(&self.probes).may_probe(link) {
+        if self.probes.lock().may_probe(link) {
             self.send_frame(addr.into(), &RelayFrame::Probe { link, from: self.me });
         }
     }
 
     /// Ends what [`begin_probing`](Self::begin_probing) began.
     pub(crate) fn end_probing(&self, link: LinkToken) {
-        lock(&self.probes).end(link);
+        self.probes.lock().end(link);
     }
 
     fn send_frame(&self, to: PeerAddr, frame: &RelayFrame<'_>) {
@@ -173,7 +174,7 @@ impl RelaySocket {
     /// Sends packets to a node through its relay.
     fn send_to_node(&self, node: NodeIdPrefix, transmit: &Transmit<'_>) -> io::Result<()> {
         // Without a way they are lost, and the connection is soon given up.
-        let Some((relay, link)) = lock(&self.table).relay_for(node) else { return Ok(()) };
+        let Some((relay, link)) = self.table.lock().relay_for(node) else { return Ok(()) };
         let header = frame::to_relay(link, node);
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let packets = transmit.contents.chunks(size);
@@ -225,7 +226,7 @@ impl RelaySocket {
                 }
                 PacketKind::Quic => self.received.push(*info, info.stride, packets),
                 PacketKind::FromRelay(relay, from) => {
-                    if !lock(&self.table).has_come_through(relay, info.addr, from) {
+                    if !self.table.lock().has_come_through(relay, info.addr, from) {
                         continue;
                     }
                     let length = remove_headers(packets, info.stride);
@@ -249,7 +250,7 @@ impl RelaySocket {
         let stride = info.stride.max(1);
         let count = packets.len().div_ceil(stride);
         let forwarding = {
-            let mut table = lock(&self.table);
+            let mut table = self.table.lock();
             if table.note_addr(link, info.addr) {
                 self.moved.notify_one();
             }
@@ -285,15 +286,15 @@ impl RelaySocket {
     fn handle_control(&self, datagram: &[u8], from_addr: PeerAddr) {
         let addr = from_addr.remote;
         match RelayFrame::decode(datagram) {
-            Some(RelayFrame::NoRoute { link, to }) => lock(&self.table).has_no_route(link, to),
+            Some(RelayFrame::NoRoute { link, to }) => self.table.lock().has_no_route(link, to),
             Some(RelayFrame::AddrRequest { token }) if self.bytes_per_second.is_some() => {
                 self.send_frame(from_addr, &RelayFrame::AddrReply { token, addr });
             }
             Some(RelayFrame::AddrReply { token, addr }) => {
-                lock(&self.probes).observed(token, addr);
+                self.probes.lock().observed(token, addr);
             }
             Some(RelayFrame::Probe { link, from }) => {
-                let Some(is_found) = lock(&self.probes).is_found(link, from) else { return };
+                let Some(is_found) = self.probes.lock().is_found(link, from) else { return };
                 self.send_frame(from_addr, &RelayFrame::ProbeReply { link, from: self.me });
                 // The other node may stop asking, and this one has to know the way too.
                 if !is_found {
@@ -301,7 +302,7 @@ impl RelaySocket {
                 }
             }
             Some(RelayFrame::ProbeReply { link, from }) => {
-                lock(&self.probes).found(link, from, addr)
+                self.probes.lock().found(link, from, addr)
             }
             _ => tracing::trace!(%addr, "a datagram of unknown kind"),
         }

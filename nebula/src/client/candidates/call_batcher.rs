@@ -6,11 +6,12 @@
 //! only calls of quick methods are batched: now and then a caller asks for the time that a node took
 //! to run the method.
 
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use macula::identity::NodeId;
+use macula::sync::Mutex;
 use tokio::time::Instant;
 
 /// The time after the first call of a batch in which others may join it.
@@ -73,7 +74,7 @@ impl CallBatcher {
     /// Adds a call that began at this time to the current batch. Returns the node of the batch and its
     /// index among the candidates of the first call, or `None` if there is no batch that it can join.
     pub(crate) fn join(&self, began: Instant) -> Option<(NodeId, usize)> {
-        let mut batch = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batch = self.open.lock();
         let open = batch.as_mut()?;
         // A call that began earlier may have waited until candidates were known.
         let apart = began.saturating_duration_since(open.since)
@@ -85,7 +86,7 @@ impl CallBatcher {
 
     /// Starts a batch with a call that began at this time and has chosen this node.
     pub(crate) fn start(&self, node: NodeId, index: usize, began: Instant) {
-        let mut batch = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batch = self.open.lock();
         *batch = Some(CallBatch { node, index, since: began, calls: 1 });
     }
 }

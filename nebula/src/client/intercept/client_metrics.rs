@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock, RwLockWriteGuard};
 
+use macula::sync::RwLock;
 use metrics::{Histogram, Unit, describe_histogram, histogram};
 
 use crate::client::intercept::{FinishedCall, Interceptor};
@@ -65,7 +65,7 @@ impl ClientMetrics {
 
     /// Returns the histogram of a call, if it is registered.
     fn known(&self, call: &FinishedCall<'_>) -> Option<Histogram> {
-        let methods = self.methods.read().unwrap_or_else(PoisonError::into_inner);
+        let methods = self.methods.read();
         let all = match methods.series(call.service(), call.method()) {
             Some(all) => all,
             None if methods.may_name(call) => return None,
@@ -76,13 +76,13 @@ impl ClientMetrics {
 
     /// Registers the histogram of a call, under its names if they may be labels.
     fn register(&self, call: &FinishedCall<'_>) -> Histogram {
-        let is_named = self.write().name(call);
+        let is_named = self.methods.write().name(call);
         let names = if is_named { (call.service(), call.method()) } else { ("", "") };
         // This runs the code of the recorder, so no lock may be held, even if the histogram turns
         // out to be registered already.
         let series = LabeledDurationHistogram::register(names, call);
         let seconds = series.seconds.clone();
-        let mut methods = self.write();
+        let mut methods = self.methods.write();
         let all = match is_named {
             true => {
                 methods.named.entry(names.0.into()).or_default().entry(names.1.into()).or_default()
@@ -94,10 +94,6 @@ impl ClientMetrics {
         }
         drop(methods);
         seconds
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, MethodHistogramTable> {
-        self.methods.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -181,7 +177,7 @@ mod tests {
     }
 
     fn labelled(metrics: &ClientMetrics) -> Vec<(String, usize)> {
-        let methods = metrics.methods.read().unwrap();
+        let methods = metrics.methods.read();
         let row = |(method, series): (&str, &Vec<LabeledDurationHistogram>)| {
             (method.to_owned(), series.len())
         };
@@ -234,7 +230,7 @@ mod tests {
         }
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::scope(|scope| {
-            let read = metrics.methods.read().unwrap();
+            let read = metrics.methods.read();
             scope.spawn(move || {
                 made(metrics, "anybody", "raw", "no_provider");
                 made(metrics, "beyond", "one", "ok");
@@ -264,7 +260,7 @@ mod tests {
         }
 
         fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
-            assert!(self.0.methods.try_write().is_ok(), "it is asked under a lock");
+            assert!(self.0.methods.try_write().is_some(), "it is asked under a lock");
             self.1.fetch_add(1, SeqCst);
             Histogram::noop()
         }

@@ -4,16 +4,15 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::TypeId;
-use std::sync::{Mutex, PoisonError};
 
 use macula::directory::MAX_NAME_BYTES;
 use macula::sorted::{SortedMap, SortedSet};
+use macula::sync::Mutex;
 use macula::text::{Safe, is_hidden};
 
 use super::{MethodInfo, ServiceInfo};
-use crate::util::fnv::method_id;
-
 use crate::error::Error;
+use crate::util::fnv::method_id;
 
 /// The maximum length, in bytes, of an invalid name in an error.
 const MAX_QUOTED_NAME: usize = 64;
@@ -71,7 +70,7 @@ impl ServiceInfo {
             BadServiceName { name: shown.to_owned(), fault }
         };
         check(name).map_err(bad)?;
-        let mut known = NAMED.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = NAMED.lock();
         if let Some(known) = known.get(&(client, name)) {
             return Ok(known);
         }

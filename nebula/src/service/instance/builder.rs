@@ -6,9 +6,10 @@ use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use macula::sync::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

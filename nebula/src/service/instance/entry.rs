@@ -1,8 +1,11 @@
 //! A plugin of a service, with its state and its children.
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
+
+use macula::sync::Mutex;
 
 use crate::service::children::{ChildrenHandle, RestartLimitExceeded};
 use crate::service::lifecycle::hooks::HookOwnerId;
@@ -63,7 +66,7 @@ impl PluginEntry {
         };
         match children.start(Arc::clone(self.name()), gave_up) {
             Ok(children) => {
-                let mut state = self.state();
+                let mut state = self.state.lock();
                 if let PluginState::Gone = *state {
                     return Err("its node is gone".into());
                 }
@@ -101,18 +104,18 @@ impl PluginEntry {
     }
 
     pub(super) fn is_up(&self) -> bool {
-        matches!(*self.state(), PluginState::Up(..))
+        matches!(*self.state.lock(), PluginState::Up(..))
     }
 
     /// Aborts the children without calling the stop hook.
     pub(super) fn abandon(&self) {
-        let before = std::mem::replace(&mut *self.state(), PluginState::Gone);
+        let before = std::mem::replace(&mut *self.state.lock(), PluginState::Gone);
         // Dropped after the lock is released, because destructors may access this entry.
         drop(before);
     }
 
     fn take(&self) -> Option<ChildrenHandle> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match std::mem::replace(&mut *state, PluginState::Down) {
             PluginState::Up(children, reports_failures) => {
                 // The stop hook may end the children, which is not a failure.
@@ -124,9 +127,5 @@ impl PluginEntry {
                 None
             }
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, PluginState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -20,12 +20,14 @@ mod restart;
 
 use std::any::Any;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use macula::Mesh;
 use macula::identity::NodeId;
+use macula::sync::{Mutex, MutexGuard};
 
 use super::config::{ConfigCell, SectionId};
 use super::extensions::Extensions;
@@ -41,10 +43,8 @@ use super::runtime::ServicesSharedState;
 use super::served::ServedService;
 use super::slot::ServiceSlot;
 use crate::service::instances::LocalServiceProfile;
-
-use entry::PluginEntry;
-
 pub use builder::Service;
+use entry::PluginEntry;
 pub use error::ServiceError;
 pub use handle::ServiceHandle;
 
@@ -190,7 +190,7 @@ impl Instance {
     }
 
     fn plugin_set(&self) -> MutexGuard<'_, PluginSet> {
-        self.plugin_set.lock().unwrap_or_else(PoisonError::into_inner)
+        self.plugin_set.lock()
     }
 
     /// Returns all plugins, top first.

@@ -1,10 +1,12 @@
 //! The input of a call until its handler takes it, or it is sent to another node.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 use macula::rpc::CallControl;
+use macula::sync::Mutex;
 
 use super::incoming::Incoming;
 use super::input_progress::InputProgress;
@@ -128,7 +130,7 @@ pub struct IncomingSlot<T> {
 
 impl<T> IncomingSlot<T> {
     fn take_input(&self) -> Option<Incoming<T>> {
-        let input = self.input.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let input = self.input.lock().take();
         self.is_taken.store(true, SeqCst);
         input
     }

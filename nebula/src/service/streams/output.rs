@@ -4,12 +4,14 @@ use std::any::Any;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context as Task, Poll, ready};
 
 use futures_util::{Stream, StreamExt};
 use macula::rpc::ItemBuffer;
+use macula::sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::item::write_item;
@@ -114,7 +116,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     cx.control().lift_deadline();
     match &output.reader {
         OutputReader::Caller(reader) => {
-            let reader = lock(reader).take();
+            let reader = reader.lock().take();
             let (sender, items) = mpsc::channel(READ_AHEAD);
             let items = HandlerItems::<S, R> { items, shape: PhantomData };
             if reader.and_then(|reader| reader.send(Box::new(items)).ok()).is_none() {
@@ -129,7 +131,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
             }
         }
         OutputReader::Node(items) => {
-            lock(items).has_begun = true;
+            items.lock().has_begun = true;
             let mut stream = pin!(stream);
             poll_fn(|task| poll_encode::<S, R>(stream.as_mut(), items, &output.sent, task)).await;
         }
@@ -144,7 +146,7 @@ fn poll_encode<S: ShapeOf<R>, R>(
     sent: &AtomicU64,
     task: &mut Task<'_>,
 ) -> Poll<()> {
-    let mut encoded = lock(encoded);
+    let mut encoded = encoded.lock();
     let EncodedItems { codec, items, failure, .. } = &mut *encoded;
     while !items.is_full() && failure.is_none() {
         let Some(item) = ready!(stream.as_mut().poll_next(task)) else { return Poll::Ready(()) };
@@ -152,9 +154,4 @@ fn poll_encode<S: ShapeOf<R>, R>(
         sent.store(sent.load(Relaxed) + 1, Relaxed);
     }
     Poll::Pending
-}
-
-/// A handler that panics while it sends leaves valid items behind.
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

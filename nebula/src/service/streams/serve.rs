@@ -1,14 +1,15 @@
 //! Serves a call of another node whose method takes or returns a stream.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
 use macula::rpc::{CallControl, HandlerError, Headers, ItemWriter, ItemsError, StopReason};
+use macula::sync::Mutex;
 
 use super::idle::IdleTimer;
-use super::output::{EncodedItems, lock};
+use super::output::EncodedItems;
 use super::stop::StopRule;
 use crate::service::payload::TypedArgsAndReply;
 use crate::service::running::RunningCall;
@@ -40,7 +41,7 @@ impl StreamingCall {
     pub(crate) async fn run(&mut self) -> Result<StreamedReply, HandlerError> {
         let begun = poll_fn(|task| {
             let polled = self.poll(task);
-            let has_begun = lock(&self.items).has_begun;
+            let has_begun = self.items.lock().has_begun;
             match has_begun {
                 true => Poll::Ready(Ok(polled)),
                 false if polled.is_ready() => polled.map(Err),
@@ -89,7 +90,7 @@ impl StreamingCall {
                 if ended.is_none() {
                     ended = self.poll_items(&mut polled, task);
                 }
-                let mut encoded = lock(&self.items);
+                let mut encoded = self.items.lock();
                 let was_full = encoded.items.is_full();
                 match writer.poll_flush(&mut encoded.items, task) {
                     Poll::Ready(Err(error)) => return Poll::Ready(Err(unread(error))),
@@ -122,9 +123,9 @@ impl StreamingCall {
         polled: &mut Option<Poll<Result<Headers, HandlerError>>>,
         task: &mut Task<'_>,
     ) -> Option<Result<(), HandlerError>> {
-        let has_room = !lock(&self.items).items.is_full();
+        let has_room = !self.items.lock().items.is_full();
         let polled = polled.take().or_else(|| has_room.then(|| self.poll(task)));
-        let mut encoded = lock(&self.items);
+        let mut encoded = self.items.lock();
         if let Some(reason) = encoded.failure.take() {
             return Some(Err(HandlerError::Unwritable(reason)));
         }

@@ -1,11 +1,12 @@
 //! Fetches what a node lacks: when it starts, when others say so, and in comparisons from time to time.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula::directory::NodeStatus;
 use macula::sorted::SortedMap;
+use macula::sync::Mutex;
 use nebula::call::{CallError, NodeRef};
 use nebula::codec::{self, CodecError, Format};
 use nebula::{Node, NodeId};
@@ -213,22 +214,18 @@ struct OutgoingTransfer {
 }
 
 impl OutgoingTransfers {
-    fn lock(&self) -> MutexGuard<'_, SortedMap<NodeId, OutgoingTransfer>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Begins a transfer to a node. Returns its id and the first piece.
     fn begin(&self, to: NodeId, bytes: Bytes) -> (u64, Bytes) {
         let (id, first) = (rand::random(), bytes.slice(..bytes.len().min(PIECE_BYTES)));
         if first.len() < bytes.len() {
-            self.lock().insert(to, OutgoingTransfer { id, bytes, last_used: Instant::now() });
+            self.0.lock().insert(to, OutgoingTransfer { id, bytes, last_used: Instant::now() });
         }
         (id, first)
     }
 
     /// The piece of a transfer that begins at this position. After the last one, the transfer has ended.
     pub(super) fn next(&self, to: NodeId, id: u64, position: u64) -> Option<Bytes> {
-        let mut transfers = self.lock();
+        let mut transfers = self.0.lock();
         let transfer = transfers.get_mut(&to).filter(|transfer| transfer.id == id)?;
         transfer.last_used = Instant::now();
         let begin =
@@ -243,7 +240,7 @@ impl OutgoingTransfers {
 
     /// Ends transfers that nobody has used for some time.
     fn end_old(&self) {
-        self.lock().retain(|_, transfer| transfer.last_used.elapsed() < TRANSFER_TIMEOUT);
+        self.0.lock().retain(|_, transfer| transfer.last_used.elapsed() < TRANSFER_TIMEOUT);
     }
 }
 

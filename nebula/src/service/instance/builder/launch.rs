@@ -2,11 +2,12 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::sync::Mutex;
 use macula::text::Safe;
 use tokio::runtime::Handle;
 
@@ -123,7 +124,7 @@ impl Service {
             ImplementationSource::Value(service) => ServedService::named(service, info),
             ImplementationSource::Served(served) => served,
             ImplementationSource::Factory(_, _, make) => {
-                let make = make.into_inner().unwrap_or_else(PoisonError::into_inner);
+                let make = make.into_inner();
                 ServedService::named(make(&instance.host(SectionId::Service)), info)
             }
         };
