@@ -1,7 +1,8 @@
 //! Runs a hidden node, which is no member of the cluster.
 //!
 //! It has one *contact*: a member whose view of the cluster it takes over once a second. It tells nobody
-//! anything about itself, and connects to other members only to call them.
+//! anything about itself, and connects to other members only to call them. A member that the contact
+//! does not list stays in the view as long as it answers on such a connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,6 +37,8 @@ impl MeshInner {
         let messages = MemberMessageHandler(Arc::clone(self));
         let channel = Channel::start(link, self.server.clone(), messages);
         self.pool_channel(&channel);
+        // The pool may have kept another connection to the same member.
+        let channel = self.channel(&channel.link.peer.id).unwrap_or(channel);
         self.on_membership(MembershipOutput::Up(channel.link.peer));
         self.publish();
         if !*self.introduced.borrow() {
@@ -83,7 +86,8 @@ impl MeshInner {
         for member in members {
             let inner = Arc::clone(self);
             self.spawn(async move {
-                if inner.channel_to(member.id, member.addr).await.is_err() {
+                let dialled = inner.channel_to(member.id, member.addr).await;
+                if dialled.is_err() && !inner.still_answers(&member.id) {
                     inner.note_down(member);
                 }
             });
@@ -96,17 +100,36 @@ impl MeshInner {
         self.publish();
     }
 
-    /// Takes over the members of the contact.
+    /// Takes over the members of the contact. It may not know yet that a node has started, so it
+    /// cannot remove one that answers, or put an earlier run in its place.
     fn replace_members(self: &Arc<Self>, members: &BTreeMap<NodeId, Member>) {
         let known = self.state().alive.clone();
         for member in members.values().filter(|member| known.get(&member.id) != Some(member)) {
-            self.on_membership(MembershipOutput::Up(*member));
+            let is_former =
+                known.get(&member.id).is_some_and(|it| it.generation > member.generation);
+            if !(is_former && self.still_answers(&member.id)) {
+                self.on_membership(MembershipOutput::Up(*member));
+            }
         }
         for member in known.values().filter(|member| !members.contains_key(&member.id)) {
-            self.on_membership(MembershipOutput::Down(*member));
+            if !self.still_answers(&member.id) {
+                self.on_membership(MembershipOutput::Down(*member));
+            }
         }
         self.publish();
         self.introduced.send_replace(true);
+    }
+
+    /// Whether a member answers on its connection, or on a replaced one that still has calls. It is
+    /// pinged, because without calls nothing else would show by the next round that it is silent.
+    fn still_answers(&self, member: &NodeId) -> bool {
+        if let Some(channel) = self.channel(member).filter(|channel| !channel.is_silent()) {
+            channel.check_peer();
+            return true;
+        }
+        let channels = self.all_channels();
+        let mut own = channels.iter().filter(|channel| channel.link.peer.id == *member);
+        own.any(|channel| channel.is_open() && !channel.is_silent() && !channel.is_idle())
     }
 }
 

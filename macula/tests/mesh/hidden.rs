@@ -1,12 +1,18 @@
 //! Hidden nodes: they see the cluster, which does not see them.
 
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use macula::{MemoryNetwork, Mesh, NatMapping, PeerPath, RelayLimits, ServeError, StartError};
+use macula::identity::SecretKey;
+use macula::{
+    MemberEvent, MemoryNetwork, Mesh, NatMapping, PeerPath, RelayLimits, ServeError, StartError,
+};
+use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::TryRecvError;
 
 use crate::common::{PATIENCE, Site, request, until};
-use crate::{ECHO, HANG, failure};
+use crate::{ECHO, HANG, LATER, failure};
 
 /// The time in which the cluster would learn of a new node.
 const GOSSIP_TIME: Duration = Duration::from_secs(5);
@@ -18,7 +24,7 @@ fn sees(mesh: &Mesh, nodes: usize) -> bool {
 #[tokio::test(start_paused = true)]
 async fn hidden_node_sees_and_calls_all_members_and_none_learns_of_it() {
     let (site, network) = (Site::new(), MemoryNetwork::new(1));
-    let addr = |n: u8| std::net::SocketAddr::from(([10, 0, 0, n], 1));
+    let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
     let (first, _) = site.server("first");
     let first = first.memory(network.clone(), addr(1)).start().await.unwrap();
     let (second, dropped) = site.server("second");
@@ -64,7 +70,7 @@ async fn hidden_node_sees_and_calls_all_members_and_none_learns_of_it() {
 #[tokio::test(start_paused = true)]
 async fn hidden_node_follows_the_cluster_when_its_contact_stops() {
     let (site, network) = (Site::new(), MemoryNetwork::new(1));
-    let addr = |n: u8| std::net::SocketAddr::from(([10, 0, 0, n], 1));
+    let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
     let mut members = Vec::new();
     for n in 1..=3 {
         let builder = site.server(&format!("n{n}")).0.memory(network.clone(), addr(n));
@@ -88,6 +94,101 @@ async fn hidden_node_follows_the_cluster_when_its_contact_stops() {
     until(&hidden, PATIENCE, "the new one is known", |mesh| sees(mesh, 2)).await;
 }
 
+/// Returns keys in the order of their ids. Of the connected members, the first one is the contact.
+fn ordered_keys<const N: usize>() -> [SecretKey; N] {
+    let mut keys = std::array::from_fn(|_| SecretKey::generate());
+    keys.sort_by_key(SecretKey::id);
+    keys
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_of_a_hidden_node_goes_on_while_its_contact_does_not_know_the_restarted_member() {
+    let (site, network) = (Site::new(), MemoryNetwork::new(1));
+    let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
+    let [contact_key, key] = ordered_keys();
+    let contact = site.builder("contact").identity(contact_key).memory(network.clone(), addr(1));
+    let contact = contact.start().await.unwrap();
+    let former = site.server("server").0.identity_in_life(key.clone(), 1);
+    let former = former.memory(network.clone(), addr(2)).seed(addr(1).to_string());
+    let former = former.start().await.unwrap();
+    until(&contact, PATIENCE, "the server is known", |mesh| sees(mesh, 2)).await;
+    network.unplug(addr(2));
+    former.abort();
+    until(&contact, PATIENCE, "the server has gone", |mesh| sees(mesh, 1)).await;
+
+    // Without a seed, the new run stays unknown to the contact.
+    let later = Arc::new(Semaphore::new(0));
+    let server = site.server_until("server", later.clone()).0.identity_in_life(key, 1000);
+    let server = server.memory(network.clone(), addr(3)).start().await.unwrap();
+    let hidden = site.builder("tool").memory(network.clone(), addr(4)).hidden(true);
+    let hidden = hidden.seed(addr(1).to_string()).seed(addr(3).to_string()).start().await.unwrap();
+    until(&hidden, PATIENCE, "both are known", |mesh| mesh.view().nodes().len() == 2).await;
+
+    let answer = async {
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        later.add_permits(1);
+    };
+    let (reply, ()) = tokio::join!(hidden.call_to(server.id(), request(LATER, "slow")), answer);
+    assert_eq!(reply.result.unwrap(), "slow");
+    assert!(contact.view().node(&server.id()).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn hidden_node_keeps_a_restarted_member_while_its_contact_lists_the_former_run() {
+    let (site, network) = (Site::new(), MemoryNetwork::new(1));
+    let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
+    let [contact_key, key] = ordered_keys();
+    let contact = site.builder("contact").identity(contact_key).memory(network.clone(), addr(1));
+    let contact = contact.start().await.unwrap();
+    let former = site.server("server").0.identity_in_life(key.clone(), 1);
+    let former = former.memory(network.clone(), addr(2)).seed(addr(1).to_string());
+    let former = former.start().await.unwrap();
+    until(&contact, PATIENCE, "the server is known", |mesh| sees(mesh, 2)).await;
+    network.unplug(addr(2));
+    former.abort();
+
+    let server = site.server("server").0.identity_in_life(key, 1000);
+    let server = server.memory(network.clone(), addr(3)).start().await.unwrap();
+    let hidden = site.builder("tool").memory(network.clone(), addr(4)).hidden(true);
+    let hidden = hidden.seed(addr(1).to_string()).seed(addr(3).to_string()).start().await.unwrap();
+    let listed_at = |mesh: &Mesh| mesh.view().node(&server.id()).map(|node| node.addr);
+    for _ in 0..25 {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        assert_eq!(listed_at(&contact), Some(addr(2)));
+        assert_eq!(listed_at(&hidden), Some(addr(3)));
+        assert!(hidden.view().node(&contact.id()).is_some());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_that_the_contact_does_not_know_leaves_the_view_when_it_is_silent_or_says_goodbye() {
+    let (site, network) = (Site::new(), MemoryNetwork::new(1));
+    let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
+    let mut hidden = site.builder("tool").memory(network.clone(), addr(4)).hidden(true);
+    let mut members = Vec::new();
+    for (n, key) in (1..).zip(ordered_keys::<3>()) {
+        let member = site.builder(&format!("n{n}")).identity(key).memory(network.clone(), addr(n));
+        members.push(member.start().await.unwrap());
+        hidden = hidden.seed(addr(n).to_string());
+    }
+    let hidden = hidden.start().await.unwrap();
+    let lists = |nodes: usize| move |mesh: &Mesh| mesh.view().nodes().len() == nodes;
+    until(&hidden, PATIENCE, "all are known", lists(3)).await;
+    let mut events = hidden.watch_members();
+    tokio::time::sleep(GOSSIP_TIME).await;
+    assert_eq!(events.try_recv(), Err(TryRecvError::Empty));
+
+    // No call shows that it is silent, and its connection stays open for much longer.
+    network.unplug(addr(2));
+    members[1].abort();
+    until(&hidden, Duration::from_secs(3), "the silent one has gone", lists(2)).await;
+    assert_eq!(events.try_recv(), Ok(MemberEvent::Down(members[1].id())));
+    members[2].shutdown(Duration::ZERO).await;
+    assert_eq!(events.try_recv(), Ok(MemberEvent::Down(members[2].id())));
+    // It is a seed, so it may be dialled once more before it has closed its socket.
+    until(&hidden, Duration::from_secs(2), "the other one has gone", lists(1)).await;
+}
+
 #[tokio::test]
 async fn hidden_node_finds_its_machine_without_a_seed_and_serves_nothing() {
     let site = Site::new();
@@ -109,8 +210,8 @@ async fn hidden_node_finds_its_machine_without_a_seed_and_serves_nothing() {
 #[tokio::test(start_paused = true)]
 async fn hidden_node_calls_a_member_behind_a_nat() {
     let (site, network) = (Site::new(), MemoryNetwork::new(1));
-    let addr = |n: u8| std::net::SocketAddr::from(([10, 0, 0, n], 1));
-    let outside = std::net::SocketAddr::from(([203, 0, 113, 7], 0));
+    let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 1));
+    let outside = SocketAddr::from(([203, 0, 113, 7], 0));
     network.add_nat(outside.ip(), &[addr(2)], NatMapping::AddressAndPortDependent);
     let relay = site.builder("relay").memory(network.clone(), addr(1));
     let _relay = relay.relay(RelayLimits::default()).start().await.unwrap();
