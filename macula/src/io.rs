@@ -133,37 +133,31 @@ impl<F: FnOnce()> Drop for RuntimeShutdownHook<F> {
 /// Spawns the tasks of calls: those that do I/O and those that run handlers, which may belong to
 /// different runtimes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CallTaskSpawner(Option<IoAndHandlerRuntimes>);
-
-#[derive(Clone, Debug)]
-struct IoAndHandlerRuntimes {
-    io: Handle,
-    handlers: Handle,
+pub(crate) struct CallTaskSpawner {
+    io: Option<Handle>,
+    handlers: Option<Handle>,
 }
 
 impl CallTaskSpawner {
     /// With an I/O thread, handlers run on the runtime that started the node. Without one, each
     /// task runs on the runtime that spawns it.
     pub(crate) fn new(thread: Option<&IoThread>) -> Self {
-        let runtimes = |thread: &IoThread| IoAndHandlerRuntimes {
-            io: thread.handle.clone(),
-            handlers: thread.caller.clone(),
-        };
-        Self(thread.map(runtimes))
+        let io = thread.map(|thread| thread.handle.clone());
+        Self { io, handlers: thread.map(|thread| thread.caller.clone()) }
     }
 
     /// Spawns a task that does I/O.
     pub(crate) fn spawn_io(&self, task: impl Future<Output = ()> + Send + 'static) {
-        match &self.0 {
-            Some(runtimes) => drop(runtimes.io.spawn(task)),
+        match &self.io {
+            Some(runtime) => drop(runtime.spawn(task)),
             None => drop(tokio::spawn(task)),
         }
     }
 
     /// Spawns a task that runs a handler.
     pub(crate) fn spawn_handler(&self, task: impl Future<Output = ()> + Send + 'static) {
-        match &self.0 {
-            Some(runtimes) => drop(runtimes.handlers.spawn(task)),
+        match &self.handlers {
+            Some(runtime) => drop(runtime.spawn(task)),
             None => drop(tokio::spawn(task)),
         }
     }
@@ -171,7 +165,7 @@ impl CallTaskSpawner {
     /// Runs a part of a handler on the current thread, within the context of the runtime of
     /// handlers.
     pub(crate) fn as_handler<T>(&self, piece: impl FnOnce() -> T) -> T {
-        let _entered = self.0.as_ref().map(|runtimes| runtimes.handlers.enter());
+        let _entered = self.handlers.as_ref().map(Handle::enter);
         piece()
     }
 }

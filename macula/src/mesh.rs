@@ -31,7 +31,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -98,6 +98,10 @@ pub(crate) struct MeshInner {
     pub(crate) membership: MembershipHandle,
     /// Runs the calls of other nodes.
     pub(crate) server: Arc<SharedServerState>,
+    /// Locked from reading the table of services until the changed one is in its place.
+    changing_services: Mutex<()>,
+    /// While this is not zero, changes of the services are not published to other nodes.
+    service_holds: AtomicUsize,
     me: Mutex<Member>,
     pub(crate) pool: Mutex<PeerConnectionPool>,
     state: Mutex<LockedClusterState>,
@@ -296,6 +300,8 @@ impl MeshInner {
             shared_key: Mutex::default(),
             membership,
             server: Arc::new(server),
+            changing_services: Mutex::default(),
+            service_holds: AtomicUsize::new(0),
             me: Mutex::new(me),
             pool: Mutex::new(PeerConnectionPool::new(me.id)),
             state: Mutex::new(LockedClusterState {

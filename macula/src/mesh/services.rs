@@ -29,7 +29,7 @@ impl Mesh {
     /// Delays the publication of changes to the services until the returned value is dropped.
     /// Otherwise each change costs a signature over all services, and a message to each peer.
     pub fn hold_services(&self) -> HeldServices {
-        self.0.server.services.held.fetch_add(1, Ordering::SeqCst);
+        self.0.service_holds.fetch_add(1, Ordering::SeqCst);
         HeldServices(self.clone())
     }
 
@@ -72,7 +72,7 @@ impl MeshInner {
         // The handler of a removed service belongs to the application, and may call this function
         // when it is dropped. So values that contain handlers are dropped after the lock.
         let (mut services, next, mut before);
-        let _turn = self.server.services.changing.lock();
+        let _turn = self.changing_services.lock();
         services = self.server.services.load().services().to_vec();
         change(&mut services)?;
         let grows = services.len() > self.server.services.load().services().len();
@@ -84,8 +84,8 @@ impl MeshInner {
             self.has_room(&next)?;
         }
         before = None;
-        let mut replace = || before = Some(self.server.services.replace(next.clone()));
-        if self.server.services.held.load(Ordering::SeqCst) > 0 {
+        let mut replace = || before = Some(self.server.services.swap(next.clone()));
+        if self.service_holds.load(Ordering::SeqCst) > 0 {
             replace();
             return Ok(());
         }
@@ -125,8 +125,8 @@ pub struct HeldServices(Mesh);
 impl Drop for HeldServices {
     fn drop(&mut self) {
         let inner = &self.0.0;
-        let _turn = inner.server.services.changing.lock();
-        let is_last = inner.server.services.held.fetch_sub(1, Ordering::SeqCst) == 1;
+        let _turn = inner.changing_services.lock();
+        let is_last = inner.service_holds.fetch_sub(1, Ordering::SeqCst) == 1;
         if !is_last || inner.stop.is_cancelled() {
             return;
         }

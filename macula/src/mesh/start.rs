@@ -28,7 +28,7 @@ use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
 use crate::join::local_peers::LocalPeerDiscovery;
 use crate::membership::{Member, MembershipHandle, MembershipInput};
-use crate::rpc::services::{ServiceRegistry, ServiceTable};
+use crate::rpc::services::ServiceTable;
 use crate::text::Safe;
 use crate::transport::endpoint::{Endpoint, ListenAddr, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
@@ -79,7 +79,7 @@ pub(crate) fn start(
         let mut services = builder.services;
         services.iter_mut().for_each(set_start_time);
         let services: Vec<_> = services.into_iter().map(Arc::new).collect();
-        let services = ServiceRegistry::new(ServiceTable::new(&services)?);
+        let services = ServiceTable::new(&services)?;
 
         let tls = TlsIdentity::new(&key).hidden(builder.hidden);
         let local = builder.memory.is_none() && builder.local_discovery;
@@ -135,7 +135,7 @@ pub(crate) fn start(
             tags: builder.tags.into_iter().collect(),
             addrs: reach.addrs(&me),
             status: NodeStatus::Serving,
-            services: services.load().records(),
+            services: services.records(),
             topology: builder.topology,
         };
         let own = SignedNodeRecord::seal(record, realm.tag(), |bytes| key.sign(bytes))?;

@@ -12,7 +12,7 @@ use crate::membership::Member;
 use crate::mesh::addr_finality::AdvertisedAddrState;
 use crate::mesh::reach::ReachabilityState;
 use crate::news::MemberEvent;
-use crate::rpc::services::ServiceRegistry;
+use crate::rpc::services::ServiceTable;
 use crate::transport::endpoint::Endpoint;
 
 /// The state of a node that one lock protects: its own record, and the known state of the other
@@ -41,7 +41,7 @@ pub(crate) struct NodeLaunchParts {
     pub(crate) endpoint: Endpoint,
     pub(crate) advertised_addr: AdvertisedAddrState,
     pub(crate) reach: ReachabilityState,
-    pub(crate) services: ServiceRegistry,
+    pub(crate) services: ServiceTable,
     pub(crate) me: Member,
     pub(crate) own: SignedNodeRecord,
     pub(crate) is_hidden: bool,

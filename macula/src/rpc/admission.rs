@@ -24,7 +24,8 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use hold_time::MeanSlotHoldTime;
-use slots::{CallSlots, QueueJoinResult, QueueTicket};
+use slots::{CallSlots, QueueJoinResult};
+use tokio::sync::oneshot;
 
 /// The largest number of calls that may run at once in one gate.
 pub const MAX_CONCURRENT: usize = 1 << 20;
@@ -99,8 +100,8 @@ impl Gate {
     fn enter_if(self: &Arc<Self>, fits: impl Fn(Duration, Duration) -> bool) -> Entry {
         let waiting = match self.take_or_join(None, &fits) {
             QueueJoinResult::Free => return self.enter_outer(fits),
-            QueueJoinResult::Queued(ticket) => {
-                AdmissionQueueGuard { gate: Arc::clone(self), ticket }
+            QueueJoinResult::Queued(number, turn) => {
+                AdmissionQueueGuard { gate: Arc::clone(self), number, turn }
             }
             QueueJoinResult::Full => return self.refuse(),
         };
@@ -108,9 +109,12 @@ impl Gate {
             async move {
                 let slot = waiting.turn().await;
                 if let Some(outer) = &slot.gate.outer
-                    && let QueueJoinResult::Queued(ticket) = outer.take_or_join_anyway()
+                    && let QueueJoinResult::Queued(number, turn) = outer.take_or_join_anyway()
                 {
-                    AdmissionQueueGuard { gate: Arc::clone(outer), ticket }.turn().await.keep();
+                    AdmissionQueueGuard { gate: Arc::clone(outer), number, turn }
+                        .turn()
+                        .await
+                        .keep();
                 }
                 slot.permit()
             }
@@ -165,8 +169,8 @@ impl Gate {
         };
         let waiting = match joined {
             QueueJoinResult::Free => return Entry::Admitted(Permit::new(Arc::clone(self))),
-            QueueJoinResult::Queued(ticket) => {
-                AdmissionQueueGuard { gate: Arc::clone(outer), ticket }
+            QueueJoinResult::Queued(number, turn) => {
+                AdmissionQueueGuard { gate: Arc::clone(outer), number, turn }
             }
             QueueJoinResult::Full => {
                 self.give_back();
@@ -330,12 +334,13 @@ impl fmt::Debug for Pass<'_> {
 /// An entry in the queue, removed when dropped.
 struct AdmissionQueueGuard {
     gate: Arc<Gate>,
-    ticket: QueueTicket<ReservedSlotGuard>,
+    number: u64,
+    turn: oneshot::Receiver<ReservedSlotGuard>,
 }
 
 impl AdmissionQueueGuard {
     async fn turn(mut self) -> ReservedSlotGuard {
-        match (&mut self.ticket.turn).await {
+        match (&mut self.turn).await {
             Ok(slot) => slot,
             // The sender is dropped only together with this future.
             Err(_) => std::future::pending().await,
@@ -346,7 +351,7 @@ impl AdmissionQueueGuard {
 impl Drop for AdmissionQueueGuard {
     fn drop(&mut self) {
         if !cfg!(mutant = "queue_seat_kept") {
-            self.gate.slots.leave(self.ticket.number);
+            self.gate.slots.leave(self.number);
         }
     }
 }

@@ -60,17 +60,21 @@ struct CallControlState {
 }
 
 impl CallControl {
-    /// The lease of a call within this process.
+    /// Creates the control of a call within this process.
     pub fn new(term: DeadlineBudget) -> Self {
-        Self::of(term, None, true)
+        Self::with_caller(term, None, true)
     }
 
-    /// The lease of a request of a peer.
+    /// Creates the control of a request of a peer.
     pub(crate) fn remote(term: DeadlineBudget, link: &Arc<PeerLink>, id: u64) -> Self {
-        Self::of(term, Some((Arc::downgrade(link), id)), link.takes_long_headers())
+        Self::with_caller(term, Some((Arc::downgrade(link), id)), link.takes_long_headers())
     }
 
-    fn of(term: DeadlineBudget, caller: Option<(Weak<PeerLink>, u64)>, long_headers: bool) -> Self {
+    fn with_caller(
+        term: DeadlineBudget,
+        caller: Option<(Weak<PeerLink>, u64)>,
+        long_headers: bool,
+    ) -> Self {
         let state = CallControlState {
             term,
             stop_reason: None,
@@ -308,7 +312,7 @@ impl CallControl {
 
 impl fmt::Debug for CallControl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Lease").field("deadline", &self.deadline()).finish_non_exhaustive()
+        f.debug_struct("CallControl").field("deadline", &self.deadline()).finish_non_exhaustive()
     }
 }
 

@@ -92,7 +92,7 @@ impl Channel {
     }
 
     async fn run(self: Arc<Self>, stream: LaneStream, control: impl ControlMessageHandler) {
-        let inbound = Arc::new(InboundMessageDispatcher::new(self.clone(), control));
+        let inbound = Arc::new(InboundMessageDispatcher { channel: self.clone(), control });
         if let Some(violation) = self.link.run(stream, &inbound).await {
             let peer = self.link.peer.id;
             if let Some(left_out) = self.may_log(LogEventKind::Violation) {
@@ -108,7 +108,7 @@ impl Channel {
             waker.wake();
         }
         self.running.close();
-        inbound.control().closed(&self);
+        inbound.control.closed(&self);
     }
 
     /// Closes the connection with a peer that does not read its replies.

@@ -8,13 +8,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
+use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::request::Requested;
 use super::Method;
 use super::rejections::RejectionCounters;
-use super::services::ServiceRegistry;
+use super::services::ServiceTable;
 use crate::io::CallTaskSpawner;
 use crate::limits::Limits;
 use crate::util::log_throttle::LogThrottle;
@@ -23,7 +23,9 @@ use crate::wire::ReplyStatus;
 /// The services of a node and the state that their calls share.
 pub(crate) struct SharedServerState {
     pub(crate) limits: Limits,
-    pub(crate) services: ServiceRegistry,
+    /// A replaced table may hold the last reference to a handler of the application, so it must be
+    /// dropped when nothing is locked.
+    pub(crate) services: ArcSwap<ServiceTable>,
     pub(crate) rejections: RejectionCounters,
     /// The number of requests that were refused before their method was known.
     pub(crate) refused: AtomicU64,
@@ -42,13 +44,13 @@ pub(crate) struct SharedServerState {
 impl SharedServerState {
     pub(crate) fn new(
         limits: Limits,
-        services: ServiceRegistry,
+        services: ServiceTable,
         executor: CallTaskSpawner,
         log: Arc<LogThrottle>,
     ) -> Self {
         Self {
             limits,
-            services,
+            services: ArcSwap::from_pointee(services),
             rejections: RejectionCounters::default(),
             refused: AtomicU64::new(0),
             log,

@@ -213,7 +213,7 @@ pub trait Handler: Send + Sync + 'static {
         match catch_unwind(AssertUnwindSafe(|| running.as_mut().poll(&mut task))) {
             Ok(Poll::Ready(ended)) => Handled::Done(ended),
             Ok(Poll::Pending) => Handled::Running(running),
-            Err(panic) => Handled::Done(Err(HandlerError::Panicked(panic_text(&*panic)))),
+            Err(panic) => Handled::Done(Err(panicked(&*panic))),
         }
     }
 
@@ -241,11 +241,12 @@ pub trait Handler: Send + Sync + 'static {
     }
 }
 
-/// The message of a panic, as its caller gets it: up to 512 characters.
-pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
+/// The error of a handler that has panicked, with up to 512 characters of its message.
+pub(super) fn panicked(panic: &(dyn Any + Send)) -> HandlerError {
     let text = panic.downcast_ref::<&str>().copied();
     let text = text.or_else(|| panic.downcast_ref::<String>().map(String::as_str));
-    text.unwrap_or("with something that is not text").chars().take(512).collect()
+    let text = text.unwrap_or("with something that is not text");
+    HandlerError::Panicked(text.chars().take(512).collect())
 }
 
 /// A call that has been admitted.

@@ -7,46 +7,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-
-use arc_swap::{ArcSwap, Guard};
 
 use super::{Method, Service};
 use crate::directory::{MAX_RECORD_BYTES, ServiceRecord};
 use crate::error::ServeError;
 use crate::sorted::{SortedMap, SortedSet};
-use crate::sync::Mutex;
-
-/// The current table and the state of its changes.
-pub(crate) struct ServiceRegistry {
-    table: ArcSwap<ServiceTable>,
-    /// Held from reading the table until the changed one is in its place.
-    pub(crate) changing: Mutex<()>,
-    /// While this is not zero, changes are not published to other nodes.
-    pub(crate) held: AtomicUsize,
-}
-
-impl ServiceRegistry {
-    pub(crate) fn new(table: ServiceTable) -> Self {
-        Self {
-            table: ArcSwap::from_pointee(table),
-            changing: Mutex::default(),
-            held: AtomicUsize::new(0),
-        }
-    }
-
-    /// The current table. Takes no lock.
-    pub(crate) fn load(&self) -> Guard<Arc<ServiceTable>> {
-        self.table.load()
-    }
-
-    /// Replaces the table and returns the previous one. It may hold the last reference to a handler
-    /// of the application, so it must be dropped when nothing is locked.
-    #[must_use]
-    pub(crate) fn replace(&self, table: Arc<ServiceTable>) -> Arc<ServiceTable> {
-        self.table.swap(table)
-    }
-}
 
 /// Services, and where each method is found.
 #[derive(Default)]

@@ -48,11 +48,8 @@ pub(super) async fn open(
         let writer = ItemWriter::of_input(Arc::clone(&call.channel.link), call.id);
         input(CallInput { writer, channel: Arc::clone(&call.channel), call: call.id });
     }
-    if let Some(ended) = send(&mut call, message).await {
-        return ended_or_opened(call, ended);
-    }
-    let ended = poll_fn(|cx| call.poll_opened(cx)).await;
-    ended_or_opened(call, ended)
+    let (response, reader) = send(&mut call, message).await;
+    (response, reader.map(|reader| ReplyItems { reader, call }))
 }
 
 /// Registers the request.
@@ -75,42 +72,31 @@ async fn begin(
     Ok((call, message))
 }
 
-/// Sends the request. Returns the end of the call if that comes first.
-async fn send(call: &mut SentRequestGuard, message: Message) -> Option<CallProgress> {
+/// Sends the request, and waits until the handler replies or begins to send items.
+async fn send(
+    call: &mut SentRequestGuard,
+    message: Message,
+) -> (Response, Option<Box<ItemReader>>) {
     let link = Arc::clone(&call.channel.link);
     if message.body_len() > LANE_THRESHOLD {
         let mut upload = pin!(link.send_on_stream(message));
         tokio::select! {
             biased;
-            ended = poll_fn(|cx| call.poll_opened(cx)) => return Some(ended),
+            ended = poll_fn(|cx| call.poll_opened(cx)) => return ended,
             // A peer that rejects the body sends a reply; a lost connection ends the wait.
             _ = &mut upload => {}
         }
         call.handed_over = true;
     } else if link.lane.push(&message).is_err() {
         call.handed_over = false;
-        return Some(CallProgress::Ended(failed(gone(), call.term)));
+        return (failed(gone(), call.term), None);
     }
-    None
-}
-
-/// The end of the first part of a call.
-pub(super) enum CallProgress {
-    /// The handler has begun to send items.
-    Items(Response, Box<ItemReader>),
-    Ended(Response),
-}
-
-fn ended_or_opened(call: SentRequestGuard, opened: CallProgress) -> (Response, Option<ReplyItems>) {
-    match opened {
-        CallProgress::Items(response, reader) => (response, Some(ReplyItems { reader, call })),
-        CallProgress::Ended(response) => (response, None),
-    }
+    poll_fn(|cx| call.poll_opened(cx)).await
 }
 
 impl SentRequestGuard {
     /// Resolves when the handler has replied, or has begun to send items.
-    fn poll_opened(&mut self, cx: &Context<'_>) -> Poll<CallProgress> {
+    fn poll_opened(&mut self, cx: &Context<'_>) -> Poll<(Response, Option<Box<ItemReader>>)> {
         let (id, items) = (self.id, &self.channel.link.items);
         let stream = ItemStreamId { call: id, is_input: false };
         // If the connection is lost, the call has ended, too.
@@ -125,11 +111,11 @@ impl SentRequestGuard {
             let response = Response { result: Ok(Bytes::new()), headers, load: None, term };
             let link = Arc::clone(&self.channel.link);
             return Poll::Ready(match ItemReader::of_reply(link, id, first) {
-                Ok(reader) => CallProgress::Items(response, Box::new(reader)),
-                Err(_) => CallProgress::Ended(failed(RpcError::Disconnected, term)),
+                Ok(reader) => (response, Some(Box::new(reader))),
+                Err(_) => (failed(RpcError::Disconnected, term), None),
             });
         }
-        self.poll(cx).map(|ended| CallProgress::Ended(ended.response))
+        self.poll(cx).map(|ended| (ended.response, None))
     }
 }
 

@@ -1,7 +1,6 @@
 //! A connection to an admitted peer: a lane for short messages, streams for long ones, and
 //! datagrams. A [`LinkHandler`] handles the messages.
 
-mod first_violation;
 mod item_streams;
 mod liveness;
 mod long_messages;
@@ -15,12 +14,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use quinn::{Connection, RecvStream, SendStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::first_violation::FirstViolation;
 use self::pings::PendingPings;
 use super::admission::AdmittedPeer;
 use super::items::ItemStreamTable;
@@ -365,16 +363,18 @@ impl PeerLink {
         streams: &TaskTracker,
         receiver: &Arc<R>,
     ) -> ProtocolViolation {
-        let first = Arc::new(FirstViolation::default());
+        // A channel would do as well, but takes two kilobytes for every peer.
+        let first = Arc::new(SetOnce::new());
         loop {
             tokio::select! {
-                violation = first.wait() => return violation,
+                violation = first.wait() => return *violation,
                 stream = self.connection.accept_uni() => {
                     let Ok(stream) = stream else { return std::future::pending().await };
                     let (link, receiver, first) = (self.clone(), receiver.clone(), first.clone());
                     streams.spawn(async move {
                         if let Err(violation) = link.read_stream(stream, &*receiver).await {
-                            first.set(violation);
+                            // A second violation adds nothing.
+                            let _ = first.set(violation);
                         }
                     }.boxed());
                 }
@@ -393,4 +393,24 @@ impl PeerLink {
 
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn first_violation_is_returned_when_it_is_set_before_or_after_the_wait() {
+        let first = SetOnce::new();
+        first.set(ProtocolViolation::Unexpected("twice")).unwrap();
+        first.set(ProtocolViolation::NotReading).unwrap_err();
+        assert!(matches!(first.wait().await, ProtocolViolation::Unexpected("twice")));
+
+        let first = SetOnce::new();
+        let (violation, ()) = tokio::join!(first.wait(), async {
+            tokio::task::yield_now().await;
+            first.set(ProtocolViolation::NotReading).unwrap();
+        });
+        assert!(matches!(violation, ProtocolViolation::NotReading));
+    }
 }

@@ -33,12 +33,6 @@ struct SlotWaitQueue<T> {
     waiting: BTreeMap<u64, oneshot::Sender<T>>,
 }
 
-/// An entry in the queue.
-pub(super) struct QueueTicket<T> {
-    pub(super) number: u64,
-    pub(super) turn: oneshot::Receiver<T>,
-}
-
 impl<T> CallSlots<T> {
     /// Creates `capacity` slots. The count of the calls that took a slot starts at `taken`.
     pub(super) fn new(capacity: usize, taken: u8) -> Self {
@@ -111,7 +105,7 @@ impl<T> CallSlots<T> {
         let number = queue.next;
         queue.next += 1;
         queue.waiting.insert(number, give);
-        QueueJoinResult::Queued(QueueTicket { number, turn })
+        QueueJoinResult::Queued(number, turn)
     }
 
     /// Leaves the queue, unless its turn has come already.
@@ -185,7 +179,8 @@ impl<T> CallSlots<T> {
 pub(super) enum QueueJoinResult<T> {
     /// A slot has become free and is taken.
     Free,
-    Queued(QueueTicket<T>),
+    /// The call waits under this number for its turn.
+    Queued(u64, oneshot::Receiver<T>),
     Full,
 }
 

@@ -3,9 +3,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Channel, PendingCall};
+use super::Channel;
 use crate::limits::{DIRECTORY_BODY, FRAME_OVERHEAD};
-use crate::rpc::server::Requested;
 use crate::rpc::{Answer, RpcError};
 use crate::transport::link::{LinkHandler, ProtocolViolation};
 use crate::wire::{FrameDecoder, Message, ReplyStatus};
@@ -23,28 +22,15 @@ pub(crate) trait ControlMessageHandler: Send + Sync + 'static {
 
 /// Dispatches each message to the calls or to the control plane.
 pub(super) struct InboundMessageDispatcher<C> {
-    channel: Arc<Channel>,
-    control: C,
-}
-
-impl<C: ControlMessageHandler> InboundMessageDispatcher<C> {
-    pub(super) fn new(channel: Arc<Channel>, control: C) -> Self {
-        Self { channel, control }
-    }
-
-    pub(super) fn control(&self) -> &C {
-        &self.control
-    }
+    pub(super) channel: Arc<Channel>,
+    pub(super) control: C,
 }
 
 impl<C: ControlMessageHandler> LinkHandler for InboundMessageDispatcher<C> {
     fn message(&self, message: Message, now: &mut Instant) -> Result<(), ProtocolViolation> {
         let channel = &self.channel;
         match message {
-            Message::Request { id, method, key, remaining, room, extensions, headers, body } => {
-                let request = Requested { method, key, remaining, room, extensions, headers, body };
-                return channel.on_request(id, request, now);
-            }
+            Message::Request { .. } => return channel.on_request(message, now),
             Message::Reply { id, load, status, headers, body } => {
                 channel.on_reply(id, load, status, Answer { body, headers }, *now);
             }
@@ -75,8 +61,7 @@ impl<C: ControlMessageHandler> LinkHandler for InboundMessageDispatcher<C> {
             }
             Err(reply) => {
                 let too_large = Err(RpcError::ReplyTooLarge { limit });
-                let end = |call: PendingCall| call.end(too_large);
-                let waker = channel.calls().complete(reply, end);
+                let waker = channel.calls().complete(reply, |call| call.end(too_large));
                 if let Some(waker) = waker {
                     waker.wake();
                 }

@@ -14,7 +14,7 @@ use crate::identity::{Cookie, Member, NodeId, Realm, SecretKey};
 use crate::io::CallTaskSpawner;
 use crate::rpc::admission::Gate;
 use crate::rpc::client::ChannelProvider;
-use crate::rpc::services::{ServiceRegistry, ServiceTable};
+use crate::rpc::services::ServiceTable;
 use crate::rpc::{
     Answer, Executed, Handler, HandlerError, Headers, Incoming, Method, ResponseFuture,
 };
@@ -76,7 +76,7 @@ impl Peer {
         let (key, limits) = (SecretKey::generate(), Limits::default());
         let addr = SocketAddr::from(([10, 0, 0, host], 7000));
         let identity = TlsIdentity::new(&key);
-        let services = ServiceRegistry::new(ServiceTable::new(services).unwrap());
+        let services = ServiceTable::new(services).unwrap();
         Self {
             realm: Realm::new("test", Cookie::new(&b"of a test"[..]).unwrap()).unwrap(),
             endpoint: Endpoint::bind(

@@ -1,6 +1,5 @@
 //! Runs one request of a peer.
 
-use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,27 +7,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, CatchUnwind};
+use futures_util::future::BoxFuture;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
-use super::polls::{BLOCKING_THRESHOLD, CallPollTimer, note};
+use super::polls::{BLOCKING_THRESHOLD, note, time_polls};
 use crate::limits::{LANE_THRESHOLD, MAX_DENIED_BYTES, UNSENT_REPLIES};
 use crate::rpc::HeaderError;
 use crate::rpc::admission::Permit;
 use crate::rpc::call_counters::CallCounters;
 use crate::rpc::channel::Channel;
-use crate::rpc::service::panic_text;
+use crate::rpc::service::panicked;
 use crate::rpc::{
     Answer, CallControl, Handled, HandlerError, HandlerFuture, Incoming, Method, Service,
     StopReason,
 };
 use crate::transport::link::ProtocolViolation;
 use crate::wire::{Message, ReplyStatus};
-
-/// A running handler, whose panic fails only its own call.
-type CatchUnwindHandlerFuture = CatchUnwind<AssertUnwindSafe<HandlerFuture>>;
-type HandlerResultOrPanic = Result<Result<Answer, HandlerError>, Box<dyn Any + Send>>;
 
 /// One request of a peer, from its admission to its reply. When it is dropped without a reply, the
 /// caller receives `Aborted`.
@@ -37,7 +32,7 @@ pub(super) struct IncomingCall {
     id: u64,
     /// The key of the method in the request.
     key: [u8; 8],
-    lease: CallControl,
+    control: CallControl,
     /// The call is registered, so that it can be cancelled.
     registered: bool,
     answered: bool,
@@ -46,11 +41,11 @@ pub(super) struct IncomingCall {
 }
 
 impl IncomingCall {
-    pub(super) fn new(channel: Arc<Channel>, id: u64, key: [u8; 8], lease: CallControl) -> Self {
+    pub(super) fn new(channel: Arc<Channel>, id: u64, key: [u8; 8], control: CallControl) -> Self {
         channel.server.serving.fetch_add(1, Ordering::SeqCst);
         channel.running.add();
         channel.note_use();
-        Self { channel, id, key, lease, registered: false, answered: false, unsent: 0 }
+        Self { channel, id, key, control, registered: false, answered: false, unsent: 0 }
     }
 
     /// Polls the handler once in place, and spawns the rest. `now` is the current time, and is
@@ -67,10 +62,10 @@ impl IncomingCall {
         let may_block = method.polls.count_call();
         if may_block || method.spawn {
             self.register()?;
-            let watch = CallPollTimer::new(service, position, &self.lease).blocks_first(may_block);
-            let (service, channel) = (service.clone(), self.channel.clone());
-            let run = async move { self.run(&service, incoming, permit).await };
-            channel.server.executor.spawn_handler(watch.run(run));
+            let owned = Arc::clone(service);
+            self.spawn(service, position, may_block, |call| async move {
+                call.run(&owned, incoming, permit).await
+            });
             return Ok(());
         }
         let began = *now;
@@ -82,16 +77,16 @@ impl IncomingCall {
             note(service, Some(method), *now - began, false);
         }
         match polled {
-            Ok(ran) => {
+            Handled::Done(ran) => {
                 let status = self.finish(ran);
                 count(&method.counters, *now - began, status);
             }
-            Err(run) => {
+            Handled::Running(run) => {
                 self.register()?;
-                let timer = CallTimer { counters: Arc::clone(&method.counters), began };
-                let channel = self.channel.clone();
-                let watch = CallPollTimer::new(service, position, &self.lease);
-                channel.server.executor.spawn_handler(watch.run(self.run_on(run, permit, timer)));
+                let counters = Arc::clone(&method.counters);
+                self.spawn(service, position, false, |call| {
+                    call.run_on(run, permit, counters, began)
+                });
             }
         }
         Ok(())
@@ -100,86 +95,112 @@ impl IncomingCall {
     /// Runs the handler when its `turn` in the queue comes, unless the call ends before.
     pub(super) fn queue(
         mut self,
-        service: Arc<Service>,
+        service: &Arc<Service>,
         incoming: Incoming,
         turn: BoxFuture<'static, Permit>,
     ) -> Result<(), ProtocolViolation> {
         self.register()?;
-        let channel = self.channel.clone();
-        let watch = CallPollTimer::new(&service, incoming.method, &self.lease);
-        let deadline = self.lease.deadline();
+        let deadline = self.control.deadline();
         let left = deadline.saturating_duration_since(Instant::now());
-        let last_turn = deadline - time_to_refuse(left, channel.link.last_round_trip());
-        channel.server.executor.spawn_handler(watch.run(async move {
-            let (lease, drains) = (self.lease.clone(), self.channel.server.drains.clone());
-            let method = service.methods.get(incoming.method);
+        let last_turn = deadline - time_to_refuse(left, self.channel.link.last_round_trip());
+        let owned = Arc::clone(service);
+        self.spawn(service, incoming.method, false, |call| async move {
+            let (control, drains) = (call.control.clone(), call.channel.server.drains.clone());
+            let method = owned.methods.get(incoming.method);
             tokio::select! {
                 // If the call ends at the moment of its turn, the handler does not run.
                 biased;
-                () = lease.cancelled().cancelled() => self.dismiss(),
-                () = drains.cancelled() => self.refuse(ReplyStatus::Draining, method),
+                () = control.cancelled().cancelled() => call.dismiss(),
+                () = drains.cancelled() => call.refuse(ReplyStatus::Draining, method),
                 () = sleep_until(last_turn) => {
                     method.inspect(|method| method.counters.note_overload());
-                    self.refuse(ReplyStatus::Expired, method);
+                    call.refuse(ReplyStatus::Expired, method);
                 }
-                permit = turn => self.run(&service, incoming, permit).await,
+                permit = turn => call.run(&owned, incoming, permit).await,
             }
-        }));
+        });
         Ok(())
+    }
+
+    /// Continues the call of the method at this `position` in a task of its own, whose polls are timed.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(
+        self,
+        service: &Arc<Service>,
+        position: usize,
+        blocks_first: bool,
+        task: impl FnOnce(Self) -> F,
+    ) {
+        let (channel, control) = (self.channel.clone(), self.control.clone());
+        let task = time_polls(Arc::clone(service), position, control, blocks_first, task(self));
+        channel.server.executor.spawn_handler(task);
     }
 
     /// Allows the peer to cancel the call while it runs.
     fn register(&mut self) -> Result<(), ProtocolViolation> {
         self.registered = true;
-        self.channel.running.begin(self.id, self.lease.cancelled().clone())
+        self.channel.running.begin(self.id, self.control.cancelled().clone())
     }
 
     async fn run(self, service: &Arc<Service>, incoming: Incoming, permit: Permit) {
         // The task may have waited for a permit to block a thread.
-        if self.lease.is_cancelled() {
+        if self.control.is_cancelled() {
             return self.dismiss();
         }
         let began = Instant::now();
         let Some(method) = service.methods.get(incoming.method) else { return };
-        if self.lease.deadline() <= began {
+        if self.control.deadline() <= began {
             return self.refuse(ReplyStatus::Expired, Some(method));
         }
-        let timer = CallTimer { counters: Arc::clone(&method.counters), began };
         match first_poll(service, incoming, self.key) {
-            Ok(ran) => timer.end(self.finish(ran)),
-            Err(run) => self.run_on(run, permit, timer).await,
+            Handled::Done(ran) => {
+                let status = self.finish(ran);
+                count(&method.counters, began.elapsed(), status);
+            }
+            Handled::Running(run) => {
+                self.run_on(run, permit, Arc::clone(&method.counters), began).await
+            }
         }
     }
 
-    /// Runs until the handler returns or the caller no longer waits.
-    async fn run_on(self, run: CatchUnwindHandlerFuture, permit: Permit, timer: CallTimer) {
-        let lease = self.lease.clone();
+    /// Runs until the handler returns or the caller no longer waits. A call that its caller cancels is
+    /// not counted.
+    async fn run_on(
+        self,
+        run: HandlerFuture,
+        permit: Permit,
+        counters: Arc<CallCounters>,
+        began: Instant,
+    ) {
+        let control = self.control.clone();
+        let end = |status| count(&counters, began.elapsed(), status);
         tokio::select! {
             biased;
-            ran = run => timer.end(self.finish(ran)),
+            // A panic of the handler fails only its own call.
+            ran = AssertUnwindSafe(run).catch_unwind() => {
+                end(self.finish(ran.unwrap_or_else(|panic| Err(panicked(&*panic)))));
+            }
             // A handler that uses up the task's budget at every poll is stopped all the same.
-            () = unconstrained(lease.cancelled().cancelled()) => self.dismiss(),
-            () = unconstrained(lease.expired()) => {
-                lease.cancel();
-                self.channel.leave_unanswered(lease.deadline());
+            () = unconstrained(control.cancelled().cancelled()) => self.dismiss(),
+            () = unconstrained(control.expired()) => {
+                control.cancel();
+                self.channel.leave_unanswered(control.deadline());
                 self.dismiss();
-                timer.end(ReplyStatus::Overran);
+                end(ReplyStatus::Overran);
             }
         }
         drop(permit);
     }
 
     /// Sends the reply. Returns its status.
-    fn finish(self, ran: HandlerResultOrPanic) -> ReplyStatus {
-        self.lease.end();
+    fn finish(self, ran: Result<Answer, HandlerError>) -> ReplyStatus {
+        self.control.end();
         let limit = self.channel.server.limits.max_body;
-        let ran = ran.unwrap_or_else(|panic| Err(HandlerError::Panicked(panic_text(&*panic))));
         let (status, answer) = match ran {
             Ok(answer) if answer.body.len() > limit => {
                 (ReplyStatus::ReplyTooLarge { limit: limit as u64 }, Answer::default())
             }
             // The caller knows their end.
-            Ok(_) if self.lease.replies_with_items() => {
+            Ok(_) if self.control.replies_with_items() => {
                 self.dismiss();
                 return ReplyStatus::Done;
             }
@@ -190,9 +211,9 @@ impl IncomingCall {
             Ok(answer) => (ReplyStatus::Done, answer),
             Err(fault) => {
                 if matches!(fault, HandlerError::Panicked(_)) {
-                    self.lease.cancel();
+                    self.control.cancel();
                 }
-                let (status, body) = match self.lease.take_stop_reason() {
+                let (status, body) = match self.control.take_stop_reason() {
                     Some(StopReason::Closing) => (ReplyStatus::Aborted, Bytes::new()),
                     Some(StopReason::Input(text)) => (ReplyStatus::InputUnreadable, text.into()),
                     Some(StopReason::Idle) => (ReplyStatus::Idle, Bytes::new()),
@@ -219,7 +240,7 @@ impl IncomingCall {
         self.answered = true;
         // From here on, a cancellation stops the reply.
         self.registered = true;
-        self.channel.running.keep(self.id, self.lease.cancelled().clone());
+        self.channel.running.keep(self.id, self.control.cancelled().clone());
         self.unsent = answer.body.len();
         let unsent = self.channel.running.add_unsent(self.unsent);
         if unsent > self.channel.server.limits.max_body.saturating_mul(UNSENT_REPLIES) {
@@ -233,7 +254,7 @@ impl IncomingCall {
 
     /// Sends a long reply, unless the caller stops waiting for it.
     async fn send_on_stream(self, message: Message) {
-        let (channel, lease) = (&self.channel, &self.lease);
+        let (channel, control) = (&self.channel, &self.control);
         let sent = async {
             let arrived = match channel.link.send_on_stream(message).await {
                 // If the link has closed, the caller knows.
@@ -247,17 +268,17 @@ impl IncomingCall {
             if !arrived {
                 // The peer has stopped reading the reply. It may still wait until the deadline, if
                 // there is one, and the handler did run.
-                channel.leave_unanswered(match lease.has_no_deadline() {
+                channel.leave_unanswered(match control.has_no_deadline() {
                     true => Instant::now(),
-                    false => lease.deadline(),
+                    false => control.deadline(),
                 });
             }
         };
         tokio::select! {
             biased;
             () = sent => {}
-            () = lease.cancelled().cancelled() => {}
-            () = lease.expired() => channel.leave_unanswered(lease.deadline()),
+            () = control.cancelled().cancelled() => {}
+            () = control.expired() => channel.leave_unanswered(control.deadline()),
         }
     }
 
@@ -285,18 +306,6 @@ impl IncomingCall {
 fn time_to_refuse(left: Duration, round_trip: Duration) -> Duration {
     let slack = (left / 20).clamp(Duration::from_millis(2), Duration::from_millis(100));
     (round_trip * 3 / 2 + slack).min(left / 2)
-}
-
-/// Measures how long a handler runs. A call that its caller cancels is not counted.
-struct CallTimer {
-    counters: Arc<CallCounters>,
-    began: Instant,
-}
-
-impl CallTimer {
-    fn end(self, status: ReplyStatus) {
-        count(&self.counters, self.began.elapsed(), status);
-    }
 }
 
 /// Counts a call whose handler has ended with this status.
@@ -329,10 +338,9 @@ pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
         HandlerError::Malformed(text) => (ReplyStatus::Malformed, text.into()),
         HandlerError::Panicked(text) => (ReplyStatus::Panicked, text.into()),
         HandlerError::Unwritable(text) => (ReplyStatus::ReplyUnwritable, text.into()),
-        HandlerError::Denied(why) if why.len() > MAX_DENIED_BYTES => {
-            (ReplyStatus::Denied, Bytes::new())
-        }
-        HandlerError::Denied(_) if cfg!(mutant = "denial_without_its_reason") => {
+        HandlerError::Denied(why)
+            if why.len() > MAX_DENIED_BYTES || cfg!(mutant = "denial_without_its_reason") =>
+        {
             (ReplyStatus::Denied, Bytes::new())
         }
         HandlerError::Denied(why) => (ReplyStatus::Denied, why),
@@ -346,14 +354,7 @@ pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
 }
 
 /// Polls the handler once. It may panic then, and later.
-fn first_poll(
-    service: &Service,
-    incoming: Incoming,
-    key: [u8; 8],
-) -> Result<HandlerResultOrPanic, CatchUnwindHandlerFuture> {
-    match catch_unwind(AssertUnwindSafe(|| service.handler.start(incoming, key))) {
-        Ok(Handled::Done(ended)) => Ok(Ok(ended)),
-        Ok(Handled::Running(running)) => Err(AssertUnwindSafe(running).catch_unwind()),
-        Err(panic) => Ok(Err(panic)),
-    }
+fn first_poll(service: &Service, incoming: Incoming, key: [u8; 8]) -> Handled {
+    catch_unwind(AssertUnwindSafe(|| service.handler.start(incoming, key)))
+        .unwrap_or_else(|panic| Handled::Done(Err(panicked(&*panic))))
 }

@@ -75,59 +75,44 @@ impl BlockingPollHistory {
     }
 }
 
-/// Times the polls of one call.
-pub(super) struct CallPollTimer {
+/// Runs the task of a call to the method at this `position`, so that other tasks of its thread go on
+/// if it is likely to block. `blocks_first` says so of the first poll: the calls that begin until
+/// then may have used up the number of calls that are treated as blocking.
+pub(super) async fn time_polls(
     service: Arc<Service>,
-    /// The place of the method in it.
-    method: usize,
-    call: CallControl,
-    /// Whether the first poll is likely to block.
-    blocks_first: bool,
-}
-
-impl CallPollTimer {
-    pub(super) fn new(service: &Arc<Service>, method: usize, call: &CallControl) -> Self {
-        Self { service: Arc::clone(service), method, call: call.clone(), blocks_first: false }
-    }
-
-    /// Sets whether the first poll is likely to block. The calls that begin meanwhile may have used up
-    /// the number of calls that are treated as blocking.
-    pub(super) fn blocks_first(self, blocks_first: bool) -> Self {
-        Self { blocks_first, ..self }
-    }
-
-    /// Runs the task of a call, so that other tasks of its thread go on if it is likely to block.
-    pub(super) async fn run(self, task: impl Future<Output = ()>) {
-        let (mut task, mut permits) = (pin!(task), permits());
-        let mut blocks_first = self.blocks_first;
-        poll_fn(|cx| {
-            let method = self.service.methods.get(self.method);
-            // A stream has so many polls that some take long on a busy machine.
-            let has_items = self.call.has_items();
-            let mut blocks = |method: &Method| {
-                !has_items && (std::mem::take(&mut blocks_first) || method.polls.may_block())
-            };
-            let may_block = method.is_some_and(|method| method.spawn || blocks(method));
-            let gives_way = may_block && has_several_threads();
-            let mut took = Duration::ZERO;
-            // The time to get another thread does not count.
-            let mut timed = poll_fn(|cx| {
-                let began = Instant::now();
-                let polled = task.as_mut().poll(cx);
-                took = began.elapsed();
-                polled
-            });
-            let polled = match gives_way {
-                true => poll_beside_others(Pin::new(&mut timed), &mut permits, cx),
-                false => Pin::new(&mut timed).poll(cx),
-            };
-            if !has_items || took >= LOG_THRESHOLD {
-                note(&self.service, method, took, gives_way);
-            }
+    position: usize,
+    control: CallControl,
+    mut blocks_first: bool,
+    task: impl Future<Output = ()>,
+) {
+    let (mut task, mut permits) = (pin!(task), permits());
+    poll_fn(|cx| {
+        let method = service.methods.get(position);
+        // A stream has so many polls that some take long on a busy machine.
+        let has_items = control.has_items();
+        let mut blocks = |method: &Method| {
+            !has_items && (std::mem::take(&mut blocks_first) || method.polls.may_block())
+        };
+        let may_block = method.is_some_and(|method| method.spawn || blocks(method));
+        let gives_way = may_block && has_several_threads();
+        let mut took = Duration::ZERO;
+        // The time to get another thread does not count.
+        let mut timed = poll_fn(|cx| {
+            let began = Instant::now();
+            let polled = task.as_mut().poll(cx);
+            took = began.elapsed();
             polled
-        })
-        .await;
-    }
+        });
+        let polled = match gives_way {
+            true => poll_beside_others(Pin::new(&mut timed), &mut permits, cx),
+            false => Pin::new(&mut timed).poll(cx),
+        };
+        if !has_items || took >= LOG_THRESHOLD {
+            note(&service, method, took, gives_way);
+        }
+        polled
+    })
+    .await;
 }
 
 /// Runs work that may block its thread. On a runtime with several threads, its other tasks continue

@@ -12,34 +12,26 @@ use crate::limits::{LANE_THRESHOLD, MAX_TIME_LEFT};
 use crate::rpc::admission::Entry;
 use crate::rpc::channel::Channel;
 use crate::rpc::{
-    Answer, CallControl, Caller, DeadlineBudget, HandlerError, Headers, Incoming, Method, Service,
+    Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Method, Service,
 };
 use crate::transport::link::ProtocolViolation;
-use crate::wire::ReplyStatus;
+use crate::wire::{Message, ReplyStatus};
 
 /// The retry delay for a peer that has too many calls here.
 const PEER_LIMIT_RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// The fields of a request.
-pub(in crate::rpc) struct Requested {
-    pub(in crate::rpc) method: u64,
-    pub(in crate::rpc) key: [u8; 8],
-    pub(in crate::rpc) remaining: Duration,
-    pub(in crate::rpc) room: Duration,
-    pub(in crate::rpc) extensions: u32,
-    pub(in crate::rpc) headers: Headers,
-    pub(in crate::rpc) body: Bytes,
-}
-
 impl Channel {
-    /// Runs a request of the peer, or rejects it with a reason.
+    /// Runs a [`Message::Request`] of the peer, or rejects it with a reason.
     pub(in crate::rpc) fn on_request(
         self: &Arc<Self>,
-        id: u64,
-        request: Requested,
+        request: Message,
         now: &mut Instant,
     ) -> Result<(), ProtocolViolation> {
-        let Requested { method, key, remaining, room, extensions, headers, body } = request;
+        let Message::Request { id, method, key, remaining, room, extensions, headers, body } =
+            request
+        else {
+            return Ok(());
+        };
         let reject = |status| self.reject(id, None, status, Answer::default());
         let server = &*self.server;
         if self.running.take_cancelled(id) {
@@ -81,15 +73,15 @@ impl Channel {
         };
         // The deadline is computed with the local clock, and an excessive timeout is reduced.
         let deadline = *now + remaining.min(MAX_TIME_LEFT);
-        let lease =
+        let control =
             CallControl::remote(DeadlineBudget::new(deadline, room, extensions), &self.link, id);
         let caller = Caller { node: self.link.peer.id };
         // A short body shares the memory of the whole read, which must not be kept while a call
         // waits.
         let waits = matches!(entry, Entry::Queued(_)) && body.len() <= LANE_THRESHOLD;
         let body = if waits { Bytes::copy_from_slice(&body) } else { body };
-        let incoming = Incoming { method: position, body, headers, caller, lease: lease.clone() };
-        let call = IncomingCall::new(self.clone(), id, key, lease);
+        let incoming = Incoming { method: position, body, headers, caller, lease: control.clone() };
+        let call = IncomingCall::new(self.clone(), id, key, control);
         if let Some(status) = self.draining_status() {
             // The node or the connection began to drain while this call was not counted yet.
             call.refuse(status, Some(method));
@@ -97,7 +89,7 @@ impl Channel {
         }
         match entry {
             Entry::Admitted(permit) => call.start(service, method, incoming, permit, now),
-            Entry::Queued(turn) => call.queue(service.clone(), incoming, turn),
+            Entry::Queued(turn) => call.queue(service, incoming, turn),
             Entry::Refused { .. } => Ok(()),
         }
     }
