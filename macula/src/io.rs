@@ -15,6 +15,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::CancellationToken;
 
 use crate::sync::Mutex;
+use crate::util::on_drop::OnDrop;
 
 /// The place where the I/O of a node runs: its socket, its connections and its gossip.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -77,12 +78,12 @@ impl IoThread {
         stopped: CancellationToken,
         stop: impl FnOnce() + Send + 'static,
     ) {
-        let end = RuntimeShutdownHook(Some(stop));
+        // A runtime that ends drops all of its tasks.
+        let end = OnDrop::new(stop);
         self.caller.spawn(
             async move {
-                let mut end = end;
                 stopped.cancelled().await;
-                end.0 = None;
+                end.disarm();
             }
             .boxed(),
         );
@@ -116,17 +117,6 @@ impl Drop for IoThread {
     fn drop(&mut self) {
         // The thread is not joined, because its own last task may drop this value.
         self.quit.cancel();
-    }
-}
-
-/// Calls a function when a runtime ends, because the runtime then drops all of its tasks.
-struct RuntimeShutdownHook<F: FnOnce()>(Option<F>);
-
-impl<F: FnOnce()> Drop for RuntimeShutdownHook<F> {
-    fn drop(&mut self) {
-        if let Some(stop) = self.0.take() {
-            stop();
-        }
     }
 }
 

@@ -32,6 +32,7 @@ use crate::rpc::services::ServiceTable;
 use crate::text::Safe;
 use crate::transport::endpoint::{Endpoint, ListenAddr, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::util::on_drop::OnDrop;
 use crate::wire::Message;
 
 /// The time for the last packets of closed connections to be sent.
@@ -155,9 +156,11 @@ pub(crate) fn start(
             is_hidden: builder.hidden,
         };
         let realm = parts.realm.name().to_owned();
-        let mut start = NodeStartAbortGuard { inner: launch(parts), done: false };
+        let inner = launch(parts);
+        // The node stops at once if this future is dropped.
+        let abort = OnDrop::new(|| inner.abort());
         let local_peers = local.then(|| {
-            let place = Arc::clone(&start.inner.published);
+            let place = Arc::clone(&inner.published);
             let itself = (!builder.hidden).then_some((me.id, me.addr));
             LocalPeerDiscovery::new(builder.runtime_dir, &realm, itself, place)
         });
@@ -166,11 +169,11 @@ pub(crate) fn start(
             resolver: builder.resolver,
             local_peers,
             #[cfg(feature = "lan")]
-            lan: builder.lan.then(|| start_lan_discovery(&start.inner, bound.port())).flatten(),
+            lan: builder.lan.then(|| start_lan_discovery(&inner, bound.port())).flatten(),
         };
-        join(&start.inner, sources, builder.join_timeout).await;
-        start.done = true;
-        Ok(start.inner.clone())
+        join(&inner, sources, builder.join_timeout).await;
+        abort.disarm();
+        Ok(inner)
     })
 }
 
@@ -187,20 +190,6 @@ fn start_lan_discovery(inner: &MeshInner, port: u16) -> Option<LanDiscovery> {
     started
         .inspect_err(|error| tracing::warn!(%error, "nodes in the local network are not found"))
         .ok()
-}
-
-/// Stops the node at once if the future of its start is dropped.
-struct NodeStartAbortGuard {
-    inner: Arc<MeshInner>,
-    done: bool,
-}
-
-impl Drop for NodeStartAbortGuard {
-    fn drop(&mut self) {
-        if !self.done {
-            self.inner.abort();
-        }
-    }
 }
 
 /// Spawns the tasks that run as long as the node.

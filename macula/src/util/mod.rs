@@ -1,3 +1,4 @@
 //! Utilities for all parts of the mesh.
 
 pub(crate) mod log_throttle;
+pub(crate) mod on_drop;

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use tokio::sync::{Notify, oneshot};
 
 use crate::sync::Mutex;
+use crate::util::on_drop::OnDrop;
 
 /// The layout of the packed counters: how many calls run, how many wait, and how many have ever
 /// taken a slot, of which only the lowest bits are kept.
@@ -162,7 +163,7 @@ impl<T> CallSlots<T> {
     /// Waits until no call holds a slot or waits for one.
     pub(super) async fn idle(&self) {
         self.idle_waiters.fetch_add(1, SeqCst);
-        let _idler = IdleWaiterGuard(&self.idle_waiters);
+        let _idler = OnDrop::new(|| _ = self.idle_waiters.fetch_sub(1, SeqCst));
         loop {
             let mut free = std::pin::pin!(self.idle.notified());
             free.as_mut().enable();
@@ -182,14 +183,6 @@ pub(super) enum QueueJoinResult<T> {
     /// The call waits under this number for its turn.
     Queued(u64, oneshot::Receiver<T>),
     Full,
-}
-
-struct IdleWaiterGuard<'a>(&'a AtomicUsize);
-
-impl Drop for IdleWaiterGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, SeqCst);
-    }
 }
 
 fn running(counts: u64) -> u64 {

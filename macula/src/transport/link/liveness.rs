@@ -1,6 +1,6 @@
 //! Tracks when a link last received something from its peer, and which long messages are arriving.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -44,20 +44,5 @@ impl PeerLink {
     /// Whether no long message of the peer is on its way, and no ping is open.
     pub(crate) fn is_idle(&self) -> bool {
         self.arriving.load(Ordering::SeqCst) == 0 && self.pings.is_empty()
-    }
-
-    /// A long message of the peer begins to arrive, and has arrived when this is dropped.
-    pub(super) fn arrives(&self) -> ArrivingMessageGuard<'_> {
-        self.arriving.fetch_add(1, Ordering::SeqCst);
-        ArrivingMessageGuard(&self.arriving)
-    }
-}
-
-/// A long message that is on its way.
-pub(super) struct ArrivingMessageGuard<'l>(&'l AtomicUsize);
-
-impl Drop for ArrivingMessageGuard<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::SeqCst);
     }
 }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::{LinkHandler, PeerLink, ProtocolViolation};
 use crate::limits;
 use crate::transport::CLOSE_DONE;
+use crate::util::on_drop::OnDrop;
 use crate::wire::{FrameDecoder, Message, put_frame};
 
 /// The length of the head of a long message, in bytes: its length, its kind and its id.
@@ -49,7 +50,8 @@ impl PeerLink {
         mut stream: RecvStream,
         receiver: &R,
     ) -> Result<(), ProtocolViolation> {
-        let _arriving = self.arrives();
+        self.arriving.fetch_add(1, Ordering::SeqCst);
+        let _arriving = OnDrop::new(|| _ = self.arriving.fetch_sub(1, Ordering::SeqCst));
         let mut frames = FrameDecoder::new(receiver.max_frame());
         loop {
             let read = stream.read_chunk(usize::MAX, true);

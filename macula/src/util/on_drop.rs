@@ -1,0 +1,24 @@
+//! Runs a function at the end of a scope, however it ends.
+
+/// Calls a function when it is dropped, also as part of a future that is cancelled.
+#[must_use = "the function is called as soon as this is dropped"]
+pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
+
+impl<F: FnOnce()> OnDrop<F> {
+    pub(crate) fn new(action: F) -> Self {
+        Self(Some(action))
+    }
+
+    /// Drops the function without calling it.
+    pub(crate) fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl<F: FnOnce()> Drop for OnDrop<F> {
+    fn drop(&mut self) {
+        if let Some(action) = self.0.take() {
+            action();
+        }
+    }
+}
