@@ -5,7 +5,6 @@ use crate::directory::RecordError;
 use crate::identity::{CookieError, KeyError, RealmNameError};
 use crate::join::{LocalError, SeedError};
 use crate::text::Safe;
-use crate::transport::endpoint::CreateEndpointError;
 
 /// The reasons for which a node does not start. No part of the node is left running.
 #[derive(Debug, thiserror::Error)]
@@ -63,15 +62,6 @@ pub enum StartError {
     /// The seeds.
     #[error(transparent)]
     Seed(#[from] SeedError),
-}
-
-impl From<CreateEndpointError> for StartError {
-    fn from(error: CreateEndpointError) -> Self {
-        match error {
-            CreateEndpointError::Bind { addr, source } => Self::Bind { addr, source },
-            CreateEndpointError::Crypto(reason) => Self::Crypto { reason },
-        }
-    }
 }
 
 /// The reasons for which a node does not offer a service or does not change it. Nothing has changed

@@ -1,7 +1,6 @@
 //! Contains the public type of a node and the tasks that run it: start and shutdown, connections,
 //! joining, and the published view. Only this module depends on all others.
 
-mod addr_finality;
 mod advertised_addr;
 mod builder;
 mod calls;
@@ -27,8 +26,9 @@ mod state;
 mod troubles;
 pub(crate) mod verify;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
+use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -41,7 +41,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::addr_finality::AdvertisedAddrState;
 pub use self::builder::MeshBuilder;
 pub use self::calls::MethodCalls;
 use self::connections::pool::PeerConnectionPool;
@@ -50,17 +49,14 @@ pub use self::reach::{PeerPath, Reach, RelayLimits};
 use self::refresh::RefreshRounds;
 pub use self::services::HeldServices;
 use self::shared_key::DuplicateNodeKeyDetector;
-use self::state::{LockedClusterState, NodeLaunchParts};
-use crate::directory::facts::LoadReportTable;
-use crate::directory::replica::DirectoryReplica;
+use self::state::LockedClusterState;
 use crate::directory::{NodeRecord, RecordError, View};
-use crate::error::StartError;
-use crate::identity::{KeyFileLock, NodeId, Realm, SecretKey};
+use crate::identity::{NodeId, Realm, SecretKey};
 use crate::incidents::IncidentLog;
-use crate::io::{CallTaskSpawner, IoThread};
+use crate::io::IoThread;
 use crate::join::Joining;
 use crate::join::local_peers::OwnAddressFiles;
-use crate::limits::{self, Limits};
+use crate::limits::Limits;
 use crate::membership::{Member, MembershipHandle};
 use crate::news::{MemberEvent, Refusal};
 use crate::rpc::channel::Channel;
@@ -85,13 +81,16 @@ pub(crate) struct MeshInner {
     /// The places for hidden nodes that connect to this one.
     hidden_peers: Arc<Semaphore>,
     /// Locked as long as the node runs.
-    key_lock: Mutex<Option<KeyFileLock>>,
+    key_lock: Mutex<Option<File>>,
     pub(crate) realm: Realm,
     pub(crate) limits: Limits,
     /// None if the I/O runs on the caller's runtime.
     pub(crate) io: Option<IoThread>,
     pub(crate) endpoint: Endpoint,
-    advertised_addr: AdvertisedAddrState,
+    /// The node listens on all addresses, and did not know at the start which one its peers can reach.
+    is_addr_guess: AtomicBool,
+    /// Locked while the advertised address is being determined.
+    settling_addr: tokio::sync::Mutex<()>,
     pub(crate) reach: ReachabilityState,
     shared_key: Mutex<DuplicateNodeKeyDetector>,
     pub(crate) admissions: Arc<Semaphore>,
@@ -137,10 +136,6 @@ impl Mesh {
     /// `name@host`. It need not be unique, but ambiguous names are of little use.
     pub fn builder(name: impl Into<String>) -> MeshBuilder {
         MeshBuilder::new(name.into())
-    }
-
-    pub(crate) async fn start(builder: MeshBuilder) -> Result<Self, StartError> {
-        start::start(builder).await.map(Self)
     }
 
     /// Returns the id of this node.
@@ -273,72 +268,8 @@ impl fmt::Debug for Mesh {
 }
 
 impl MeshInner {
-    fn new(parts: NodeLaunchParts, membership: MembershipHandle) -> Self {
-        let me = parts.me;
-        let incarnation = parts.own.record().incarnation;
-        let mut replica = DirectoryReplica::default();
-        if !parts.is_hidden {
-            replica.insert(parts.own.clone(), Instant::now().into_std());
-        }
-        let log = Arc::<LogThrottle>::default();
-        let executor = CallTaskSpawner::new(parts.io.as_ref());
-        let server =
-            SharedServerState::new(parts.limits.clone(), parts.services, executor, log.clone());
-        Self {
-            name: parts.name,
-            key: parts.key,
-            is_hidden: parts.is_hidden,
-            hidden_peers: Arc::new(Semaphore::new(limits::HIDDEN_PEERS)),
-            key_lock: Mutex::new(parts.key_lock),
-            realm: parts.realm,
-            admissions: Arc::new(Semaphore::new(parts.limits.max_admissions)),
-            limits: parts.limits,
-            io: parts.io,
-            endpoint: parts.endpoint,
-            advertised_addr: parts.advertised_addr,
-            reach: parts.reach,
-            shared_key: Mutex::default(),
-            membership,
-            server: Arc::new(server),
-            changing_services: Mutex::default(),
-            service_holds: AtomicUsize::new(0),
-            me: Mutex::new(me),
-            pool: Mutex::new(PeerConnectionPool::new(me.id)),
-            state: Mutex::new(LockedClusterState {
-                own: parts.own,
-                replica,
-                facts: LoadReportTable::new(me.id, incarnation),
-                alive: BTreeMap::new(),
-                stale: BTreeSet::from([me.id]),
-                events: Vec::new(),
-                changed: Instant::now(),
-            }),
-            view: ArcSwap::default(),
-            publishing: Mutex::default(),
-            stale: Notify::new(),
-            changed: watch::Sender::new(0),
-            changed_at: Mutex::new(Instant::now()),
-            events: broadcast::Sender::new(1024),
-            joining: watch::Sender::new(Joining::default()),
-            joined: AtomicBool::new(false),
-            introduced: watch::Sender::new(false),
-            refreshes: RefreshRounds::default(),
-            stop: CancellationToken::new(),
-            tasks: TaskTracker::new(),
-            refusals: Mutex::default(),
-            incidents: Mutex::default(),
-            log,
-            traffic: ControlTrafficCounters::default(),
-            published: Arc::default(),
-        }
-    }
-
     pub(crate) fn me(&self) -> Member {
         *self.me.lock()
-    }
-
-    pub(crate) fn set_me(&self, me: Member) {
-        *self.me.lock() = me;
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, LockedClusterState> {

@@ -15,7 +15,7 @@ pub use cookie::{Cookie, CookieError, config_dir};
 pub use file::FileError;
 pub use id::{NodeId, ParseNodeIdError};
 pub use key::{KeyError, SecretKey, next_generation};
-pub(crate) use key_lock::KeyFileLock;
+pub(crate) use key_lock::lock_key_file;
 pub(crate) use member::Member;
 pub use realm::{Realm, RealmNameError};
 pub use tls::TlsError;

@@ -1,8 +1,7 @@
 use futures_util::FutureExt;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::Member;
 use super::machine::MembershipStateMachine;
 use super::{MembershipInput, MembershipOutput};
 use crate::identity::NodeId;
@@ -18,19 +17,10 @@ const BATCH: usize = 256;
 pub(crate) struct MembershipHandle(mpsc::Sender<MembershipInput>);
 
 impl MembershipHandle {
-    /// Returns the task of node `me`, which ends when the last handle is dropped. `is_preferred` is that
-    /// of [`MembershipStateMachine::fire`].
-    pub(crate) fn new(
-        me: Member,
-        seed: u64,
-        max_members: usize,
-        is_preferred: impl Fn(&NodeId) -> bool + Send,
-        news: impl FnMut(MembershipOutput) + Send,
-    ) -> (Self, impl Future<Output = ()> + Send) {
+    /// Returns a handle, and the inputs for [`MembershipStateMachine::run`].
+    pub(crate) fn new() -> (Self, mpsc::Receiver<MembershipInput>) {
         let (sender, inputs) = mpsc::channel(QUEUE);
-        let machine = MembershipStateMachine::new(me, seed, max_members);
-        let driver = MembershipTask { machine, is_preferred, news };
-        (Self(sender), driver.run(inputs))
+        (Self(sender), inputs)
     }
 
     /// Sends an input that may be dropped when the queue is full.
@@ -43,14 +33,8 @@ impl MembershipHandle {
     /// Sends an input that must arrive, from a function that cannot await.
     pub(crate) fn send_detached(&self, input: MembershipInput) {
         if let Err(mpsc::error::TrySendError::Full(input)) = self.0.try_send(input) {
-            let sender = self.0.clone();
-            tokio::spawn(
-                async move {
-                    // The task ends with the node, and then the input is not needed.
-                    let _ = sender.send(input).await;
-                }
-                .boxed(),
-            );
+            let handle = self.clone();
+            tokio::spawn(async move { handle.send(input).await }.boxed());
         }
     }
 
@@ -59,27 +43,37 @@ impl MembershipHandle {
         // The task ends with the node, and then the input is not needed.
         let _ = self.0.send(input).await;
     }
+
+    /// Sends an input and waits for its answer. There is none if the node has ended.
+    pub(crate) async fn ask<T>(
+        &self,
+        input: impl FnOnce(oneshot::Sender<T>) -> MembershipInput,
+    ) -> Option<T> {
+        let (sender, answer) = oneshot::channel();
+        self.send(input(sender)).await;
+        answer.await.ok()
+    }
 }
 
 /// Passes this input to the machine of a node that knows one member, for the fuzzer.
 #[cfg(feature = "fuzzing")]
-pub(crate) fn feed(known: Member, me: Member, input: MembershipInput) {
+pub(crate) fn feed(known: super::Member, me: super::Member, input: MembershipInput) {
     let (mut machine, now) = (MembershipStateMachine::new(me, 7, 64), Instant::now());
     machine.take(MembershipInput::Alive(known), now, &mut |_| {});
     machine.take(input, now, &mut |_| {});
     machine.flush(now, &mut |_| {});
 }
 
-struct MembershipTask<P, N> {
-    machine: MembershipStateMachine,
-    is_preferred: P,
-    news: N,
-}
-
-impl<P: Fn(&NodeId) -> bool, N: FnMut(MembershipOutput)> MembershipTask<P, N> {
-    async fn run(mut self, mut inputs: mpsc::Receiver<MembershipInput>) {
+impl MembershipStateMachine {
+    /// Feeds the machine with inputs and timers. `is_preferred` is that of [`fire`](Self::fire).
+    pub(crate) async fn run(
+        mut self,
+        mut inputs: mpsc::Receiver<MembershipInput>,
+        is_preferred: impl Fn(&NodeId) -> bool,
+        mut news: impl FnMut(MembershipOutput),
+    ) {
         loop {
-            let due = self.machine.due();
+            let due = self.due();
             let timer = async {
                 match due {
                     Some(at) => sleep_until(at).await,
@@ -90,25 +84,21 @@ impl<P: Fn(&NodeId) -> bool, N: FnMut(MembershipOutput)> MembershipTask<P, N> {
                 biased;
                 input = inputs.recv() => match input {
                     Some(input) => {
-                        self.take(input);
+                        self.take(input, Instant::now(), &mut news);
                         // Waiting inputs are read first, so that a suspicion does not expire after
                         // it was refuted. The limit keeps packets from delaying the timers.
                         for _ in 0..BATCH {
                             let Ok(input) = inputs.try_recv() else { break };
-                            self.take(input);
+                            self.take(input, Instant::now(), &mut news);
                         }
-                        self.machine.fire(Instant::now(), &self.is_preferred);
+                        self.fire(Instant::now(), &is_preferred);
                     }
                     None => return,
                 },
-                () = timer => self.machine.fire(Instant::now(), &self.is_preferred),
+                () = timer => self.fire(Instant::now(), &is_preferred),
             }
-            self.machine.flush(Instant::now(), &mut self.news);
-            (self.news)(MembershipOutput::Idle);
+            self.flush(Instant::now(), &mut news);
+            news(MembershipOutput::Idle);
         }
-    }
-
-    fn take(&mut self, input: MembershipInput) {
-        self.machine.take(input, Instant::now(), &mut self.news);
     }
 }

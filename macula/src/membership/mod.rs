@@ -22,7 +22,5 @@ pub(crate) use driver::MembershipHandle;
 #[cfg(feature = "fuzzing")]
 pub(crate) use driver::feed;
 pub(crate) use gossip::RecordVersionHint;
-#[cfg(test)]
-pub(crate) use machine::MembershipStateMachine;
-pub(crate) use machine::read_members;
+pub(crate) use machine::{MembershipStateMachine, read_members};
 pub(crate) use news::{MembershipInput, MembershipOutput};

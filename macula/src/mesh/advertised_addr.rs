@@ -14,13 +14,12 @@ impl MeshInner {
     /// of its connection to that peer. Another peer may be in a network that the other nodes cannot
     /// reach, so it changes nothing unless the present address is only valid on this machine.
     pub(super) async fn settle_addr(&self, peer: SocketAddr, is_seed: bool) {
-        let own = &self.advertised_addr;
-        if peer.ip().to_canonical().is_loopback() || !own.is_guess.load(Ordering::Acquire) {
+        if peer.ip().to_canonical().is_loopback() || !self.is_addr_guess.load(Ordering::Acquire) {
             return;
         }
-        let _turn = own.settling.lock().await;
+        let _turn = self.settling_addr.lock().await;
         let known = self.me().addr;
-        let is_settled = !own.is_guess.load(Ordering::Acquire) || needs_relay(&self.me());
+        let is_settled = !self.is_addr_guess.load(Ordering::Acquire) || needs_relay(&self.me());
         if is_settled || !is_seed && !known.ip().is_loopback() {
             return;
         }
@@ -30,7 +29,7 @@ impl MeshInner {
             self.change_addr(addr).await;
             tracing::debug!(%addr, former = %known, "peers reach this node at another address");
         }
-        own.is_guess.store(false, Ordering::Release);
+        self.is_addr_guess.store(false, Ordering::Release);
     }
 }
 
@@ -86,6 +85,13 @@ pub(super) fn reachable(bound: SocketAddr, seeds: &[Seed], said: bool) -> Socket
         .filter_map(source_towards)
         .find(|ip| is_global(*ip) || said && ip.is_loopback());
     SocketAddr::new(source.unwrap_or(loopback), bound.port())
+}
+
+/// Whether the [`reachable`] address is only a guess: the node listens on all addresses, and no seed
+/// on another machine is written as an address.
+pub(super) fn is_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
+    let is_elsewhere = |addr: SocketAddr| !addr.ip().to_canonical().is_loopback();
+    bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_elsewhere)
 }
 
 /// Returns whether an address is valid on other machines too.

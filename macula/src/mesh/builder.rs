@@ -292,6 +292,6 @@ impl MeshBuilder {
     ///
     /// See [`StartError`]. Seeds that do not answer are not an error.
     pub async fn start(self) -> Result<Mesh, StartError> {
-        Mesh::start(self).await
+        super::start::start(self).await.map(Mesh)
     }
 }

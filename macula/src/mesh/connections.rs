@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 
 use quinn::{Connection, VarInt};
 use rand::RngExt;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::inbound::PeerControlMessageHandler;
@@ -232,14 +232,10 @@ impl MeshInner {
         self.pool_channel(&channel);
         self.send_directory_state(&channel.link, joining);
         self.membership.send(MembershipInput::Alive(peer)).await;
-        if joining {
-            let (reply, table) = oneshot::channel();
-            self.membership.send(MembershipInput::GetTable(reply)).await;
-            if let Ok(table) = table.await {
-                self.traffic.membership.add(table.len());
-                // If the peer has gone in the meantime, it joins again by itself.
-                let _ = channel.link.send(Message::Members(table));
-            }
+        if joining && let Some(table) = self.membership.ask(MembershipInput::GetTable).await {
+            self.traffic.membership.add(table.len());
+            // If the peer has gone in the meantime, it joins again by itself.
+            let _ = channel.link.send(Message::Members(table));
         }
         // The pool may have kept another connection to the same peer.
         self.channel(&peer.id).unwrap_or(channel)
@@ -307,7 +303,7 @@ impl MeshInner {
                     let generation = me.generation;
                     tracing::warn!(generation, left_out, "declared dead by others, and back");
                 }
-                self.set_me(me);
+                *self.me.lock() = me;
                 // The signed record proves the new generation to other nodes.
                 self.update_record(|record| {
                     record.incarnation = record.incarnation.max(me.generation);

@@ -80,7 +80,7 @@ impl MeshInner {
     /// Changes the address that this node advertises, if it has begun or ceased to need relays, or if its machine has
     /// another address now. `seen` is its address as a relay sees it.
     async fn advertise_reach(&self, needs_relays: bool, seen: SocketAddr) {
-        let _turn = self.advertised_addr.settling.lock().await;
+        let _turn = self.settling_addr.lock().await;
         let me = self.me();
         let is_lost = || {
             let is_local = UdpSocket::bind((me.addr.ip(), 0)).is_ok();
@@ -99,10 +99,7 @@ impl MeshInner {
     }
 
     pub(super) async fn change_addr(&self, addr: SocketAddr) {
-        let (done, moved) = oneshot::channel();
-        self.membership.send(MembershipInput::ChangeAddr(addr, done)).await;
-        // The sender is only dropped when the node ends.
-        let _ = moved.await;
+        self.membership.ask(|done| MembershipInput::ChangeAddr(addr, done)).await;
     }
 
     /// Asks relays for the address of this node again and again, and keeps the connections to them.

@@ -1,37 +1,49 @@
 //! Starts and stops a node.
 
+use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use rand::Rng as _;
+use tokio::sync::{Notify, Semaphore, broadcast, mpsc, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-use super::addr_finality::AdvertisedAddrState;
-use super::advertised_addr::{default_listen, reachable, without_ipv6};
+use super::advertised_addr::{default_listen, is_guess, reachable, without_ipv6};
 use super::builder::{MeshBuilder, NodeKeySource};
+use super::connections::pool::PeerConnectionPool;
 use super::join::{DiscoverySources, join};
 use super::reach::{Reach, ReachabilityState};
 use super::services::{now_ms, set_start_time};
-use super::state::NodeLaunchParts;
+use super::state::LockedClusterState;
 use super::{Mesh, MeshInner};
 use crate::directory::NodeStatus;
 use crate::directory::record::{NodeRecord, SignedNodeRecord};
 use crate::error::{ServeError, StartError};
 use crate::identity::cookie::default_config_dir;
 use crate::identity::tls::TlsIdentity;
-use crate::identity::{Cookie, KeyFileLock, NodeId, Realm, SecretKey, next_generation};
-use crate::io::{Io, IoThread};
+use crate::identity::{Cookie, Realm, SecretKey, lock_key_file, next_generation};
+use crate::io::{CallTaskSpawner, Io, IoThread};
+use crate::join::Joining;
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
 use crate::join::local_peers::LocalPeerDiscovery;
-use crate::membership::{Member, MembershipHandle, MembershipInput};
+use crate::limits::HIDDEN_PEERS;
+use crate::membership::{Member, MembershipHandle, MembershipInput, MembershipStateMachine};
+use crate::rpc::server::SharedServerState;
 use crate::rpc::services::ServiceTable;
+use crate::sync::Mutex;
 use crate::text::Safe;
-use crate::transport::endpoint::{Endpoint, ListenAddr, RelayConfig};
+use crate::transport::endpoint::{Endpoint, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::util::log_throttle::LogThrottle;
 use crate::util::on_drop::OnDrop;
 use crate::wire::Message;
 
@@ -91,16 +103,9 @@ pub(crate) fn start(
         // A hidden node accepts no connections, and the node beside it may name others anywhere.
         let looks_further = is_in_lan || builder.hidden;
         let listen = builder.listen.unwrap_or_else(|| default_listen(&lists, looks_further));
-        let place = |addr| match &builder.memory {
-            Some(network) => ListenAddr::Memory(network.clone(), addr),
-            None => ListenAddr::Udp(addr),
-        };
-        let io = match (&place(listen), builder.io) {
-            (ListenAddr::Udp(_), Io::Thread) => {
-                Some(IoThread::start().map_err(|source| StartError::Thread { source })?)
-            }
-            _ => None,
-        };
+        let has_thread = builder.memory.is_none() && builder.io == Io::Thread;
+        let io = has_thread.then(IoThread::start).transpose();
+        let io = io.map_err(|source| StartError::Thread { source })?;
         let is_relay = builder.relay.is_some();
         let uses_relays = is_relay
             || match builder.reach {
@@ -117,14 +122,14 @@ pub(crate) fn start(
         let bind = |addr| {
             // The endpoint is driven by the runtime in which it is created.
             let _entered = io.as_ref().map(|thread| thread.handle().enter());
-            Endpoint::bind(&place(addr), &tls, &builder.limits, relays)
+            Endpoint::bind(addr, builder.memory.as_ref(), &tls, &builder.limits, relays)
         };
         let endpoint = bind(listen).or_else(|error| bind(without_ipv6(listen).ok_or(error)?))?;
         let bound = endpoint.local_addr().map_err(|source| StartError::Bind {
             addr: builder.listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             source,
         })?;
-        let advertised_addr = AdvertisedAddrState::new(is_dialled, bound, &seeds);
+        let is_addr_guess = is_dialled && is_guess(bound, &seeds);
         let addr =
             builder.advertise.unwrap_or_else(|| reachable(bound, &seeds, builder.listen.is_some()));
         let me = Member { id: key.id(), addr, generation };
@@ -140,29 +145,58 @@ pub(crate) fn start(
             topology: builder.topology,
         };
         let own = SignedNodeRecord::seal(record, realm.tag(), |bytes| key.sign(bytes))?;
-        let parts = NodeLaunchParts {
+        let log = Arc::<LogThrottle>::default();
+        let executor = CallTaskSpawner::new(io.as_ref());
+        let server =
+            SharedServerState::new(builder.limits.clone(), services, executor, log.clone());
+        let (membership, inputs) = MembershipHandle::new();
+        let inner = Arc::new(MeshInner {
             name: builder.name,
             key,
-            key_lock,
+            is_hidden: builder.hidden,
+            hidden_peers: Arc::new(Semaphore::new(HIDDEN_PEERS)),
+            key_lock: Mutex::new(key_lock),
             realm,
+            admissions: Arc::new(Semaphore::new(builder.limits.max_admissions)),
             limits: builder.limits,
             io,
             endpoint,
-            advertised_addr,
+            is_addr_guess: AtomicBool::new(is_addr_guess),
+            settling_addr: tokio::sync::Mutex::default(),
             reach,
-            services,
-            me,
-            own,
-            is_hidden: builder.hidden,
-        };
-        let realm = parts.realm.name().to_owned();
-        let inner = launch(parts);
+            shared_key: Mutex::default(),
+            membership,
+            server: Arc::new(server),
+            changing_services: Mutex::default(),
+            service_holds: AtomicUsize::new(0),
+            me: Mutex::new(me),
+            pool: Mutex::new(PeerConnectionPool::new(me.id)),
+            state: Mutex::new(LockedClusterState::new(own, builder.hidden)),
+            view: ArcSwap::default(),
+            publishing: Mutex::default(),
+            stale: Notify::new(),
+            changed: watch::Sender::new(0),
+            changed_at: Mutex::new(Instant::now()),
+            events: broadcast::Sender::new(1024),
+            joining: watch::Sender::new(Joining::default()),
+            joined: AtomicBool::new(false),
+            introduced: watch::Sender::new(false),
+            refreshes: Default::default(),
+            stop: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+            refusals: Mutex::default(),
+            incidents: Mutex::default(),
+            log,
+            traffic: Default::default(),
+            published: Arc::default(),
+        });
+        launch(&inner, inputs);
         // The node stops at once if this future is dropped.
         let abort = OnDrop::new(|| inner.abort());
         let local_peers = local.then(|| {
             let place = Arc::clone(&inner.published);
             let itself = (!builder.hidden).then_some((me.id, me.addr));
-            LocalPeerDiscovery::new(builder.runtime_dir, &realm, itself, place)
+            LocalPeerDiscovery::new(builder.runtime_dir, inner.realm.name(), itself, place)
         });
         let sources = DiscoverySources {
             seeds: lists,
@@ -193,26 +227,10 @@ fn start_lan_discovery(inner: &MeshInner, port: u16) -> Option<LanDiscovery> {
 }
 
 /// Spawns the tasks that run as long as the node.
-fn launch(parts: NodeLaunchParts) -> Arc<MeshInner> {
-    let (me, max_members) = (parts.me, parts.limits.max_members);
-    let mut membership_task = None;
-    let inner = Arc::new_cyclic(|weak: &std::sync::Weak<MeshInner>| {
-        let (node, weak) = (weak.clone(), weak.clone());
-        let seed = rand::rng().next_u64();
-        let is_preferred =
-            move |peer: &NodeId| node.upgrade().is_some_and(|inner| inner.is_preferred(peer));
-        let (membership, task) =
-            MembershipHandle::new(me, seed, max_members, is_preferred, move |news| {
-                if let Some(inner) = weak.upgrade() {
-                    inner.on_membership(news);
-                }
-            });
-        membership_task = Some(task);
-        MeshInner::new(parts, membership)
-    });
+fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     if let Some(thread) = &inner.io {
         // The node stops with the caller's runtime, as it would without the I/O thread.
-        let node = Arc::downgrade(&inner);
+        let node = Arc::downgrade(inner);
         thread.on_end_of_caller(inner.stop.clone(), move || {
             if let Some(node) = node.upgrade() {
                 node.abort();
@@ -220,9 +238,12 @@ fn launch(parts: NodeLaunchParts) -> Arc<MeshInner> {
         });
     }
     inner.publish();
-    if let Some(task) = membership_task {
-        inner.spawn(task);
-    }
+    let machine =
+        MembershipStateMachine::new(inner.me(), rand::rng().next_u64(), inner.limits.max_members);
+    let node = Arc::clone(inner);
+    inner.spawn(async move {
+        machine.run(inputs, |peer| node.is_preferred(peer), |news| node.on_membership(news)).await;
+    });
     if inner.is_hidden {
         inner.spawn(inner.clone().refuse_peers());
         inner.spawn(inner.clone().follow_cluster());
@@ -240,7 +261,6 @@ fn launch(parts: NodeLaunchParts) -> Arc<MeshInner> {
     if inner.reach.is_relay() {
         inner.spawn(inner.clone().follow_relayed_nodes());
     }
-    inner
 }
 
 impl Mesh {
@@ -293,10 +313,8 @@ impl MeshInner {
     /// Sends a goodbye message to the peers, and stops all tasks.
     pub(crate) async fn leave(&self, max_wait: Duration) {
         self.published.leave();
-        let (reply, news) = tokio::sync::oneshot::channel();
-        self.membership.send(MembershipInput::Leave(reply)).await;
         // If the membership has stopped, this node has already left.
-        let _ = news.await;
+        self.membership.ask(MembershipInput::Leave).await;
         let channels = self.all_channels();
         for channel in &channels {
             // The peers close the connections after their last calls have been answered.
@@ -323,9 +341,7 @@ impl MeshInner {
 }
 
 /// Returns the key of the node, the generation of this run, and the lock of the key file.
-async fn identity(
-    identity: NodeKeySource,
-) -> Result<(SecretKey, u64, Option<KeyFileLock>), StartError> {
+async fn identity(identity: NodeKeySource) -> Result<(SecretKey, u64, Option<File>), StartError> {
     let now = now_ms();
     Ok(match identity {
         NodeKeySource::Ephemeral => (SecretKey::generate(), now, None),
@@ -333,8 +349,8 @@ async fn identity(
         NodeKeySource::Variable(name) => (SecretKey::from_env(&name)?, now, None),
         NodeKeySource::File(path) => {
             let key = SecretKey::load_or_create(&path)?;
-            let lock = KeyFileLock::acquire(&path).await?;
-            (key, next_generation(&path, now_ms())?, Some(lock))
+            let lock = lock_key_file(&path).await?;
+            (key, next_generation(&path, now_ms())?, lock)
         }
     })
 }

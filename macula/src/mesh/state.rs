@@ -5,15 +5,9 @@ use tokio::time::Instant;
 use crate::directory::facts::LoadReportTable;
 use crate::directory::record::SignedNodeRecord;
 use crate::directory::replica::DirectoryReplica;
-use crate::identity::{KeyFileLock, NodeId, Realm, SecretKey};
-use crate::io::IoThread;
-use crate::limits::Limits;
+use crate::identity::NodeId;
 use crate::membership::Member;
-use crate::mesh::addr_finality::AdvertisedAddrState;
-use crate::mesh::reach::ReachabilityState;
 use crate::news::MemberEvent;
-use crate::rpc::services::ServiceTable;
-use crate::transport::endpoint::Endpoint;
 
 /// The state of a node that one lock protects: its own record, and the known state of the other
 /// nodes.
@@ -30,19 +24,16 @@ pub(crate) struct LockedClusterState {
     pub(crate) changed: Instant,
 }
 
-/// The parts of a node that are created before its tasks.
-pub(crate) struct NodeLaunchParts {
-    pub(crate) name: String,
-    pub(crate) key: SecretKey,
-    pub(crate) key_lock: Option<KeyFileLock>,
-    pub(crate) realm: Realm,
-    pub(crate) limits: Limits,
-    pub(crate) io: Option<IoThread>,
-    pub(crate) endpoint: Endpoint,
-    pub(crate) advertised_addr: AdvertisedAddrState,
-    pub(crate) reach: ReachabilityState,
-    pub(crate) services: ServiceTable,
-    pub(crate) me: Member,
-    pub(crate) own: SignedNodeRecord,
-    pub(crate) is_hidden: bool,
+impl LockedClusterState {
+    /// Creates the state of a node that knows no other one. A hidden node is in no directory.
+    pub(super) fn new(own: SignedNodeRecord, is_hidden: bool) -> Self {
+        let (me, now) = (own.record().node, Instant::now());
+        let mut replica = DirectoryReplica::default();
+        if !is_hidden {
+            replica.insert(own.clone(), now.into_std());
+        }
+        let facts = LoadReportTable::new(me, own.record().incarnation);
+        let (alive, stale) = (BTreeMap::new(), BTreeSet::from([me]));
+        Self { own, replica, facts, alive, stale, events: Vec::new(), changed: now }
+    }
 }

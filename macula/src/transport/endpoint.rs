@@ -15,6 +15,7 @@ use super::port_probe::PortRefusalProbe;
 use super::relay::node_addr::NodeIdPrefix;
 use super::relay::socket::RelaySocket;
 use super::{CLOSE_DONE, MemoryNetwork};
+use crate::error::StartError;
 use crate::identity::NodeId;
 use crate::identity::tls::{TlsIdentity, server_name};
 use crate::limits::{self, Limits};
@@ -34,24 +35,6 @@ const LOOPBACK_MTU: u16 = 6500;
 
 /// The packet size that every path of QUIC carries, in bytes.
 const MIN_MTU: u16 = 1200;
-
-/// The reason why an endpoint could not be created.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum CreateEndpointError {
-    /// The address is taken or not of this machine.
-    #[error("cannot listen on {addr}: {source}")]
-    Bind { addr: SocketAddr, source: io::Error },
-    /// TLS could not be set up.
-    #[error("TLS cannot be set up: {0}")]
-    Crypto(String),
-}
-
-/// The address of a node, on UDP or on a network in memory.
-#[derive(Clone, Debug)]
-pub(crate) enum ListenAddr {
-    Udp(SocketAddr),
-    Memory(MemoryNetwork, SocketAddr),
-}
 
 /// One QUIC endpoint that both dials and accepts, on one socket.
 #[derive(Clone, Debug)]
@@ -101,12 +84,14 @@ impl<T> ConfigByPath<T> {
 }
 
 impl Endpoint {
+    /// Listens at an address of this network in memory, or else of UDP.
     pub(crate) fn bind(
-        listen: &ListenAddr,
+        addr: SocketAddr,
+        memory: Option<&MemoryNetwork>,
         identity: &TlsIdentity,
         limits: &Limits,
         relays: Option<RelayConfig>,
-    ) -> Result<Self, CreateEndpointError> {
+    ) -> Result<Self, StartError> {
         // The relay adds some bytes to each packet. A connection through it rarely lasts, so it is not worth a search for
         // larger ones.
         let mut relayed = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
@@ -116,7 +101,7 @@ impl Endpoint {
             relayed: Arc::new(relayed),
             remote: Arc::new(transport_config(limits, INITIAL_MTU, REMOTE_MTU)),
         };
-        let crypto = |error| CreateEndpointError::Crypto(format!("{error}"));
+        let crypto = |error| StartError::Crypto { reason: format!("{error}") };
         let mut server = ServerConfig::with_crypto(Arc::new(identity.server().map_err(crypto)?));
         server.max_incoming(limits.max_admissions);
         server.time_source(Arc::new(TokenAgeClock::new()));
@@ -134,20 +119,17 @@ impl Endpoint {
         let mut config = EndpointConfig::default();
         // The size that is offered to peers, and that of the receive buffer.
         let _ = config.max_udp_payload_size(LOOPBACK_MTU);
-        let runtime: Arc<dyn quinn::Runtime> = match listen {
-            ListenAddr::Udp(_) => Arc::new(quinn::TokioRuntime),
-            ListenAddr::Memory(..) => Arc::new(MemoryNetworkRuntime::default()),
+        let runtime: Arc<dyn quinn::Runtime> = match memory {
+            None => Arc::new(quinn::TokioRuntime),
+            Some(_) => Arc::new(MemoryNetworkRuntime::default()),
         };
         let accepts = Some(ServerConfig::clone(&server.remote));
-        let (ListenAddr::Udp(addr) | ListenAddr::Memory(_, addr)) = listen;
-        let bind = |source| CreateEndpointError::Bind { addr: *addr, source };
-        let socket = match listen {
-            ListenAddr::Udp(addr) => {
-                let socket = udp_socket(*addr).map_err(bind)?;
-                runtime.wrap_udp_socket(socket).map_err(bind)?
-            }
-            ListenAddr::Memory(network, addr) => network.bind(*addr).map_err(bind)?,
+        let bind = |source| StartError::Bind { addr, source };
+        let socket = match memory {
+            None => udp_socket(addr).and_then(|socket| runtime.wrap_udp_socket(socket)),
+            Some(network) => network.bind(addr),
         };
+        let socket = socket.map_err(bind)?;
         let relays = match relays {
             None => None,
             Some(RelayConfig { me, bytes_per_second }) => {
@@ -163,7 +145,7 @@ impl Endpoint {
         };
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, accepts, socket, runtime)
             .map_err(bind)?;
-        Ok(Self { quinn, client, server, is_udp: matches!(listen, ListenAddr::Udp(_)), relays })
+        Ok(Self { quinn, client, server, is_udp: memory.is_none(), relays })
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -350,9 +332,9 @@ mod tests {
     async fn endpoint_sends_large_packets_from_the_start_on_this_machine() {
         let network = MemoryNetwork::new(1);
         let bind = |ip: [u8; 4]| {
-            let listen = ListenAddr::Memory(network.clone(), SocketAddr::from((ip, 7000)));
+            let listen = SocketAddr::from((ip, 7000));
             let identity = TlsIdentity::new(&SecretKey::generate());
-            Endpoint::bind(&listen, &identity, &Limits::default(), None).unwrap()
+            Endpoint::bind(listen, Some(&network), &identity, &Limits::default(), None).unwrap()
         };
         let cases = [([127, 0, 0, 1], LOOPBACK_MTU), ([10, 0, 0, 1], INITIAL_MTU)];
         for (ip, first) in cases {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::directory::facts::{MAX_BATCH_ENTRIES, MAX_FACT_BYTES, encode_batch};
@@ -36,9 +36,7 @@ impl MeshInner {
         let Ok(transfer) = link.transfers.clone().try_acquire_owned() else { return };
         let (inner, link) = (Arc::clone(self), Arc::clone(link));
         self.spawn(async move {
-            let (reply, table) = oneshot::channel();
-            inner.membership.send(MembershipInput::GetTable(reply)).await;
-            let Ok(table) = table.await else { return };
+            let Some(table) = inner.membership.ask(MembershipInput::GetTable).await else { return };
             let now = Instant::now().into_std();
             let reports = inner.state().facts.batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
             let reports = encode_batch(&reports).unwrap_or_default();

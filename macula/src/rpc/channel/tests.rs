@@ -20,7 +20,7 @@ use crate::rpc::{
 };
 use crate::rpc::{DeadlineBudget, Request, Service};
 use crate::transport::admission;
-use crate::transport::endpoint::{Endpoint, ListenAddr};
+use crate::transport::endpoint::Endpoint;
 use crate::util::log_throttle::LogThrottle;
 use crate::wire::{Introduction, Message};
 use crate::{Limits, MemoryNetwork};
@@ -79,13 +79,7 @@ impl Peer {
         let services = ServiceTable::new(services).unwrap();
         Self {
             realm: Realm::new("test", Cookie::new(&b"of a test"[..]).unwrap()).unwrap(),
-            endpoint: Endpoint::bind(
-                &ListenAddr::Memory(network.clone(), addr),
-                &identity,
-                &limits,
-                None,
-            )
-            .unwrap(),
+            endpoint: Endpoint::bind(addr, Some(network), &identity, &limits, None).unwrap(),
             me: Member { id: key.id(), addr, generation: 1 },
             server: Arc::new(SharedServerState::new(
                 limits,
