@@ -231,7 +231,7 @@ impl Mesh {
     /// Returns the bytes if there are too many.
     pub fn share_fact(&self, fact: Bytes) -> Result<(), Bytes> {
         let now = Instant::now().into_std();
-        self.0.state().facts.set_own(fact.clone(), now).map_err(|_| fact)
+        self.0.state().facts.set_own(fact, now)
     }
 
     /// Returns the latest fact received about a node, and its age.

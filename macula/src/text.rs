@@ -93,7 +93,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, NoText> {
 }
 
 /// The error for a file that contains invalid text.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("line {line} is not UTF-8: save the file as UTF-8")]
 pub struct NoText {
     /// The invalid line, counted from 1.
     pub line: usize,
@@ -105,14 +106,6 @@ impl NoText {
         Self { line: text.matches('\n').count() + 1 }
     }
 }
-
-impl fmt::Display for NoText {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "line {} is not UTF-8: save the file as UTF-8", self.line)
-    }
-}
-
-impl std::error::Error for NoText {}
 
 #[cfg(test)]
 mod tests {

@@ -73,13 +73,6 @@ pub(crate) struct LoadReportBatchEntry {
     pub(crate) bytes: Bytes,
 }
 
-/// The own fact is too long. The previous one is kept.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the facts of this node take {bytes} bytes, more than {MAX_FACT_BYTES}: say less")]
-pub(crate) struct FactTooLong {
-    pub(crate) bytes: usize,
-}
-
 impl LoadReportTable {
     /// Creates an empty table. `incarnation` is that of the own record. It increases with every
     /// start of the node, so that the facts of this run replace those of the previous one.
@@ -90,10 +83,10 @@ impl LoadReportTable {
     /// Replaces the own fact.
     ///
     /// # Errors
-    /// The fact has more than [`MAX_FACT_BYTES`].
-    pub(crate) fn set_own(&mut self, bytes: Bytes, now: Instant) -> Result<(), FactTooLong> {
+    /// Returns the bytes if they are more than [`MAX_FACT_BYTES`]. The previous fact is kept.
+    pub(crate) fn set_own(&mut self, bytes: Bytes, now: Instant) -> Result<(), Bytes> {
         if bytes.len() > MAX_FACT_BYTES {
-            return Err(FactTooLong { bytes: bytes.len() });
+            return Err(bytes);
         }
         let incarnation = self.incarnation;
         let seq = self.own.as_ref().map_or(0, |own| own.seq) + 1;
@@ -108,7 +101,7 @@ impl LoadReportTable {
     pub(crate) fn merge(&mut self, entries: Vec<LoadReportBatchEntry>, now: Instant) {
         let mut purged = false;
         for entry in entries {
-            let row = StoredLoadReport::of(&entry, now);
+            let row = StoredLoadReport::received(&entry, now);
             if entry.node == self.node || row.age > MAX_AGE || row.bytes.len() > MAX_FACT_BYTES {
                 continue;
             }
@@ -180,7 +173,7 @@ impl LoadReportTable {
 }
 
 impl StoredLoadReport {
-    fn of(entry: &LoadReportBatchEntry, now: Instant) -> Self {
+    fn received(entry: &LoadReportBatchEntry, now: Instant) -> Self {
         Self {
             incarnation: entry.incarnation,
             seq: entry.seq,
@@ -246,11 +239,9 @@ pub(crate) fn decode_batch(bytes: &[u8]) -> Result<Vec<LoadReportBatchEntry>, Li
 
 /// Encodes a blob as its length and its bytes.
 mod blob {
-    use std::fmt;
-
     use bytes::Bytes;
-    use serde::de::{Error, Visitor};
-    use serde::{Deserializer, Serializer};
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
 
     use super::MAX_FACT_BYTES;
 
@@ -259,24 +250,11 @@ mod blob {
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        from.deserialize_bytes(Blob)
-    }
-
-    struct Blob;
-
-    impl Visitor<'_> for Blob {
-        type Value = Bytes;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            write!(f, "at most {MAX_FACT_BYTES} bytes")
+        let bytes = <&[u8]>::deserialize(from)?;
+        if bytes.len() > MAX_FACT_BYTES {
+            return Err(Error::invalid_length(bytes.len(), &"a shorter fact"));
         }
-
-        fn visit_bytes<E: Error>(self, bytes: &[u8]) -> Result<Bytes, E> {
-            if bytes.len() > MAX_FACT_BYTES {
-                return Err(E::invalid_length(bytes.len(), &self));
-            }
-            Ok(Bytes::copy_from_slice(bytes))
-        }
+        Ok(Bytes::copy_from_slice(bytes))
     }
 }
 
@@ -341,7 +319,7 @@ mod tests {
         assert_eq!(facts.batch(1000, now + ms(5), &mut rng()), [own]);
 
         let long = facts.set_own(vec![0; 193].into(), now);
-        assert_eq!(long, Err(FactTooLong { bytes: 193 }));
+        assert_eq!(long, Err(vec![0; 193].into()));
         assert_eq!(facts.get(&id(0), now).unwrap().bytes, "b");
         facts.set_own(vec![0; 192].into(), now).unwrap();
     }

@@ -59,13 +59,8 @@ pub(crate) enum RecordInsertResult {
     /// The record is known, or older than a known or removed one. Nothing changed.
     Stale,
     /// There is no room for the record. Nothing changed.
-    Refused(DirectoryFullError),
+    Full,
 }
-
-/// There is no room for the record of another node.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the directory is full with {MAX_RECORDS} nodes: split the cluster into several realms")]
-pub(crate) struct DirectoryFullError;
 
 /// The version of the record of a node in a replica.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -110,7 +105,7 @@ impl DirectoryReplica {
                     return RecordInsertResult::Stale;
                 }
                 if full {
-                    return RecordInsertResult::Refused(DirectoryFullError);
+                    return RecordInsertResult::Full;
                 }
                 self.tombstones.remove_stamp(&node);
                 row.insert(ReplicaEntry { sealed, absent_since: None, was_member: false });
@@ -468,10 +463,7 @@ mod tests {
         for n in 0..most {
             assert_eq!(replica.insert(sealed(n, 1, 1), now), RecordInsertResult::New);
         }
-        assert_eq!(
-            replica.insert(sealed(most, 1, 1), now),
-            RecordInsertResult::Refused(DirectoryFullError)
-        );
+        assert_eq!(replica.insert(sealed(most, 1, 1), now), RecordInsertResult::Full);
         assert_eq!(replica.insert(sealed(0, 1, 2), now), RecordInsertResult::Updated);
         assert_eq!(replica.compare(&[NodeRecordVersion::of(&sealed(most, 1, 1))]).wanted, []);
 

@@ -52,22 +52,24 @@ impl FromStr for NodeId {
     type Err = ParseNodeIdError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let refuse = || ParseNodeIdError { text: text.chars().take(80).collect() };
-        let digits = text.as_bytes();
-        if digits.len() != 64 {
-            return Err(refuse());
-        }
         let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-            let mut value = 0;
-            for digit in pair {
-                let digit = char::from(*digit).to_digit(16).ok_or_else(refuse)?;
-                value = value << 4 | digit as u8;
-            }
-            *byte = value;
-        }
+        let refuse = || ParseNodeIdError { text: text.chars().take(80).collect() };
+        parse_hex(text.as_bytes(), &mut bytes).ok_or_else(refuse)?;
         Ok(Self(bytes))
     }
+}
+
+/// Reads 64 hexadecimal digits into the caller's memory, so that no copy of a secret is left behind.
+pub(super) fn parse_hex(digits: &[u8], bytes: &mut [u8; 32]) -> Option<()> {
+    if digits.len() != 64 {
+        return None;
+    }
+    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+        for digit in pair {
+            *byte = *byte << 4 | char::from(*digit).to_digit(16)? as u8;
+        }
+    }
+    Some(())
 }
 
 #[cfg(test)]

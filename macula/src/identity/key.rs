@@ -10,6 +10,7 @@ use rustls::sign::SigningKey;
 use zeroize::Zeroizing;
 
 use super::file::{FileError, PrivateFile, create_private_dir, hex_line};
+use super::id::parse_hex;
 use super::{NodeId, crypto};
 
 /// The secret key of a node: an Ed25519 key (RFC 8032).
@@ -133,9 +134,6 @@ impl SecretKey {
         }
         .ok_or_else(malformed)
     }
-}
-
-impl SecretKey {
     /// Reads the key from an environment variable, in the format of a key file.
     pub(crate) fn from_env(variable: &str) -> Result<Self, KeyError> {
         let value =
@@ -216,16 +214,8 @@ pub(crate) fn parse_generation(content: &[u8]) -> Option<u64> {
 pub(crate) fn parse_seed(content: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
     // Editors may add a byte order mark and white space.
     let digits = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(content).trim_ascii();
-    if digits.len() != 64 {
-        return None;
-    }
     let mut seed = Zeroizing::new([0; 32]);
-    for (byte, pair) in seed.iter_mut().zip(digits.chunks_exact(2)) {
-        for digit in pair {
-            *byte = *byte << 4 | char::from(*digit).to_digit(16)? as u8;
-        }
-    }
-    Some(seed)
+    parse_hex(digits, &mut seed).map(|()| seed)
 }
 
 #[cfg(test)]

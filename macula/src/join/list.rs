@@ -62,7 +62,7 @@ impl SeedLists {
     pub(crate) fn seeds(&self) -> Vec<Seed> {
         let all = self.fixed.iter().chain(self.files.iter().flat_map(|(_, seeds)| seeds));
         let mut seen = SortedSet::new();
-        all.filter(|seed| seen.insert(seed.text())).cloned().collect()
+        all.filter(|seed| seen.insert(&seed.text)).cloned().collect()
     }
 
     fn bounded(self) -> Result<Self, SeedError> {
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     fn texts(lists: &SeedLists) -> Vec<String> {
-        lists.seeds().iter().map(|seed| seed.text().to_owned()).collect()
+        lists.seeds().iter().map(|seed| seed.text.clone()).collect()
     }
 
     #[test]

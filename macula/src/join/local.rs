@@ -18,7 +18,7 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use super::programs::{self, ProgramNameFileGuard};
+use super::programs;
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
 use crate::identity::{FileError, NodeId};
@@ -41,12 +41,11 @@ pub(crate) struct RealmAddressFileDir {
     read: Mutex<SortedMap<OsString, (NodeId, SocketAddr)>>,
 }
 
-/// The address file of a node. It is removed when this value is dropped.
+/// The address file of a node. It is removed when this value is dropped, and so is the program file
+/// beside it.
 #[derive(Debug)]
 pub(crate) struct AddressFileGuard {
     path: PathBuf,
-    /// The program file, which is removed with the address file.
-    program: Option<ProgramNameFileGuard>,
     /// Holds the lock.
     _file: File,
 }
@@ -180,9 +179,10 @@ impl RealmAddressFileDir {
         match finished {
             Ok(true) => {
                 // In a realm that an operator configured, all nodes belong together.
-                let is_default = self.path.ends_with(DEFAULT_REALM);
-                let program = is_default.then(|| ProgramNameFileGuard::beside(&path));
-                return Ok(Some(AddressFileGuard { path, program, _file: file }));
+                if self.path.ends_with(DEFAULT_REALM) {
+                    programs::write_beside(&path);
+                }
+                return Ok(Some(AddressFileGuard { path, _file: file }));
             }
             Ok(false) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -207,7 +207,7 @@ impl Drop for AddressFileGuard {
     fn drop(&mut self) {
         // The lock is still held here. If the file cannot be removed, the next reader removes it.
         let _ = fs::remove_file(&self.path);
-        self.program = None;
+        let _ = fs::remove_file(self.path.with_extension(programs::KIND));
         // The last node removes the directory. A directory that is not empty remains.
         let _ = self.path.parent().map(fs::remove_dir);
     }

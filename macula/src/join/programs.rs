@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::identity::NodeId;
 use crate::sorted::SortedMap;
@@ -17,25 +17,10 @@ const MAX_NAME_BYTES: u64 = 255;
 /// The digits that Cargo adds to the names of tests.
 const HASH_DIGITS: usize = 16;
 
-/// The program file of a published node. It is removed when this value is dropped.
-#[derive(Debug)]
-pub(super) struct ProgramNameFileGuard(PathBuf);
-
-impl ProgramNameFileGuard {
-    /// Writes the name of this program beside an address file. The name is only for people, so
-    /// errors are ignored.
-    pub(super) fn beside(address: &Path) -> Self {
-        let path = address.with_extension(KIND);
-        let _ = fs::write(&path, own_program().unwrap_or_default());
-        Self(path)
-    }
-}
-
-impl Drop for ProgramNameFileGuard {
-    fn drop(&mut self) {
-        // If the file cannot be removed, a reader removes it.
-        let _ = fs::remove_file(&self.0);
-    }
+/// Writes the name of this program beside an address file. The name is only for people, so errors
+/// are ignored.
+pub(super) fn write_beside(address: &Path) {
+    let _ = fs::write(address.with_extension(KIND), own_program().unwrap_or_default());
 }
 
 /// Returns the name of the executable of this process, without the suffix of the build.
@@ -82,10 +67,9 @@ mod tests {
         let id = NodeId::from_bytes([7; 32]);
         let address = dir.path().join(format!("{id}.1.addr"));
         fs::write(&address, "127.0.0.1:1\n").unwrap();
-        let published = ProgramNameFileGuard::beside(&address);
+        write_beside(&address);
         assert_eq!(list(dir.path()), [(id, "macula".to_owned())].into());
         // A killed node leaves both files, and any reader removes the first.
-        std::mem::forget(published);
         fs::remove_file(&address).unwrap();
         assert_eq!(list(dir.path()), SortedMap::new());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -118,7 +118,7 @@ pub(crate) async fn look_up(
     rng: StdRng,
 ) -> Result<ResolvedSeedAddrs, SeedLookupError> {
     let found = async {
-        match seed.place() {
+        match &seed.place {
             SeedLocation::Address(addr) => Ok(ResolvedSeedAddrs::all(vec![*addr])),
             SeedLocation::Host { host, port } => {
                 addresses(resolver, host, *port).await.map(ResolvedSeedAddrs::all)
@@ -126,7 +126,7 @@ pub(crate) async fn look_up(
             SeedLocation::Service { service, host } => hosts(resolver, service, host, rng).await,
         }
     };
-    let host = match seed.place() {
+    let host = match &seed.place {
         SeedLocation::Address(_) => None,
         SeedLocation::Host { host, .. } | SeedLocation::Service { host, .. } => Some(host.as_str()),
     };

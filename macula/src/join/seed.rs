@@ -2,7 +2,6 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -28,8 +27,8 @@ const MAX_SHOWN_CHARS: usize = 300;
 /// accepts.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct Seed {
-    text: String,
-    place: SeedLocation,
+    pub(crate) text: String,
+    pub(crate) place: SeedLocation,
 }
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -56,7 +55,7 @@ pub enum SeedError {
     #[error(
         "{}`{}` is not a seed: write `10.0.0.1:9443`, `[::1]:9443`, `host:port`, `host` or \
         `name@host`",
-        ErrorLocationPrefix(at),
+        prefix(at),
         Safe(text)
     )]
     Form {
@@ -66,10 +65,7 @@ pub enum SeedError {
         text: String,
     },
     /// The list is not valid text.
-    #[error(
-        "{}this is not UTF-8: write one seed a line, such as `host:port`",
-        ErrorLocationPrefix(at)
-    )]
+    #[error("{}this is not UTF-8: write one seed a line, such as `host:port`", prefix(at))]
     Text {
         /// The file, or the variable.
         at: String,
@@ -110,12 +106,9 @@ pub fn check_seed(text: &str) -> Result<(), SeedError> {
     Seed::parse(text, "").map(drop)
 }
 
-struct ErrorLocationPrefix<'a>(&'a str);
-
-impl fmt::Display for ErrorLocationPrefix<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() { Ok(()) } else { write!(f, "{}: ", Safe(self.0)) }
-    }
+/// The beginning of an error message about this place.
+fn prefix(at: &str) -> String {
+    if at.is_empty() { String::new() } else { format!("{}: ", Safe(at)) }
 }
 
 impl Seed {
@@ -129,14 +122,6 @@ impl Seed {
                 Err(SeedError::Form { at: at.into(), text })
             }
         }
-    }
-
-    pub(crate) fn text(&self) -> &str {
-        &self.text
-    }
-
-    pub(crate) fn place(&self) -> &SeedLocation {
-        &self.place
     }
 
     /// Returns the address if the seed is written as one.

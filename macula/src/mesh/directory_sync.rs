@@ -110,7 +110,7 @@ impl MeshInner {
                 }
             }
             RecordInsertResult::Stale => {}
-            RecordInsertResult::Refused(_) => {
+            RecordInsertResult::Full => {
                 if let Some(left_out) =
                     self.may_log(LogEventKind::DirectoryFull, LogSubject::ThisNode)
                 {

@@ -183,7 +183,7 @@ impl ClusterJoinTask {
         for (target, addr) in targets {
             let attempts = self.attempts.entry(target).or_insert_with_key(|target| match target {
                 JoinTarget::Seed(seed) => {
-                    JoinTargetRetryState::seed(seed.text().into(), addr.is_none(), now)
+                    JoinTargetRetryState::seed(seed.text.clone(), addr.is_none(), now)
                 }
                 JoinTarget::LocalNode(id) => {
                     let at = addr.map(|addr| addr.to_string()).unwrap_or_default();

@@ -64,11 +64,11 @@ pub(crate) async fn dial_seed_addrs(
 
     // Once a node answers, the attempt does not wait for programs to start at other addresses.
     let has_met = AtomicBool::new(false);
-    let (mut dials, mut met) = (FuturesUnordered::new(), false);
+    let mut dials = FuturesUnordered::new();
     loop {
         // Dials in progress are completed, because a connection may already exist on the other
         // side.
-        let next = if met { None } else { waiting.next() };
+        let next = if has_met.load(Ordering::Relaxed) { None } else { waiting.next() };
         let more = next.is_some();
         if let Some(addr) = next {
             let has_met = &has_met;
@@ -82,8 +82,7 @@ pub(crate) async fn dial_seed_addrs(
         match outcome {
             Ok(channel) => {
                 let peer = channel.link.peer.id;
-                met |= !members.contains(&peer);
-                has_met.store(met, Ordering::Relaxed);
+                has_met.fetch_or(!members.contains(&peer), Ordering::Relaxed);
                 result.answered.push((addr, peer));
             }
             Err(DialError::OwnAddress) => result.answered.push((addr, inner.me().id)),
