@@ -59,24 +59,16 @@ impl MeshInner {
                 let admitted = timeout(time, inner.admit(incoming, &mut connection)).await;
                 drop(permit);
                 let is_tool = connection.as_ref().is_some_and(has_hidden_node);
-                let reason = match (admitted, connection) {
-                    (Ok(Ok(admitted)), Some(connection)) if is_tool => {
+                let reason = match admitted.unwrap_or(Err(AdmissionError::TooSlow)) {
+                    Ok((connection, admitted)) if is_tool => {
                         return inner.serve_hidden_node(inner.link(connection, admitted, false));
                     }
-                    (Ok(Ok(admitted)), Some(connection)) => {
-                        inner.open_channel(connection, admitted, false).await;
-                        return;
+                    Ok((connection, admitted)) => {
+                        return drop(inner.open_channel(connection, admitted, false).await);
                     }
-                    (Ok(Ok(_)), None) => return,
-                    (Ok(Err(error)), connection) => {
-                        close(connection, CLOSE_REFUSED);
-                        error
-                    }
-                    (Err(_), connection) => {
-                        close(connection, CLOSE_REFUSED);
-                        AdmissionError::TooSlow
-                    }
+                    Err(reason) => reason,
                 };
+                close(connection, CLOSE_REFUSED);
                 match reason {
                     AdmissionError::OwnKey(at) if at == inner.me().addr => {}
                     AdmissionError::Leaving
@@ -91,16 +83,18 @@ impl MeshInner {
         }
     }
 
+    /// `connection` is set as soon as there is one, so that the caller can close it after a failure.
     async fn admit(
         &self,
         incoming: quinn::Incoming,
         connection: &mut Option<Connection>,
-    ) -> Result<AdmittedPeer, AdmissionError> {
+    ) -> Result<(Connection, AdmittedPeer), AdmissionError> {
         let connection = connection.insert(self.endpoint.admit(incoming)?.await?);
         if !has_hidden_node(connection) {
             self.settle_addr(connection.remote_address(), false).await;
         }
-        admission::listen(connection, &self.realm, &self.introduction()).await
+        let admitted = admission::listen(connection, &self.realm, &self.introduction()).await?;
+        Ok((connection.clone(), admitted))
     }
 
     fn introduction(&self) -> Introduction {
@@ -134,7 +128,7 @@ impl MeshInner {
                 Err(AdmissionError::OwnKey(at)) if at == self.me().addr => {
                     Err(DialError::OwnAddress)
                 }
-                admitted => Ok(admitted?),
+                admitted => Ok((made.clone(), admitted?)),
             }
         };
         let dialled = async {
@@ -147,20 +141,13 @@ impl MeshInner {
                 }
             }
         };
-        match (timeout(time, dialled).await, connection) {
-            (Ok(Ok(admitted)), Some(connection)) => {
-                Ok(self.open_channel(connection, admitted, true).await)
-            }
-            (Ok(Ok(_)), None) => Err(DialError::Closed),
-            (Ok(Err(error)), connection) => {
-                close(connection, CLOSE_REFUSED);
-                Err(error)
-            }
-            (Err(_), connection) => {
-                close(connection, CLOSE_GAVE_UP);
-                Err(DialError::Timeout(time))
-            }
-        }
+        let (error, code) = match timeout(time, dialled).await {
+            Ok(Ok((made, admitted))) => return Ok(self.open_channel(made, admitted, true).await),
+            Ok(Err(error)) => (error, CLOSE_REFUSED),
+            Err(_) => (DialError::Timeout(time), CLOSE_GAVE_UP),
+        };
+        close(connection, code);
+        Err(error)
     }
 
     /// Returns the channel to a peer: the existing one, or that of a dial.
@@ -225,7 +212,7 @@ impl MeshInner {
         // This node requested the member table of the peer.
         let messages = PeerControlMessageHandler::new(self.clone(), requested_members);
         let channel = Channel::start(link, self.server.clone(), messages);
-        if channel.link.is_relayed() {
+        if channel.link.is_relayed {
             self.seek_direct_path(&channel);
         }
         tracing::debug!(peer = %peer.id, addr = %peer.addr, dialled, "linked");
@@ -244,10 +231,9 @@ impl MeshInner {
     pub(crate) fn on_membership(self: &Arc<Self>, news: MembershipOutput) {
         match news {
             MembershipOutput::Send { to, packet } => self.send_packet(to, &packet),
+            MembershipOutput::Up(member) | MembershipOutput::Seek(member)
+                if member.id == self.me().id => {}
             MembershipOutput::Up(member) => {
-                if member.id == self.me().id {
-                    return;
-                }
                 let mut state = self.state();
                 state.replica.readmit(&member.id);
                 let new = state.alive.insert(member.id, member).is_none();
@@ -285,9 +271,6 @@ impl MeshInner {
                 self.log_down(member.id);
             }
             MembershipOutput::Seek(member) => {
-                if member.id == self.me().id {
-                    return;
-                }
                 let inner = self.clone();
                 self.spawn(async move {
                     // If the node is alive, the new connection reports it to the membership.

@@ -40,7 +40,7 @@ impl MeshInner {
             let seek = async {
                 let mut pause = PAUSE.0;
                 loop {
-                    let found = socket.begin_probing(link, NodeIdPrefix::of(&peer));
+                    let found = socket.probes.lock().begin(link, NodeIdPrefix::of(&peer));
                     if let Some(addr) = inner.probe_candidates(&channel, found).await
                         && inner.use_direct_path(peer, addr).await
                     {
@@ -54,7 +54,7 @@ impl MeshInner {
                 () = seek => {}
                 () = channel.link.closed.cancelled() => {}
             }
-            socket.end_probing(link);
+            socket.probes.lock().end(link);
         });
     }
 
@@ -95,7 +95,7 @@ impl MeshInner {
         };
         // Most addresses in other private networks have no route, and `quinn` would log a warning for each.
         let has_route =
-            |addr: &&SocketAddr| !self.endpoint.is_udp() || source_towards(**addr).is_some();
+            |addr: &&SocketAddr| !self.endpoint.is_udp || source_towards(**addr).is_some();
         for addr in candidates.iter().take(MAX_CANDIDATES).filter(is_real).filter(has_route) {
             socket.probe(channel.link.token, *addr);
         }
@@ -111,7 +111,7 @@ impl MeshInner {
         }
         // The peer dials.
         let is_direct = async {
-            while self.channel(&peer).is_none_or(|channel| channel.link.is_relayed()) {
+            while self.channel(&peer).is_none_or(|channel| channel.link.is_relayed) {
                 sleep(CHECK_PERIOD).await;
             }
         };

@@ -234,6 +234,18 @@ impl MeshInner {
         }
     }
 
+    /// Runs once per round: forgets nodes that have gone, and looks after unused connections.
+    pub(super) fn tidy_up(&self) {
+        self.pool().sweep(Instant::now());
+        self.end_unused();
+        self.wake_quiet();
+        let me = self.me().id;
+        let LockedClusterState { replica, facts, alive, .. } = &mut *self.state();
+        let lives = |node: &NodeId| *node == me || alive.contains_key(node);
+        replica.expire(lives, Instant::now().into_std());
+        facts.retain(lives);
+    }
+
     /// Runs once per round: compares with one peer, sends facts, and removes dead nodes.
     pub(crate) async fn keep_directory(self: Arc<Self>) {
         let mut rounds = tokio::time::interval(ROUND);
@@ -242,19 +254,12 @@ impl MeshInner {
         let mut last = self.me().id;
         loop {
             rounds.tick().await;
+            self.tidy_up();
             let now = Instant::now().into_std();
-            self.pool().sweep(Instant::now());
-            self.end_unused();
-            self.wake_quiet();
             let channels = self.pool().next_channels(&last, FANOUT);
             let (summary, batch, missed) = {
-                let mut state = self.state();
-                let LockedClusterState { replica, facts, alive, .. } = &mut *state;
-                let me = self.me().id;
-                let lives = |node: &NodeId| *node == me || alive.contains_key(node);
-                replica.expire(lives, now);
-                facts.retain(lives);
-                let batch = facts.batch(limits::DATAGRAM - 1, now, &mut rand::rng());
+                let state = self.state();
+                let batch = state.facts.batch(limits::DATAGRAM - 1, now, &mut rand::rng());
                 let compares = state.replica.len() <= SMALL_DIRECTORY
                     || state.has_settled()
                     || rand::rng().random_ratio(1, UNSETTLED_ROUNDS);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::seq::IteratorRandom;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::MeshInner;
 use crate::identity::NodeId;
@@ -53,16 +53,7 @@ impl MeshInner {
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             rounds.tick().await;
-            self.pool().sweep(Instant::now());
-            self.end_unused();
-            self.wake_quiet();
-            {
-                let mut state = self.state();
-                let state = &mut *state;
-                let lives = |node: &NodeId| state.alive.contains_key(node);
-                state.replica.expire(lives, Instant::now().into_std());
-                state.facts.retain(lives);
-            }
+            self.tidy_up();
             let answers = |channel: &&Arc<Channel>| channel.is_open() && !channel.is_silent();
             let contact = self.pool().channels().find(answers).cloned();
             match contact {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::MeshInner;
 use super::advertised_addr::source_towards;
@@ -40,7 +40,7 @@ impl MeshInner {
     /// Asks a node that is being dialled from where the packets of this node come, unless this node knows that it needs
     /// relays.
     pub(super) fn ask_own_addr(&self, of: SocketAddr) -> Option<oneshot::Receiver<SocketAddr>> {
-        let may_change = self.reach.may_need_relay() && !needs_relay(&self.me());
+        let may_change = self.reach.may_need_relay && !needs_relay(&self.me());
         let is_far = !of.ip().to_canonical().is_loopback() && NodeIdPrefix::at(&of).is_none();
         let relays = self.endpoint.relays.as_ref().filter(|_| may_change && is_far)?;
         Some(relays.request_addr(of))
@@ -71,7 +71,7 @@ impl MeshInner {
     /// The address from which packets to another one leave this machine.
     fn own_addr_towards(&self, other: SocketAddr) -> Option<SocketAddr> {
         let bound = self.endpoint.local_addr().ok()?;
-        if !self.endpoint.is_udp() || !bound.ip().is_unspecified() {
+        if !self.endpoint.is_udp || !bound.ip().is_unspecified() {
             return Some(bound);
         }
         Some(SocketAddr::new(source_towards(other)?, bound.port()))
@@ -84,7 +84,7 @@ impl MeshInner {
         let me = self.me();
         let is_lost = || {
             let is_local = UdpSocket::bind((me.addr.ip(), 0)).is_ok();
-            self.endpoint.is_udp() && me.addr != seen && !is_local
+            self.endpoint.is_udp && me.addr != seen && !is_local
         };
         if needs_relay(&me) == needs_relays && (needs_relays || !is_lost()) {
             return;
@@ -190,9 +190,10 @@ impl MeshInner {
     pub(super) fn needed_nodes(&self) -> BTreeSet<NodeId> {
         let Some(socket) = &self.endpoint.relays else { return BTreeSet::new() };
         let mut needed: BTreeSet<_> = self.known_relays().into_keys().collect();
-        if self.reach.is_relay() {
+        if self.reach.is_relay {
             let me = NodeIdPrefix::of(&self.me().id);
-            let users = socket.users(self.limits.unused_connection_time);
+            let users =
+                socket.table.lock().users(self.limits.unused_connection_time, Instant::now());
             let view = self.view.load();
             let is_served = |record: &NodeRecord| {
                 users.contains(&NodeIdPrefix::of(&record.node))
@@ -213,10 +214,12 @@ impl MeshInner {
             let is_all = timeout(FOLLOW_PERIOD, socket.moved.notified()).await.is_err();
             // QUIC knows the new address when its next packet comes.
             sleep(FOLLOW_PAUSE).await;
-            let moved = socket.take_moved();
+            let moved = socket.table.lock().take_moved();
             let channels = self.channels();
             for channel in channels.iter().filter(|it| is_all || moved.contains(&it.link.token)) {
-                socket.set_addr(channel.link.token, channel.link.peer_addr());
+                // This takes the lock of the connection, whose packets need the table.
+                let addr = channel.link.peer_addr();
+                socket.table.lock().set_addr(channel.link.token, addr);
             }
         }
     }

@@ -9,12 +9,12 @@ impl Mesh {
     /// Returns the way by which this node reaches a peer at present, or `None` without a connection.
     pub fn path(&self, node: &NodeId) -> Option<PeerPath> {
         let channel = self.0.channel(node)?;
-        if !channel.link.is_relayed() {
+        if !channel.link.is_relayed {
             let addr = channel.link.remote_addr();
             return Some(PeerPath::Direct(SocketAddr::new(addr.ip().to_canonical(), addr.port())));
         }
         let socket = self.0.endpoint.relays.as_ref();
-        let relay = socket.and_then(|socket| socket.relay_of(NodeIdPrefix::of(node)));
+        let relay = socket.and_then(|socket| socket.table.lock().relay_of(&NodeIdPrefix::of(node)));
         let view = self.view();
         let relay = relay
             .and_then(|relay| view.nodes().iter().find(|node| NodeIdPrefix::of(&node.id) == relay));
@@ -24,7 +24,7 @@ impl Mesh {
     /// Whether the present connection to a peer goes through a relay.
     pub fn is_relayed(&self, node: &NodeId) -> bool {
         self.0.endpoint.relays.is_some()
-            && self.0.pool().channel(node).is_some_and(|channel| channel.link.is_relayed())
+            && self.0.pool().channel(node).is_some_and(|channel| channel.link.is_relayed)
     }
 
     /// Whether a node is reached through a relay if it does not answer directly.

@@ -51,8 +51,8 @@ pub enum PeerPath {
 /// The relays of a node, and its addresses as far as it knows them.
 #[derive(Debug, Default)]
 pub(crate) struct ReachabilityState {
-    may_need_relay: bool,
-    is_relay: bool,
+    pub(super) may_need_relay: bool,
+    pub(super) is_relay: bool,
     /// Some nodes have relays. Read for each call.
     has_relayed_nodes: AtomicBool,
     /// The relays that this node is connected to, and its address as each of them sees it.
@@ -79,15 +79,6 @@ impl ReachabilityState {
     /// A node may need relays unless its address was configured, or it uses none.
     pub(super) fn new(may_need_relay: bool, is_relay: bool) -> Self {
         Self { may_need_relay: may_need_relay && !is_relay, is_relay, ..Self::default() }
-    }
-
-    pub(super) const fn may_need_relay(&self) -> bool {
-        self.may_need_relay
-    }
-
-    /// Whether the node is a relay.
-    pub(super) const fn is_relay(&self) -> bool {
-        self.is_relay
     }
 
     /// A record has arrived.

@@ -130,7 +130,7 @@ impl MeshInner {
             for (relay, addr) in relays {
                 let attempt = async {
                     inner.channel_to(relay, addr).await?;
-                    let refused = socket.set_route(node, NodeIdPrefix::of(&relay));
+                    let refused = socket.table.lock().set_route(node, NodeIdPrefix::of(&relay));
                     tokio::select! {
                         dialled = inner.connect(node.addr(), expected) => dialled,
                         Ok(()) = refused => Err(DialError::NotAtRelay),
@@ -168,8 +168,9 @@ impl MeshInner {
         let in_own_network = addrs.copied().filter(|addr| NodeIdPrefix::relay_at(addr).is_none());
         // The connection through this relay has fallen silent, so it is the last one to try.
         let silent = node.and_then(|node| self.channel(&node));
-        let silent = silent.filter(|channel| channel.link.is_relayed() && channel.is_silent());
-        let silent = silent.and_then(|_| self.endpoint.relays.as_ref()?.relay_of(prefix));
+        let silent = silent.filter(|channel| channel.link.is_relayed && channel.is_silent());
+        let silent =
+            silent.and_then(|_| self.endpoint.relays.as_ref()?.table.lock().relay_of(&prefix));
         let rank = |relay: &NodeId| {
             let (channel, relay_prefix) = (self.channel(relay), NodeIdPrefix::of(relay));
             let is_silent = channel.as_ref().is_some_and(|channel| channel.is_silent());

@@ -255,10 +255,10 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     }
     inner.spawn(inner.clone().keep_published());
     inner.spawn(inner.clone().watch_health());
-    if inner.reach.may_need_relay() {
+    if inner.reach.may_need_relay {
         inner.spawn(inner.clone().keep_relays());
     }
-    if inner.reach.is_relay() {
+    if inner.reach.is_relay {
         inner.spawn(inner.clone().follow_relayed_nodes());
     }
 }

@@ -42,7 +42,8 @@ pub(crate) struct Endpoint {
     quinn: quinn::Endpoint,
     client: ConfigByPath<ClientConfig>,
     server: ConfigByPath<Arc<ServerConfig>>,
-    is_udp: bool,
+    /// Packets travel over UDP, and not over a network in memory.
+    pub(crate) is_udp: bool,
     /// None if this node uses no relays and is none.
     pub(crate) relays: Option<Arc<RelaySocket>>,
 }
@@ -173,11 +174,6 @@ impl Endpoint {
         expected: Option<NodeId>,
     ) -> Result<quinn::Connecting, quinn::ConnectError> {
         self.quinn.connect_with(self.client.of(addr).clone(), addr, &server_name(expected))
-    }
-
-    /// Whether packets travel over UDP, and not over a network in memory.
-    pub(crate) const fn is_udp(&self) -> bool {
-        self.is_udp
     }
 
     /// Resolves when the port refuses packets, which cannot always be detected.

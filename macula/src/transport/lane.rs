@@ -6,7 +6,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::limits;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::wire::{Message, put_frame};
 
 /// The time that a closed lane waits for the peer to acknowledge the last bytes.
@@ -56,7 +56,7 @@ impl BatchedLaneSender {
 
     /// Appends a message at once, whatever is waiting already; a lane that overflows is closed.
     pub(crate) fn push(&self, message: &Message) -> Result<(), LaneClosed> {
-        let mut buffer = self.buffer();
+        let mut buffer = self.buffer.lock();
         if buffer.closed {
             return Err(LaneClosed);
         }
@@ -96,7 +96,7 @@ impl BatchedLaneSender {
         loop {
             let emptied = self.emptied.notified();
             {
-                let buffer = self.buffer();
+                let buffer = self.buffer.lock();
                 if buffer.closed {
                     return Err(LaneClosed);
                 }
@@ -111,7 +111,7 @@ impl BatchedLaneSender {
     /// Refuses further messages; what was appended before may still be written.
     pub(crate) fn close(&self) {
         let writer = {
-            let mut buffer = self.buffer();
+            let mut buffer = self.buffer.lock();
             buffer.closed = true;
             self.crowded.store(true, Ordering::Relaxed);
             buffer.writer.take()
@@ -125,13 +125,13 @@ impl BatchedLaneSender {
     /// The task that writes is running, and will look for messages again before it waits: those
     /// that are pushed until then need not wake it.
     pub(super) fn writes_next(&self) {
-        self.buffer().writer = None;
+        self.buffer.lock().writer = None;
     }
 
     /// Frees capacity that was not needed since the last call: a batch of records, or of calls long
     /// ago, must not occupy memory for good.
     pub(crate) fn trim(&self) {
-        let mut buffer = self.buffer();
+        let mut buffer = self.buffer.lock();
         let buffer = &mut *buffer;
         let enough = (CAPACITY_FACTOR * std::mem::take(&mut buffer.longest)).max(MIN_CAPACITY);
         if !buffer.bytes.is_empty() {
@@ -173,7 +173,7 @@ impl BatchedLaneSender {
     /// and the lane is closed. Leaves the room of the last `batch` to the next one if it has to
     /// wait.
     fn poll_filled(&self, batch: &mut Vec<u8>, cx: &Context<'_>) -> Poll<bool> {
-        let mut buffer = self.buffer();
+        let mut buffer = self.buffer.lock();
         if !buffer.bytes.is_empty() {
             return Poll::Ready(true);
         }
@@ -192,7 +192,7 @@ impl BatchedLaneSender {
 
     /// Takes what waits into `batch`, which is empty.
     fn take(&self, batch: &mut Vec<u8>) {
-        let mut buffer = self.buffer();
+        let mut buffer = self.buffer.lock();
         if batch.capacity() == 0 {
             *batch = std::mem::take(&mut buffer.spare);
         }
@@ -203,10 +203,6 @@ impl BatchedLaneSender {
             drop(buffer);
             self.emptied.notify_waiters();
         }
-    }
-
-    fn buffer(&self) -> MutexGuard<'_, LaneSendBuffer> {
-        self.buffer.lock()
     }
 }
 
@@ -289,10 +285,10 @@ mod tests {
     fn lane_frees_capacity_that_it_does_not_need() {
         let lane = BatchedLaneSender::with_initial_bytes(Vec::new());
         let room = || {
-            let buffer = lane.buffer();
+            let buffer = lane.buffer.lock();
             (buffer.bytes.capacity(), buffer.spare.capacity())
         };
-        *lane.buffer() = LaneSendBuffer {
+        *lane.buffer.lock() = LaneSendBuffer {
             bytes: Vec::with_capacity(64 << 10),
             spare: Vec::with_capacity(MIN_CAPACITY / 2),
             longest: 20 << 10,

@@ -67,9 +67,10 @@ pub(crate) struct PeerLink {
     connection: Connection,
     /// The connection uses UDP, and not a network in memory.
     is_udp: bool,
-    is_relayed: bool,
+    /// The packets go through a relay.
+    pub(crate) is_relayed: bool,
     /// One of the two nodes is hidden.
-    has_hidden_node: bool,
+    pub(crate) has_hidden_node: bool,
     /// The version of the protocol that both nodes speak.
     version: u16,
     /// Something was received from the peer since the last check.
@@ -215,16 +216,6 @@ impl PeerLink {
     /// The address of the peer, and the one of this node that the peer knows.
     pub(crate) fn peer_addr(&self) -> PeerAddr {
         PeerAddr { remote: self.remote_addr(), local: self.connection.local_ip() }
-    }
-
-    /// Whether the packets go through a relay.
-    pub(crate) const fn is_relayed(&self) -> bool {
-        self.is_relayed
-    }
-
-    /// Whether one of the two nodes is hidden: it is no member of the cluster.
-    pub(crate) const fn has_hidden_node(&self) -> bool {
-        self.has_hidden_node
     }
 
     /// Whether the peer takes [long](Headers::is_long) headers. Others close the connection at them.

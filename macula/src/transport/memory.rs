@@ -37,7 +37,7 @@ use self::nat::Nat;
 pub use self::nat::NatMapping;
 pub(crate) use self::runtime::MemoryNetworkRuntime;
 use crate::sorted::{SortedMap, SortedSet};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::traffic::TrafficCount;
 
 /// The first port that is assigned for port 0, from the dynamic range of IANA.
@@ -93,7 +93,7 @@ impl MemoryNetwork {
     ///
     /// [`io::ErrorKind::AddrInUse`] when the address is taken, or with port 0, when all are.
     pub fn bind(&self, addr: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let addr = if addr.port() == 0 { state.free_addr(addr)? } else { addr };
         if state.inboxes.contains_key(&addr) {
             return Err(io::ErrorKind::AddrInUse.into());
@@ -114,61 +114,61 @@ impl MemoryNetwork {
     /// network.add_nat("203.0.113.1".parse().unwrap(), &[home], NatMapping::EndpointIndependent);
     /// ```
     pub fn add_nat(&self, outside: IpAddr, inside: &[SocketAddr], mapping: NatMapping) {
-        self.lock().nats.push(Nat::new(outside, inside, mapping));
+        self.state.lock().nats.push(Nat::new(outside, inside, mapping));
     }
 
     /// Places this address behind a firewall, which lets packets in only from where one has gone out to.
     pub fn add_firewall(&self, inside: SocketAddr) {
-        self.lock().nats.push(Nat::firewall(inside));
+        self.state.lock().nats.push(Nat::firewall(inside));
     }
 
     /// Lets the NAT with this address forget all mappings, as after a restart.
     pub fn restart_nat(&self, outside: IpAddr) {
-        self.lock().nats.iter_mut().filter(|nat| nat.is_at(outside)).for_each(Nat::restart);
+        self.state.lock().nats.iter_mut().filter(|nat| nat.is_at(outside)).for_each(Nat::restart);
     }
 
     /// Lets nothing pass between `a` and `b`, in either direction, until [`heal`](Self::heal).
     pub fn partition(&self, a: SocketAddr, b: SocketAddr) {
-        self.lock().cuts.extend([(a, b), (b, a)]);
+        self.state.lock().cuts.extend([(a, b), (b, a)]);
     }
 
     /// Lets nothing pass from `from` to `to` until [`heal`](Self::heal). The way back stays open.
     pub fn cut(&self, from: SocketAddr, to: SocketAddr) {
-        self.lock().cuts.insert((from, to));
+        self.state.lock().cuts.insert((from, to));
     }
 
     /// Takes back every [`partition`](Self::partition) and [`cut`](Self::cut). Other faults stay.
     pub fn heal(&self) {
-        self.lock().cuts.clear();
+        self.state.lock().cuts.clear();
     }
 
     /// Drops this share of all datagrams, in place of every share set before, for single
     /// directions too. 0 is none and 1 is all of them; what lies outside counts as the nearer end.
     pub fn loss(&self, share: f64) {
-        self.lock().change_all(|faults| faults.loss(share));
+        self.state.lock().change_all(|faults| faults.loss(share));
     }
 
     /// Drops this share of the datagrams from `from` to `to`, until [`loss`](Self::loss) is set.
     pub fn link_loss(&self, from: SocketAddr, to: SocketAddr, share: f64) {
-        self.lock().change((from, to), |faults| faults.loss(share));
+        self.state.lock().change((from, to), |faults| faults.loss(share));
     }
 
     /// Delivers every datagram this much later, in place of every delay set before, for single
     /// directions too. A round trip takes twice as long.
     pub fn delay(&self, delay: Duration) {
-        self.lock().change_all(|faults| faults.delay(delay));
+        self.state.lock().change_all(|faults| faults.delay(delay));
     }
 
     /// Delivers the datagrams from `from` to `to` this much later, until [`delay`](Self::delay) is
     /// set.
     pub fn link_delay(&self, from: SocketAddr, to: SocketAddr, delay: Duration) {
-        self.lock().change((from, to), |faults| faults.delay(delay));
+        self.state.lock().change((from, to), |faults| faults.delay(delay));
     }
 
     /// Changes the faults of every direction, including later ones: `network.faults(|faults|
     /// faults.loss(0.1))`.
     pub fn faults(&self, change: impl Fn(Faults) -> Faults) {
-        self.lock().change_all(change);
+        self.state.lock().change_all(change);
     }
 
     /// Changes the faults from `from` to `to`. They start as those of [`faults`](Self::faults);
@@ -179,21 +179,21 @@ impl MemoryNetwork {
         to: SocketAddr,
         change: impl FnOnce(Faults) -> Faults,
     ) {
-        self.lock().change((from, to), change);
+        self.state.lock().change((from, to), change);
     }
 
     /// Silences the socket at `addr` until [`resume`](Self::resume): what it sends is lost, and
     /// what comes waits in its queue, as with a process that was stopped. Does nothing if there is
     /// no socket. [`heal`](Self::heal) does not take it back.
     pub fn pause(&self, addr: SocketAddr) {
-        if let Some(inbox) = self.lock().inboxes.get(&addr) {
+        if let Some(inbox) = self.state.lock().inboxes.get(&addr) {
             inbox.hold(true);
         }
     }
 
     /// Ends a [`pause`](Self::pause); what has come meanwhile is delivered.
     pub fn resume(&self, addr: SocketAddr) {
-        if let Some(inbox) = self.lock().inboxes.get(&addr) {
+        if let Some(inbox) = self.state.lock().inboxes.get(&addr) {
             inbox.hold(false);
         }
     }
@@ -201,7 +201,7 @@ impl MemoryNetwork {
     /// Ends the socket at `addr` as a crash of its process would: what it still sends is lost, it
     /// receives nothing any more, and the address is free at once.
     pub fn unplug(&self, addr: SocketAddr) {
-        if let Some(inbox) = self.lock().inboxes.remove(&addr) {
+        if let Some(inbox) = self.state.lock().inboxes.remove(&addr) {
             inbox.hold(true);
         }
     }
@@ -209,7 +209,7 @@ impl MemoryNetwork {
     /// Whether something sent from `from` to `to` can arrive: there are sockets at both addresses,
     /// neither is paused, and the way is not cut and does not lose everything.
     pub fn is_open(&self, from: SocketAddr, to: SocketAddr) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let up = |addr| state.inboxes.get(addr).is_some_and(|inbox| !inbox.is_held());
         let direction = (from, to);
         let total = state.faults_of(&direction).is_total();
@@ -219,17 +219,13 @@ impl MemoryNetwork {
     /// All that the sockets have sent so far, QUIC's part of it included, and what was lost too:
     /// the messages are datagrams. What UDP and IP add is not counted, 28 bytes each with IPv4.
     pub fn sent(&self) -> TrafficCount {
-        self.lock().sent
-    }
-
-    fn lock(&self) -> MutexGuard<'_, MemoryNetworkState> {
-        self.state.lock()
+        self.state.lock().sent
     }
 }
 
 impl fmt::Debug for MemoryNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = self.lock();
+        let state = self.state.lock();
         f.debug_struct("MemoryNetwork")
             .field("sockets", &Vec::from_iter(state.inboxes.keys()))
             .field("cuts", &state.cuts)
@@ -305,7 +301,7 @@ impl fmt::Debug for MemorySocket {
 
 impl Drop for MemorySocket {
     fn drop(&mut self) {
-        let mut state = self.network.lock();
+        let mut state = self.network.state.lock();
         // An unplugged socket has no address any more, and another socket may have it.
         if state.inboxes.get(&self.addr).is_some_and(|inbox| Arc::ptr_eq(inbox, &self.inbox)) {
             state.inboxes.remove(&self.addr);
@@ -325,7 +321,7 @@ impl AsyncUdpSocket for MemorySocket {
         let size = transmit.segment_size.unwrap_or(transmit.contents.len());
         for content in transmit.contents.chunks(size.max(1)) {
             let direction = (self.addr, transmit.destination);
-            let route = self.network.lock().route(direction, content.len());
+            let route = self.network.state.lock().route(direction, content.len());
             let Some((from, inbox, [first, second])) = route else { continue };
             let ecn = transmit.ecn;
             for delay in first.into_iter().chain(second) {

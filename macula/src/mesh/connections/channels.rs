@@ -18,12 +18,13 @@ impl MeshInner {
         admitted: AdmittedPeer,
         dialled: bool,
     ) -> (Arc<PeerLink>, LaneStream) {
-        let link = PeerLink::new(connection, admitted, dialled, self.endpoint.is_udp());
+        let link = PeerLink::new(connection, admitted, dialled, self.endpoint.is_udp);
         if let Some(socket) = &self.endpoint.relays
-            && !link.0.is_relayed()
+            && !link.0.is_relayed
         {
-            let (link, node) = (&link.0, NodeIdPrefix::of(&link.0.peer.id));
-            socket.add_link(link.token, node, link.peer_addr());
+            // This takes the lock of the connection, whose packets need the table.
+            let addr = link.0.peer_addr();
+            socket.table.lock().add_link(link.0.token, NodeIdPrefix::of(&link.0.peer.id), addr);
         }
         link
     }
@@ -41,7 +42,7 @@ impl MeshInner {
     pub(in crate::mesh) fn remove_channel(&self, channel: &Arc<Channel>) {
         self.pool().remove(channel);
         if let Some(socket) = &self.endpoint.relays {
-            socket.remove_link(channel.link.token);
+            socket.table.lock().remove_link(channel.link.token);
         }
         tracing::debug!(peer = %channel.link.peer.id, "unlinked");
     }

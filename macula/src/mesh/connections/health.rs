@@ -27,7 +27,7 @@ impl MeshInner {
                 }
                 let peer = channel.link.peer.id;
                 let change = channel.check_health();
-                if channel.link.has_hidden_node() && !self.is_hidden {
+                if channel.link.has_hidden_node && !self.is_hidden {
                     // It calls this node, and never the other way round.
                     if matches!(change, PeerHealthChange::Ended) {
                         channel.link.close();

@@ -267,7 +267,7 @@ impl PeerConnectionPool {
                 return is_open && old.peer.generation > link.peer.generation;
             }
             let at_once = link.since.saturating_duration_since(old.since) < SIMULTANEOUS;
-            match (old.is_relayed(), link.is_relayed()) {
+            match (old.is_relayed, link.is_relayed) {
                 // The relay was dialled before there was a direct connection, or because that is silent.
                 (false, true) => return at_once && !is_silent,
                 (true, false) => return false,

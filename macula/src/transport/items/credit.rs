@@ -11,7 +11,7 @@ use super::ItemsError;
 use crate::limits::{ITEM_WINDOW, ITEM_WINDOW_BUDGET, MAX_ITEM_WINDOW};
 
 /// The credit that the reader has granted for a stream of this node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct SendCredit {
     /// All bytes that may be sent, from the beginning of the stream.
     granted: AtomicU64,
@@ -24,12 +24,7 @@ pub(super) struct SendCredit {
 
 impl SendCredit {
     pub(super) fn new(bytes: u64) -> Self {
-        Self {
-            granted: AtomicU64::new(bytes),
-            is_closed: AtomicBool::new(false),
-            is_done: AtomicBool::new(false),
-            sender: AtomicWaker::new(),
-        }
+        Self { granted: AtomicU64::new(bytes), ..Self::default() }
     }
 
     pub(super) fn add(&self, bytes: u64) {

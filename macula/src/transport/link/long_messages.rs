@@ -10,7 +10,7 @@ use super::{LinkHandler, PeerLink, ProtocolViolation};
 use crate::limits;
 use crate::transport::CLOSE_DONE;
 use crate::util::on_drop::OnDrop;
-use crate::wire::{FrameDecoder, Message, put_frame};
+use crate::wire::{FrameDecoder, Message};
 
 /// The length of the head of a long message, in bytes: its length, its kind and its id.
 const HEAD: usize = 15;
@@ -25,12 +25,8 @@ impl PeerLink {
     ) -> Result<Option<SendStream>, quinn::WriteError> {
         let mut stream = StreamResetGuard(Some(self.connection.open_uni().await?));
         let (head, body) = message.split();
-        let mut frame = Vec::new();
-        let whole = head.len() + body.len();
-        put_frame(&mut frame, |out| out.extend_from_slice(&head));
-        if let (Some(prefix), Ok(whole)) = (frame.get_mut(..4), u32::try_from(whole)) {
-            prefix.copy_from_slice(&whole.to_le_bytes());
-        }
+        let length = u32::try_from(head.len() + body.len()).unwrap_or(u32::MAX);
+        let frame = [&length.to_le_bytes()[..], &head].concat();
         if let Some(stream) = stream.0.as_mut() {
             stream.write_all(&frame).await?;
             stream.write_chunk(body).await?;

@@ -12,7 +12,7 @@ use crate::sorted::SortedMap;
 
 /// What this node has asked others, and what they may ask it.
 #[derive(Debug, Default)]
-pub(super) struct Probes {
+pub(crate) struct Probes {
     /// The searches for a direct way to the other end of a connection.
     searches: SortedMap<LinkToken, HolePunch>,
     addr_requests: SortedMap<[u8; 8], oneshot::Sender<SocketAddr>>,
@@ -45,7 +45,9 @@ impl Probes {
         }
     }
 
-    pub(super) fn begin(
+    /// Begins to look for a way to the node at the other end of a connection through a relay. The
+    /// receiver is told the address at which that node answers.
+    pub(crate) fn begin(
         &mut self,
         link: LinkToken,
         node: NodeIdPrefix,
@@ -64,7 +66,7 @@ impl Probes {
         left.is_some()
     }
 
-    pub(super) fn end(&mut self, link: LinkToken) {
+    pub(crate) fn end(&mut self, link: LinkToken) {
         self.searches.remove(&link);
     }
 

@@ -4,7 +4,6 @@
 //! a relay, which passes it on, and comes out of the other node's socket as if it came from the address of this node. So
 //! the relay sees encrypted packets only, and nothing above the socket knows of relays. All other packets pass unchanged.
 
-use std::collections::BTreeSet;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::pin::Pin;
@@ -12,11 +11,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::batches::{PacketBatch, PacketKind, has_frames, packet_batches, remove_headers};
@@ -40,8 +38,8 @@ pub(crate) struct RelaySocket {
     is_v4: bool,
     /// The bytes per second that this node forwards for each other one, if it is a relay.
     bytes_per_second: Option<u64>,
-    table: Mutex<RelayTable>,
-    probes: Mutex<Probes>,
+    pub(crate) table: Mutex<RelayTable>,
+    pub(crate) probes: Mutex<Probes>,
     received: ReceivedPacketQueue,
     forwarded: SentTrafficCounter,
     /// Packets that were not passed on, because a node sent too many or was not there.
@@ -71,49 +69,9 @@ impl RelaySocket {
         })
     }
 
-    /// There is a new connection, whose packets come from this address.
-    pub(crate) fn add_link(&self, link: LinkToken, node: NodeIdPrefix, addr: PeerAddr) {
-        self.table.lock().add_link(link, node, addr);
-    }
-
-    /// The packets of a connection come from this address now.
-    pub(crate) fn set_addr(&self, link: LinkToken, addr: PeerAddr) {
-        self.table.lock().set_addr(link, addr);
-    }
-
     /// The packets that this node has passed on, and the number of those that it has not.
     pub(crate) fn traffic(&self) -> (TrafficCount, u64) {
         (self.forwarded.sent(), self.dropped.load(Relaxed))
-    }
-
-    /// The connections whose frames have come from another address since the last call.
-    pub(crate) fn take_moved(&self) -> BTreeSet<LinkToken> {
-        self.table.lock().take_moved()
-    }
-
-    /// A connection has ended.
-    pub(crate) fn remove_link(&self, link: LinkToken) {
-        self.table.lock().remove_link(link);
-    }
-
-    /// Sends packets for a node through a relay from now on. The receiver is told if the relay has no connection to the
-    /// node.
-    pub(crate) fn set_route(
-        &self,
-        node: NodeIdPrefix,
-        relay: NodeIdPrefix,
-    ) -> oneshot::Receiver<()> {
-        self.table.lock().set_route(node, relay)
-    }
-
-    /// The relay through which packets for a node go.
-    pub(crate) fn relay_of(&self, node: NodeIdPrefix) -> Option<NodeIdPrefix> {
-        self.table.lock().relay_of(&node)
-    }
-
-    /// The nodes for which this one has passed on something within this time.
-    pub(crate) fn users(&self, time: Duration) -> BTreeSet<NodeIdPrefix> {
-        self.table.lock().users(time, Instant::now())
     }
 
     /// Asks the node at this address from where the packets of this node come. Only relays answer.
@@ -124,26 +82,11 @@ impl RelaySocket {
         observed
     }
 
-    /// Begins to look for a way to the node at the other end of a connection through a relay. The receiver is told the
-    /// address at which that node answers. [`probe`](Self::probe) asks there.
-    pub(crate) fn begin_probing(
-        &self,
-        link: LinkToken,
-        node: NodeIdPrefix,
-    ) -> watch::Receiver<Option<SocketAddr>> {
-        self.probes.lock().begin(link, node)
-    }
-
     /// Tests whether the node answers at this address, if this node looks for it and has not sent very many probes.
     pub(crate) fn probe(&self, link: LinkToken, addr: impl Into<PeerAddr>) {
         if self.probes.lock().may_probe(link) {
             self.send_frame(addr.into(), &RelayFrame::Probe { link, from: self.me });
         }
-    }
-
-    /// Ends what [`begin_probing`](Self::begin_probing) began.
-    pub(crate) fn end_probing(&self, link: LinkToken) {
-        self.probes.lock().end(link);
     }
 
     fn send_frame(&self, to: PeerAddr, frame: &RelayFrame<'_>) {

@@ -19,7 +19,7 @@ const MAX_ROUTES: usize = 8192;
 
 /// The connections of a node that go through no relay, and the nodes that it reaches through relays.
 #[derive(Debug, Default)]
-pub(super) struct RelayTable {
+pub(crate) struct RelayTable {
     links: BTreeMap<LinkToken, DirectLink>,
     nodes: BTreeMap<NodeIdPrefix, DirectlyConnectedNode>,
     moved: BTreeSet<LinkToken>,
@@ -82,13 +82,13 @@ pub(super) enum Forwarding {
 
 impl RelayTable {
     /// There is a new connection.
-    pub(super) fn add_link(&mut self, link: LinkToken, node: NodeIdPrefix, addr: PeerAddr) {
+    pub(crate) fn add_link(&mut self, link: LinkToken, node: NodeIdPrefix, addr: PeerAddr) {
         self.links.insert(link, DirectLink { node, addr });
         self.nodes.entry(node).or_default().links.push(link);
     }
 
     /// The packets of a connection come from this address now.
-    pub(super) fn set_addr(&mut self, link: LinkToken, addr: PeerAddr) {
+    pub(crate) fn set_addr(&mut self, link: LinkToken, addr: PeerAddr) {
         if let Some(link) = self.links.get_mut(&link) {
             link.addr = addr;
         }
@@ -102,12 +102,12 @@ impl RelayTable {
     }
 
     /// The connections that were noted since the last call.
-    pub(super) fn take_moved(&mut self) -> BTreeSet<LinkToken> {
+    pub(crate) fn take_moved(&mut self) -> BTreeSet<LinkToken> {
         std::mem::take(&mut self.moved)
     }
 
     /// A connection has ended.
-    pub(super) fn remove_link(&mut self, link: LinkToken) {
+    pub(crate) fn remove_link(&mut self, link: LinkToken) {
         let Some(DirectLink { node, .. }) = self.links.remove(&link) else { return };
         if let Some(connected) = self.nodes.get_mut(&node) {
             connected.links.retain(|other| *other != link);
@@ -124,7 +124,7 @@ impl RelayTable {
     }
 
     /// The relay through which packets for a node go.
-    pub(super) fn relay_of(&self, node: &NodeIdPrefix) -> Option<NodeIdPrefix> {
+    pub(crate) fn relay_of(&self, node: &NodeIdPrefix) -> Option<NodeIdPrefix> {
         self.routes.get(node).map(|route| route.relay)
     }
 
@@ -139,7 +139,7 @@ impl RelayTable {
 
     /// Sends packets for a node through a relay from now on. The receiver is told if the relay has no connection to the
     /// node.
-    pub(super) fn set_route(
+    pub(crate) fn set_route(
         &mut self,
         node: NodeIdPrefix,
         relay: NodeIdPrefix,
@@ -211,7 +211,7 @@ impl RelayTable {
     }
 
     /// The nodes for which this one has passed on something within this time.
-    pub(super) fn users(&self, time: Duration, now: Instant) -> BTreeSet<NodeIdPrefix> {
+    pub(crate) fn users(&self, time: Duration, now: Instant) -> BTreeSet<NodeIdPrefix> {
         let is_user = |node: &DirectlyConnectedNode| {
             node.forwarded.is_some_and(|at| now.saturating_duration_since(at) < time)
         };
