@@ -8,6 +8,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use super::local::{AddressFileGuard, LocalError, RealmAddressFileDir, RuntimeBaseDir};
 use super::programs::own_program;
@@ -22,30 +23,28 @@ const ATTEMPTS: usize = 8;
 
 /// The files of a node in the runtime directories, which are removed when it stops.
 #[derive(Debug, Default)]
-pub(crate) struct OwnAddressFiles(Mutex<OwnAddressFilesState>);
-
-#[derive(Debug, Default)]
-struct OwnAddressFilesState {
-    published: SortedMap<RuntimeBaseDir, AddressFileGuard>,
-    /// The node has stopped.
-    has_left: bool,
+pub(crate) struct OwnAddressFiles {
+    published: Mutex<SortedMap<RuntimeBaseDir, AddressFileGuard>>,
+    /// The node has stopped. It is set before the files are removed.
+    has_left: AtomicBool,
 }
 
 impl OwnAddressFiles {
     /// Removes the files. No more are published afterwards.
     pub(crate) fn leave(&self) {
-        *self.0.lock() = OwnAddressFilesState { published: SortedMap::new(), has_left: true };
+        self.has_left.store(true, SeqCst);
+        self.published.lock().clear();
     }
 
     /// Returns whether the file in this directory is in place.
     fn is_in(&self, base: &RuntimeBaseDir) -> bool {
-        self.0.lock().published.get(base).is_some_and(AddressFileGuard::is_there)
+        self.published.lock().get(base).is_some_and(AddressFileGuard::is_there)
     }
 
     fn take(&self, base: RuntimeBaseDir, published: AddressFileGuard) {
-        let mut files = self.0.lock();
-        if !files.has_left {
-            files.published.insert(base, published);
+        let mut files = self.published.lock();
+        if !self.has_left.load(SeqCst) {
+            files.insert(base, published);
         }
     }
 }
@@ -85,7 +84,7 @@ impl LocalPeerDiscovery {
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Vec<(NodeId, SocketAddr)> {
         // Its directory may be gone.
-        if self.place.0.lock().has_left {
+        if self.place.has_left.load(SeqCst) {
             return Vec::new();
         }
         let (mut peers, mut fault, mut is_seen) = (SortedMap::new(), None, false);

@@ -1,17 +1,21 @@
-//! Shuts a node down in order: it refuses new calls, and finishes those that run.
+//! Stops a node: at once, or in order, so that it refuses new calls and finishes those that run.
 
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::Mesh;
+use super::{Mesh, MeshInner};
 use crate::directory::NodeStatus;
+use crate::membership::MembershipInput;
+use crate::wire::Message;
 
 /// The shortest and the longest time for which a node that leaves still refuses calls. In between
 /// it is two round trips.
 const REFUSAL_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 /// The time that shutdown waits for peers to receive the goodbye message.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for the last packets of closed connections to be sent.
+const LAST_PACKETS: Duration = Duration::from_millis(100);
 
 impl Mesh {
     /// Returns whether the node has begun to shut down.
@@ -55,5 +59,61 @@ impl Mesh {
             }
             self.0.leave(GOODBYE_TIMEOUT).await;
         })
+    }
+
+    /// Stops the node at once, without draining and without a goodbye message. Handlers that run
+    /// here for other nodes are dropped at their next await. Connected peers still see that their
+    /// connections are closed, unless the network is disconnected first. To simulate a crash in a
+    /// test, call [`MemoryNetwork::unplug`](crate::MemoryNetwork::unplug) with its address, then
+    /// abort.
+    pub fn abort(&self) {
+        self.0.abort();
+    }
+}
+
+impl MeshInner {
+    /// Stops all tasks without a message to the cluster.
+    pub(crate) fn abort(&self) {
+        self.published.leave();
+        *self.key_lock.lock() = None;
+        self.server.drain();
+        self.stop.cancel();
+        self.tasks.close();
+        self.endpoint.close();
+        if let Some(thread) = &self.io {
+            let endpoint = self.endpoint.clone();
+            thread.quit_after(async move {
+                let _ = tokio::time::timeout(LAST_PACKETS, endpoint.drained()).await;
+            });
+        }
+    }
+
+    /// Sends a goodbye message to the peers, and stops all tasks.
+    pub(crate) async fn leave(&self, max_wait: Duration) {
+        self.published.leave();
+        // If the membership has stopped, this node has already left.
+        self.membership.ask(MembershipInput::Leave).await;
+        let channels = self.all_channels();
+        for channel in &channels {
+            // The peers close the connections after their last calls have been answered.
+            let _ = channel.link.lane.push(&Message::Goodbye);
+        }
+        let closed = async {
+            for channel in &channels {
+                channel.link.closed.cancelled().await;
+            }
+        };
+        let _ = tokio::time::timeout(max_wait, closed).await;
+        self.stop.cancel();
+        self.tasks.close();
+        self.endpoint.close();
+        // The peers have received the goodbye message. This waits for connections that were still
+        // being established.
+        let _ = tokio::time::timeout(LAST_PACKETS, self.endpoint.drained()).await;
+        let _ = tokio::time::timeout(max_wait, self.tasks.wait()).await;
+        if let Some(thread) = &self.io {
+            thread.end(max_wait).await;
+        }
+        *self.key_lock.lock() = None;
     }
 }

@@ -1,10 +1,9 @@
-//! Starts and stops a node.
+//! Starts a node and its tasks.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
@@ -15,6 +14,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::MeshInner;
 use super::advertised_addr::{default_listen, is_guess, reachable, without_ipv6};
 use super::builder::{MeshBuilder, NodeKeySource};
 use super::connections::pool::PeerConnectionPool;
@@ -22,7 +22,6 @@ use super::join::{DiscoverySources, join};
 use super::reach::{Reach, ReachabilityState};
 use super::services::{now_ms, set_start_time};
 use super::state::LockedClusterState;
-use super::{Mesh, MeshInner};
 use crate::directory::NodeStatus;
 use crate::directory::record::{NodeRecord, SignedNodeRecord};
 use crate::error::{ServeError, StartError};
@@ -45,10 +44,6 @@ use crate::transport::endpoint::{Endpoint, RelayConfig};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::on_drop::OnDrop;
-use crate::wire::Message;
-
-/// The time for the last packets of closed connections to be sent.
-const LAST_PACKETS: Duration = Duration::from_millis(100);
 
 /// The environment variable that holds the cookie.
 const COOKIE_VARIABLE: &str = "MACULA_COOKIE";
@@ -263,17 +258,6 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     }
 }
 
-impl Mesh {
-    /// Stops the node at once, without draining and without a goodbye message. Handlers that run
-    /// here for other nodes are dropped at their next await. Connected peers still see that their
-    /// connections are closed, unless the network is disconnected first. To simulate a crash in a
-    /// test, call [`MemoryNetwork::unplug`](crate::MemoryNetwork::unplug) with its address, then
-    /// abort.
-    pub fn abort(&self) {
-        self.0.abort();
-    }
-}
-
 impl MeshInner {
     /// Runs a task until it completes or the node has stopped.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -292,51 +276,6 @@ impl MeshInner {
             Some(thread) => drop(self.tasks.spawn_on(task, thread.handle())),
             None => drop(self.tasks.spawn(task)),
         }
-    }
-
-    /// Stops all tasks without a message to the cluster.
-    pub(crate) fn abort(&self) {
-        self.published.leave();
-        *self.key_lock.lock() = None;
-        self.server.drain();
-        self.stop.cancel();
-        self.tasks.close();
-        self.endpoint.close();
-        if let Some(thread) = &self.io {
-            let endpoint = self.endpoint.clone();
-            thread.quit_after(async move {
-                let _ = tokio::time::timeout(LAST_PACKETS, endpoint.drained()).await;
-            });
-        }
-    }
-
-    /// Sends a goodbye message to the peers, and stops all tasks.
-    pub(crate) async fn leave(&self, max_wait: Duration) {
-        self.published.leave();
-        // If the membership has stopped, this node has already left.
-        self.membership.ask(MembershipInput::Leave).await;
-        let channels = self.all_channels();
-        for channel in &channels {
-            // The peers close the connections after their last calls have been answered.
-            let _ = channel.link.lane.push(&Message::Goodbye);
-        }
-        let closed = async {
-            for channel in &channels {
-                channel.link.closed.cancelled().await;
-            }
-        };
-        let _ = tokio::time::timeout(max_wait, closed).await;
-        self.stop.cancel();
-        self.tasks.close();
-        self.endpoint.close();
-        // The peers have received the goodbye message. This waits for connections that were still
-        // being established.
-        let _ = tokio::time::timeout(LAST_PACKETS, self.endpoint.drained()).await;
-        let _ = tokio::time::timeout(max_wait, self.tasks.wait()).await;
-        if let Some(thread) = &self.io {
-            thread.end(max_wait).await;
-        }
-        *self.key_lock.lock() = None;
     }
 }
 

@@ -45,7 +45,7 @@ impl MeshInner {
     /// The goodbye may arrive before the last replies of the node, so this waits for them. If the
     /// node is alive after all, it may just have sent a request, whose caller must receive an
     /// error. A silent connection is closed at once.
-    pub(super) fn close_after_replies(&self, channel: Arc<Channel>) {
+    pub(in crate::mesh) fn close_after_replies(&self, channel: Arc<Channel>) {
         if channel.is_silent() {
             return channel.link.close();
         }
