@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::directory::facts::{LoadReportBatchEntry, decode_batch, encode_batch};
-use crate::directory::record::{MethodRecord, NodeRecord, ServiceRecord, SignedNodeRecord};
+use crate::directory::record::{MethodRecord, NodeRecord, ServiceRecord, SignedRecord};
 use crate::directory::replica::{
     DirectoryReplica, NodeRecordVersion, decode_digest, encode_digest,
 };
@@ -12,9 +12,7 @@ use crate::directory::{MAX_RECORD_BYTES, NodeStatus};
 use crate::identity::key::{parse_generation, parse_seed};
 use crate::identity::{Cookie, NodeId, SecretKey};
 use crate::join::{Seed, local};
-use crate::membership::{
-    Member, MemberStateClaim, MembershipInput, Packet, RecordVersionHint, feed,
-};
+use crate::membership::{Member, MemberClaim, MembershipInput, Packet, RecordVersionHint, feed};
 use crate::rpc::{Answer, Headers};
 use crate::transport::relay::frame::RelayFrame;
 use crate::transport::relay::node_addr::NodeIdPrefix;
@@ -81,7 +79,7 @@ fn relay(bytes: &[u8]) {
 }
 
 fn relay_frames() -> Vec<Vec<u8>> {
-    let (link, node) = ([7; 8], NodeIdPrefix::of(&NodeId::from_bytes([2; 32])));
+    let (link, node) = ([7; 8], NodeIdPrefix::new(&NodeId::from_bytes([2; 32])));
     let frames = [
         RelayFrame::ToRelay { link, to: node, packet: b"packet" },
         RelayFrame::Probe { link, from: node },
@@ -218,8 +216,7 @@ fn introductions() -> Vec<Vec<u8>> {
 
 /// Accepts any signature, so that the fuzzer reaches the decoder behind the signature check.
 fn record(bytes: &[u8]) {
-    if let Ok(sealed) = SignedNodeRecord::open(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true)
-    {
+    if let Ok(sealed) = SignedRecord::open(Bytes::copy_from_slice(bytes), REALM, |_, _, _| true) {
         assert!(sealed.bytes().len() <= MAX_RECORD_BYTES);
         assert_eq!(sealed.bytes(), bytes, "it is passed on as it came");
     }
@@ -247,7 +244,7 @@ fn records() -> Vec<Vec<u8>> {
         topology: Some([7; 8]),
     };
     let seal = |record| {
-        let sealed = SignedNodeRecord::seal(record, REALM, |bytes| key().sign(bytes));
+        let sealed = SignedRecord::seal(record, REALM, |bytes| key().sign(bytes));
         sealed.map(|sealed| sealed.bytes().to_vec()).unwrap_or_default()
     };
     // The most entries that fit into few bytes.
@@ -300,9 +297,9 @@ fn packet(bytes: &[u8]) {
 
 fn packets() -> Vec<Vec<u8>> {
     let claims = [
-        MemberStateClaim::alive(life(3)),
-        MemberStateClaim::new(life(2), 4, foca::State::Suspect),
-        MemberStateClaim::new(life(1), 0, foca::State::Down),
+        MemberClaim::alive(life(3)),
+        MemberClaim::new(life(2), 4, foca::State::Suspect),
+        MemberClaim::new(life(1), 0, foca::State::Down),
     ];
     let hint = RecordVersionHint { node: life(3).id, incarnation: 1 << 40, version: 2 }.encode();
     let head = |message| {
@@ -338,7 +335,7 @@ fn members(bytes: &[u8]) {
 }
 
 fn tables() -> Vec<Vec<u8>> {
-    let table: Vec<_> = (1..6).map(|n| MemberStateClaim::alive(life(n))).collect();
+    let table: Vec<_> = (1..6).map(|n| MemberClaim::alive(life(n))).collect();
     vec![postcard::to_allocvec(&table).unwrap_or_default()]
 }
 

@@ -123,12 +123,12 @@ impl Drop for IoThread {
 /// Spawns the tasks of calls: those that do I/O and those that run handlers, which may belong to
 /// different runtimes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct CallTaskSpawner {
+pub(crate) struct CallSpawner {
     io: Option<Handle>,
     handlers: Option<Handle>,
 }
 
-impl CallTaskSpawner {
+impl CallSpawner {
     /// With an I/O thread, handlers run on the runtime that started the node. Without one, each
     /// task runs on the runtime that spawns it.
     pub(crate) fn new(thread: Option<&IoThread>) -> Self {

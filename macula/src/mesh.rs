@@ -43,13 +43,13 @@ use tokio_util::task::TaskTracker;
 
 pub use self::builder::MeshBuilder;
 pub use self::calls::MethodCalls;
-use self::connections::pool::PeerConnectionPool;
-use self::reach::ReachabilityState;
+use self::connections::pool::ConnectionPool;
+use self::reach::Reachability;
 pub use self::reach::{PeerPath, Reach, RelayLimits};
 use self::refresh::RefreshRounds;
 pub use self::services::HeldServices;
-use self::shared_key::DuplicateNodeKeyDetector;
-use self::state::LockedClusterState;
+use self::shared_key::SharedKeyDetector;
+use self::state::ClusterState;
 use crate::directory::{NodeRecord, RecordError, View};
 use crate::identity::{NodeId, Realm, SecretKey};
 use crate::incidents::IncidentLog;
@@ -60,11 +60,11 @@ use crate::limits::Limits;
 use crate::membership::{Member, MembershipHandle};
 use crate::news::{MemberEvent, Refusal};
 use crate::rpc::channel::Channel;
-use crate::rpc::server::SharedServerState;
+use crate::rpc::server::RpcServer;
 use crate::sync::{Mutex, MutexGuard};
 use crate::traffic::{ControlTrafficCounters, Traffic};
 use crate::transport::endpoint::Endpoint;
-use crate::util::log_throttle::{LogEventKind, LogSubject, LogThrottle};
+use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
 
 /// A handle to a node of the mesh. It is cheap to clone, and all clones refer to the same node.
 ///
@@ -91,19 +91,19 @@ pub(crate) struct MeshInner {
     is_addr_guess: AtomicBool,
     /// Locked while the advertised address is being determined.
     settling_addr: tokio::sync::Mutex<()>,
-    pub(crate) reach: ReachabilityState,
-    shared_key: Mutex<DuplicateNodeKeyDetector>,
+    pub(crate) reach: Reachability,
+    shared_key: Mutex<SharedKeyDetector>,
     pub(crate) admissions: Arc<Semaphore>,
     pub(crate) membership: MembershipHandle,
     /// Runs the calls of other nodes.
-    pub(crate) server: Arc<SharedServerState>,
+    pub(crate) server: Arc<RpcServer>,
     /// Locked from reading the table of services until the changed one is in its place.
     changing_services: Mutex<()>,
     /// While this is not zero, changes of the services are not published to other nodes.
     service_holds: AtomicUsize,
     me: Mutex<Member>,
-    pub(crate) pool: Mutex<PeerConnectionPool>,
-    state: Mutex<LockedClusterState>,
+    pub(crate) pool: Mutex<ConnectionPool>,
+    state: Mutex<ClusterState>,
     pub(crate) view: ArcSwap<View>,
     /// Locked while a view is built and published, so that the latest view is published last.
     pub(crate) publishing: Mutex<()>,
@@ -272,11 +272,11 @@ impl MeshInner {
         *self.me.lock()
     }
 
-    pub(crate) fn state(&self) -> MutexGuard<'_, LockedClusterState> {
+    pub(crate) fn state(&self) -> MutexGuard<'_, ClusterState> {
         self.state.lock()
     }
 
-    pub(crate) fn pool(&self) -> MutexGuard<'_, PeerConnectionPool> {
+    pub(crate) fn pool(&self) -> MutexGuard<'_, ConnectionPool> {
         self.pool.lock()
     }
 
@@ -295,7 +295,7 @@ impl MeshInner {
     }
 
     /// Returns the number of suppressed log lines if a line about `who` may be written now.
-    pub(crate) fn may_log(&self, kind: LogEventKind, who: LogSubject) -> Option<u64> {
+    pub(crate) fn may_log(&self, kind: LogTopic, who: LogSubject) -> Option<u64> {
         self.log.may_log(kind, who, Instant::now())
     }
 }

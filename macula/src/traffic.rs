@@ -34,12 +34,12 @@ pub struct Traffic {
 
 /// Counts the messages of one kind.
 #[derive(Debug, Default)]
-pub(crate) struct SentTrafficCounter {
+pub(crate) struct TrafficCounter {
     messages: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl SentTrafficCounter {
+impl TrafficCounter {
     pub(crate) fn add(&self, bytes: usize) {
         self.messages.fetch_add(1, Relaxed);
         self.bytes.fetch_add(bytes as u64, Relaxed);
@@ -53,9 +53,9 @@ impl SentTrafficCounter {
 /// Counts the messages of all kinds.
 #[derive(Debug, Default)]
 pub(crate) struct ControlTrafficCounters {
-    pub(crate) membership: SentTrafficCounter,
-    pub(crate) directory: SentTrafficCounter,
-    pub(crate) facts: SentTrafficCounter,
+    pub(crate) membership: TrafficCounter,
+    pub(crate) directory: TrafficCounter,
+    pub(crate) facts: TrafficCounter,
     pub(crate) dials: AtomicU64,
     pub(crate) unused: AtomicU64,
 }

@@ -182,12 +182,12 @@ impl ServiceRecord {
 
 /// A record together with the signed bytes. Cheap to clone, and within every limit.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct SignedNodeRecord {
+pub(crate) struct SignedRecord {
     record: Arc<NodeRecord>,
     bytes: Bytes,
 }
 
-impl SignedNodeRecord {
+impl SignedRecord {
     /// Encodes `record` and signs it for the realm with that tag. `sign` must use the secret key of
     /// `record.node`.
     ///
@@ -239,7 +239,7 @@ impl SignedNodeRecord {
         &self.record
     }
 
-    /// Returns the bytes that [`SignedNodeRecord::open`] accepts, at most [`MAX_RECORD_BYTES`].
+    /// Returns the bytes that [`SignedRecord::open`] accepts, at most [`MAX_RECORD_BYTES`].
     pub(crate) fn bytes(&self) -> &Bytes {
         &self.bytes
     }

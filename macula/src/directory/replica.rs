@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::list::{ListCodecError, decode_list, encode_list};
-use super::record::{NodeRecord, NodeStatus, SignedNodeRecord};
+use super::record::{NodeRecord, NodeStatus, SignedRecord};
 use crate::identity::NodeId;
 
 /// The most records in a replica. There may be as many tombstones in addition.
@@ -43,7 +43,7 @@ pub(crate) struct DirectoryReplica {
 
 #[derive(Debug)]
 struct ReplicaEntry {
-    sealed: SignedNodeRecord,
+    sealed: SignedRecord,
     absent_since: Option<Instant>,
     /// The node has been a member since its record arrived.
     was_member: bool,
@@ -82,8 +82,8 @@ pub(crate) struct ReplicaDiff {
 
 impl DirectoryReplica {
     /// Stores `sealed` if it is newer than the known record of its node. The signature is not
-    /// checked again, because a [`SignedNodeRecord`] is always authentic.
-    pub(crate) fn insert(&mut self, sealed: SignedNodeRecord, now: Instant) -> RecordInsertResult {
+    /// checked again, because a [`SignedRecord`] is always authentic.
+    pub(crate) fn insert(&mut self, sealed: SignedRecord, now: Instant) -> RecordInsertResult {
         let node = sealed.record().node;
         let full = self.rows.len() >= MAX_RECORDS;
         match self.rows.entry(node) {
@@ -116,7 +116,7 @@ impl DirectoryReplica {
     }
 
     /// Returns the latest known record of `node`.
-    pub(crate) fn get(&self, node: &NodeId) -> Option<&SignedNodeRecord> {
+    pub(crate) fn get(&self, node: &NodeId) -> Option<&SignedRecord> {
         self.rows.get(node).map(|row| &row.sealed)
     }
 
@@ -129,7 +129,7 @@ impl DirectoryReplica {
 
     /// Removes and returns the record of a node that left. Refuses copies of it, and older records,
     /// for [`TOMBSTONE_TIME`].
-    pub(crate) fn remove(&mut self, node: &NodeId, now: Instant) -> Option<SignedNodeRecord> {
+    pub(crate) fn remove(&mut self, node: &NodeId, now: Instant) -> Option<SignedRecord> {
         let row = self.rows.remove(node)?;
         self.summary.set(None);
         self.tombstones.purge(now);
@@ -177,7 +177,7 @@ impl DirectoryReplica {
     }
 
     /// Returns all records, in the order of their nodes.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &SignedNodeRecord> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &SignedRecord> {
         self.rows.values().map(|row| &row.sealed)
     }
 
@@ -188,7 +188,7 @@ impl DirectoryReplica {
 
     /// Returns the versions of all records, sorted by node.
     pub(crate) fn digest(&self) -> Vec<NodeRecordVersion> {
-        self.iter().map(NodeRecordVersion::of).collect()
+        self.iter().map(NodeRecordVersion::from_record).collect()
     }
 
     /// Returns a hash of the digest. Replicas with equal summaries have equal digests, with an
@@ -198,7 +198,7 @@ impl DirectoryReplica {
             return summary;
         }
         let mut hash = blake3::Hasher::new_derive_key("macula directory digest v1");
-        for entry in self.iter().map(NodeRecordVersion::of) {
+        for entry in self.iter().map(NodeRecordVersion::from_record) {
             hash.update(entry.node.as_bytes());
             hash.update(&entry.incarnation.to_le_bytes());
             hash.update(&entry.version.to_le_bytes());
@@ -245,7 +245,7 @@ impl DirectoryReplica {
 }
 
 impl NodeRecordVersion {
-    fn of(sealed: &SignedNodeRecord) -> Self {
+    fn from_record(sealed: &SignedRecord) -> Self {
         let (incarnation, version) = sealed.record().stamp();
         Self { node: sealed.record().node, incarnation, version }
     }
@@ -341,7 +341,7 @@ mod tests {
 
     /// Returns the record of node `n` with that stamp. As with a correct node, equal stamps mean
     /// equal records.
-    fn sealed(n: u32, incarnation: u64, version: u64) -> SignedNodeRecord {
+    fn sealed(n: u32, incarnation: u64, version: u64) -> SignedRecord {
         let record = NodeRecord {
             node: id(n),
             incarnation,
@@ -353,7 +353,7 @@ mod tests {
             services: Vec::new(),
             topology: None,
         };
-        SignedNodeRecord::seal(record, [0; 8], |_| [0; 64]).unwrap()
+        SignedRecord::seal(record, [0; 8], |_| [0; 64]).unwrap()
     }
 
     #[test]
@@ -370,11 +370,11 @@ mod tests {
         }
     }
 
-    fn all(replica: &DirectoryReplica) -> Vec<SignedNodeRecord> {
+    fn all(replica: &DirectoryReplica) -> Vec<SignedRecord> {
         replica.iter().cloned().collect()
     }
 
-    fn filled(records: &[SignedNodeRecord], now: Instant) -> DirectoryReplica {
+    fn filled(records: &[SignedRecord], now: Instant) -> DirectoryReplica {
         let mut replica = DirectoryReplica::default();
         for record in records {
             replica.insert(record.clone(), now);
@@ -409,7 +409,7 @@ mod tests {
         assert_eq!(replica.insert(sealed(1, 2, 5), late), RecordInsertResult::Stale);
         assert_eq!(replica.insert(sealed(1, 1, 9), late), RecordInsertResult::Stale);
         assert_eq!(replica.len(), 0);
-        let ask = |stamp| replica.compare(&[NodeRecordVersion::of(&stamp)]).wanted;
+        let ask = |stamp| replica.compare(&[NodeRecordVersion::from_record(&stamp)]).wanted;
         assert_eq!(ask(sealed(1, 2, 5)), []);
         assert_eq!(ask(sealed(1, 2, 6)), [id(1)]);
         assert_eq!(replica.insert(sealed(1, 2, 5), now + TOMBSTONE_TIME), RecordInsertResult::New);
@@ -432,7 +432,10 @@ mod tests {
         let mut replica = filled(&[sealed(1, 2, 5)], now);
         replica.remove(&id(1), now);
         replica.readmit(&id(1));
-        assert_eq!(replica.compare(&[NodeRecordVersion::of(&sealed(1, 2, 5))]).wanted, [id(1)]);
+        assert_eq!(
+            replica.compare(&[NodeRecordVersion::from_record(&sealed(1, 2, 5))]).wanted,
+            [id(1)]
+        );
         assert_eq!(replica.insert(sealed(1, 2, 5), now), RecordInsertResult::New);
     }
 
@@ -465,7 +468,10 @@ mod tests {
         }
         assert_eq!(replica.insert(sealed(most, 1, 1), now), RecordInsertResult::Full);
         assert_eq!(replica.insert(sealed(0, 1, 2), now), RecordInsertResult::Updated);
-        assert_eq!(replica.compare(&[NodeRecordVersion::of(&sealed(most, 1, 1))]).wanted, []);
+        assert_eq!(
+            replica.compare(&[NodeRecordVersion::from_record(&sealed(most, 1, 1))]).wanted,
+            []
+        );
 
         assert!(replica.remove(&id(0), now).is_some());
         assert_eq!(replica.insert(sealed(most, 1, 1), now), RecordInsertResult::New);
@@ -520,14 +526,14 @@ mod tests {
         assert_eq!(comparison.newer_here, [id(3)]);
     }
 
-    fn records() -> impl Strategy<Value = Vec<SignedNodeRecord>> {
+    fn records() -> impl Strategy<Value = Vec<SignedRecord>> {
         prop::collection::vec((0..12_u32, 0..3_u64, 0..4_u64), 0..40)
             .prop_map(|all| all.into_iter().map(|(n, i, v)| sealed(n, i, v)).collect())
     }
 
     /// Returns the same records twice: in their original order, and shuffled with some of them
     /// repeated.
-    fn two_orders() -> impl Strategy<Value = (Vec<SignedNodeRecord>, Vec<SignedNodeRecord>)> {
+    fn two_orders() -> impl Strategy<Value = (Vec<SignedRecord>, Vec<SignedRecord>)> {
         records().prop_flat_map(|list| {
             let repeated = subsequence(list.clone(), 0..=list.len());
             let shuffled = repeated

@@ -19,17 +19,17 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::fro
 const RECHECK: Duration = Duration::from_secs(30);
 
 /// The addresses of one seed or local node, with the node that last answered at each.
-pub(crate) type LastResponderByAddr = SortedMap<SocketAddr, Option<NodeId>>;
+pub(crate) type KnownAddrs = SortedMap<SocketAddr, Option<NodeId>>;
 
 /// The state of the attempts for a seed or a local node.
 #[derive(Debug)]
-pub(crate) struct JoinTargetRetryState {
+pub(crate) struct JoinRetries {
     name: String,
     /// The only node that counts, if its id is known.
     expected: Option<NodeId>,
     /// The addresses may change.
     is_name: bool,
-    known_addrs: LastResponderByAddr,
+    known_addrs: KnownAddrs,
     failures: u32,
     /// The time of the next attempt if no member is known there.
     retry: Instant,
@@ -58,7 +58,7 @@ pub(crate) struct JoinAttemptResult {
 
 /// The live nodes among the known seeds and local nodes.
 #[derive(Debug)]
-pub(crate) struct MembersAtJoinTargets {
+pub(crate) struct KnownMembers {
     pub(crate) me: NodeId,
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) addrs: SortedSet<SocketAddr>,
@@ -66,13 +66,13 @@ pub(crate) struct MembersAtJoinTargets {
 
 /// Whether members are known at none, some or all of the addresses.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum AddrMemberCoverage {
+enum MemberCoverage {
     None,
     Some,
     All,
 }
 
-impl MembersAtJoinTargets {
+impl KnownMembers {
     /// Returns whether a member is at this address: its record contains the address, or it answered
     /// there. This node itself counts as a member.
     pub(crate) fn is_at(&self, addr: SocketAddr, answered: Option<NodeId>) -> bool {
@@ -84,13 +84,13 @@ impl MembersAtJoinTargets {
     }
 }
 
-impl JoinTargetRetryState {
+impl JoinRetries {
     pub(crate) fn seed(name: String, is_name: bool, now: Instant) -> Self {
         Self {
             name,
             expected: None,
             is_name,
-            known_addrs: LastResponderByAddr::new(),
+            known_addrs: KnownAddrs::new(),
             failures: 0,
             retry: now,
             recheck: now,
@@ -109,14 +109,14 @@ impl JoinTargetRetryState {
         &self.name
     }
 
-    pub(crate) fn known_addrs(&self) -> &LastResponderByAddr {
+    pub(crate) fn known_addrs(&self) -> &KnownAddrs {
         &self.known_addrs
     }
 
     /// Sets the address.
     pub(crate) fn set_addr(&mut self, addr: SocketAddr) {
         if !self.known_addrs.contains_key(&addr) {
-            self.known_addrs = LastResponderByAddr::from([(addr, self.expected)]);
+            self.known_addrs = KnownAddrs::from([(addr, self.expected)]);
         }
     }
 
@@ -133,14 +133,14 @@ impl JoinTargetRetryState {
 
     /// Returns the [outcome](Self::outcome), or that an attempt is in progress while no member is
     /// known there.
-    pub(crate) fn progress(&self, live_nodes: &MembersAtJoinTargets) -> Option<&str> {
-        let is_tried = self.in_progress && self.coverage(live_nodes) == AddrMemberCoverage::None;
+    pub(crate) fn progress(&self, live_nodes: &KnownMembers) -> Option<&str> {
+        let is_tried = self.in_progress && self.coverage(live_nodes) == MemberCoverage::None;
         self.outcome().or(is_tried.then_some("no answer yet"))
     }
 
     /// Returns the reason of the last failure, while no member is known there. One that has dialled this node since is.
-    pub(crate) fn silence(&self, live_nodes: &MembersAtJoinTargets) -> Option<&str> {
-        self.outcome().filter(|_| self.coverage(live_nodes) == AddrMemberCoverage::None)
+    pub(crate) fn silence(&self, live_nodes: &KnownMembers) -> Option<&str> {
+        self.outcome().filter(|_| self.coverage(live_nodes) == MemberCoverage::None)
     }
 
     /// Returns whether this node itself is at all of the addresses.
@@ -149,11 +149,11 @@ impl JoinTargetRetryState {
     }
 
     /// Returns the time since which an attempt is due, if one is due.
-    pub(crate) fn due(&self, live_nodes: &MembersAtJoinTargets, now: Instant) -> Option<Instant> {
+    pub(crate) fn due(&self, live_nodes: &KnownMembers, now: Instant) -> Option<Instant> {
         let at = match self.coverage(live_nodes) {
-            AddrMemberCoverage::None => self.retry,
-            AddrMemberCoverage::All if !self.is_name => return None,
-            AddrMemberCoverage::Some | AddrMemberCoverage::All => self.recheck,
+            MemberCoverage::None => self.retry,
+            MemberCoverage::All if !self.is_name => return None,
+            MemberCoverage::Some | MemberCoverage::All => self.recheck,
         };
         (!self.in_progress && at <= now).then_some(at)
     }
@@ -168,7 +168,7 @@ impl JoinTargetRetryState {
     pub(crate) fn finish(
         &mut self,
         result: JoinAttemptResult,
-        live_nodes: &MembersAtJoinTargets,
+        live_nodes: &KnownMembers,
         now: Instant,
         jitter: f64,
     ) -> bool {
@@ -189,7 +189,7 @@ impl JoinTargetRetryState {
             self.known_addrs.insert(addr, Some(node));
         }
         self.recheck = now + RECHECK.mul_f64(factor);
-        if others || self.coverage(live_nodes) != AddrMemberCoverage::None {
+        if others || self.coverage(live_nodes) != MemberCoverage::None {
             self.failures = 0;
             self.outcome = None;
             self.is_logged = false;
@@ -206,23 +206,19 @@ impl JoinTargetRetryState {
     }
 
     /// If this node itself is at all of the addresses, there is no other node to find.
-    fn coverage(&self, live_nodes: &MembersAtJoinTargets) -> AddrMemberCoverage {
+    fn coverage(&self, live_nodes: &KnownMembers) -> MemberCoverage {
         if let Some(node) = &self.expected {
-            return if live_nodes.knows(node) {
-                AddrMemberCoverage::All
-            } else {
-                AddrMemberCoverage::None
-            };
+            return if live_nodes.knows(node) { MemberCoverage::All } else { MemberCoverage::None };
         }
         if self.is_only(live_nodes.me) {
-            return AddrMemberCoverage::All;
+            return MemberCoverage::All;
         }
         let others = || self.known_addrs.iter().filter(|(_, node)| **node != Some(live_nodes.me));
         let met = others().filter(|(addr, node)| live_nodes.is_at(**addr, **node)).count();
         match met {
-            0 => AddrMemberCoverage::None,
-            met if met == others().count() => AddrMemberCoverage::All,
-            _ => AddrMemberCoverage::Some,
+            0 => MemberCoverage::None,
+            met if met == others().count() => MemberCoverage::All,
+            _ => MemberCoverage::Some,
         }
     }
 }
@@ -243,8 +239,8 @@ mod tests {
         SocketAddr::from(([10, 0, 0, n], 9443))
     }
 
-    fn live_nodes(nodes: &[u8], addrs: &[u8]) -> MembersAtJoinTargets {
-        MembersAtJoinTargets {
+    fn live_nodes(nodes: &[u8], addrs: &[u8]) -> KnownMembers {
+        KnownMembers {
             me: ME,
             nodes: nodes.iter().map(|n| id(*n)).collect(),
             addrs: addrs.iter().map(|n| addr(*n)).collect(),
@@ -261,18 +257,14 @@ mod tests {
     }
 
     /// Returns the time from `now` until the next attempt is due, in whole seconds up to a minute.
-    fn wait(
-        attempts: &JoinTargetRetryState,
-        live_nodes: &MembersAtJoinTargets,
-        now: Instant,
-    ) -> Option<u32> {
+    fn wait(attempts: &JoinRetries, live_nodes: &KnownMembers, now: Instant) -> Option<u32> {
         (0..=60).find(|n| attempts.due(live_nodes, now + SECOND * *n).is_some())
     }
 
     #[tokio::test(start_paused = true)]
     async fn unreachable_seed_is_dialled_forever_with_growing_pauses() {
         let now = Instant::now();
-        let mut seed = JoinTargetRetryState::seed("a:1".into(), true, now);
+        let mut seed = JoinRetries::seed("a:1".into(), true, now);
         let nobody = live_nodes(&[], &[]);
         assert_eq!(wait(&seed, &nobody, now), Some(0));
         seed.begin();
@@ -305,7 +297,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn seed_is_not_dialled_while_a_member_is_known_at_its_address() {
         let now = Instant::now();
-        let mut seed = JoinTargetRetryState::seed("10.0.0.1:9443".into(), false, now);
+        let mut seed = JoinRetries::seed("10.0.0.1:9443".into(), false, now);
         seed.set_addr(addr(1));
         assert_eq!(wait(&seed, &live_nodes(&[], &[]), now), Some(0));
         assert_eq!(wait(&seed, &live_nodes(&[7], &[1]), now), None);
@@ -323,7 +315,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn seed_name_with_a_known_member_is_looked_up_again_after_15_to_30_seconds() {
         let now = Instant::now();
-        let mut seed = JoinTargetRetryState::seed("site".into(), true, now);
+        let mut seed = JoinRetries::seed("site".into(), true, now);
         assert!(!seed.finish(result(&[1, 2], &[(1, 1)], &[2]), &live_nodes(&[], &[]), now, 1.0));
         let half = live_nodes(&[1], &[]);
         assert_eq!(wait(&seed, &half, now), Some(30));
@@ -338,7 +330,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn node_among_the_addresses_of_its_seed_still_retries_the_other_addresses() {
         let now = Instant::now();
-        let mut seed = JoinTargetRetryState::seed("site".into(), true, now);
+        let mut seed = JoinRetries::seed("site".into(), true, now);
         let nobody = live_nodes(&[], &[]);
         seed.finish(result(&[9], &[(9, 0)], &[]), &nobody, now, 1.0);
         assert!(seed.is_only(ME));
@@ -352,7 +344,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn previous_addresses_are_kept_while_the_lookup_fails() {
         let now = Instant::now();
-        let mut seed = JoinTargetRetryState::seed("site".into(), true, now);
+        let mut seed = JoinRetries::seed("site".into(), true, now);
         seed.finish(result(&[1], &[(1, 1)], &[]), &live_nodes(&[], &[]), now, 1.0);
         let lost = JoinAttemptResult {
             reason: Some("DNS is down".into()),
@@ -371,7 +363,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn local_node_is_dialled_until_the_node_with_its_id_is_a_member() {
         let now = Instant::now();
-        let mut local_node = JoinTargetRetryState::local_node("b".into(), id(2), now);
+        let mut local_node = JoinRetries::local_node("b".into(), id(2), now);
         local_node.set_addr(addr(1));
         // A dead node may still be listed.
         assert_eq!(wait(&local_node, &live_nodes(&[1], &[1]), now), Some(0));

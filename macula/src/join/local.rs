@@ -34,7 +34,7 @@ const ATTEMPTS: usize = 16;
 
 /// The directory with the address files of one realm.
 #[derive(Debug)]
-pub(crate) struct RealmAddressFileDir {
+pub(crate) struct RealmDir {
     path: PathBuf,
     published: Mutex<SortedSet<NodeId>>,
     /// The node and the address in each file, by its name. No file changes, and no name is used twice.
@@ -44,7 +44,7 @@ pub(crate) struct RealmAddressFileDir {
 /// The address file of a node. It is removed when this value is dropped, and so is the program file
 /// beside it.
 #[derive(Debug)]
-pub(crate) struct AddressFileGuard {
+pub(crate) struct AddressFile {
     path: PathBuf,
     /// Holds the lock.
     _file: File,
@@ -72,9 +72,9 @@ pub enum LocalError {
     },
 }
 
-impl RealmAddressFileDir {
+impl RealmDir {
     /// Opens the directory `<base>/<realm>`, and creates it if necessary.
-    pub(crate) fn open(base: &RuntimeBaseDir, realm: &str) -> Result<Self, LocalError> {
+    pub(crate) fn open(base: &RuntimeDir, realm: &str) -> Result<Self, LocalError> {
         check_name(realm)?;
         let uid = user_id()?;
         create_private_dir(&base.path)?;
@@ -88,7 +88,7 @@ impl RealmAddressFileDir {
     }
 
     /// Opens the directory if it exists.
-    pub(crate) fn existing(base: &RuntimeBaseDir, realm: &str) -> Result<Option<Self>, LocalError> {
+    pub(crate) fn existing(base: &RuntimeDir, realm: &str) -> Result<Option<Self>, LocalError> {
         check_name(realm)?;
         let path = base.path.join(realm);
         if fs::symlink_metadata(&path).is_err() {
@@ -104,11 +104,7 @@ impl RealmAddressFileDir {
 
     /// Publishes that `id` can be dialled at `addr`, until the returned value is dropped or the
     /// process ends.
-    pub(crate) fn publish(
-        &self,
-        id: NodeId,
-        addr: SocketAddr,
-    ) -> Result<AddressFileGuard, LocalError> {
+    pub(crate) fn publish(&self, id: NodeId, addr: SocketAddr) -> Result<AddressFile, LocalError> {
         self.published.lock().insert(id);
         for _ in 0..ATTEMPTS {
             if let Some(published) = self.try_publish(id, addr)? {
@@ -154,11 +150,7 @@ impl RealmAddressFileDir {
     }
 
     /// Returns `None` if another node removed the file before it was locked.
-    fn try_publish(
-        &self,
-        id: NodeId,
-        addr: SocketAddr,
-    ) -> Result<Option<AddressFileGuard>, FileError> {
+    fn try_publish(&self, id: NodeId, addr: SocketAddr) -> Result<Option<AddressFile>, FileError> {
         let unique = self.path.join(format!("{id}.{:016x}", rand::random::<u64>()));
         let [temporary, path] = ["tmp", "addr"].map(|kind| unique.with_added_extension(kind));
 
@@ -182,7 +174,7 @@ impl RealmAddressFileDir {
                 if self.path.ends_with(DEFAULT_REALM) {
                     programs::write_beside(&path);
                 }
-                return Ok(Some(AddressFileGuard { path, _file: file }));
+                return Ok(Some(AddressFile { path, _file: file }));
             }
             Ok(false) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -196,14 +188,14 @@ impl RealmAddressFileDir {
     }
 }
 
-impl AddressFileGuard {
+impl AddressFile {
     /// Returns whether the file is still at the path where other nodes search for it.
     pub(crate) fn is_there(&self) -> bool {
         fs::symlink_metadata(&self.path).is_ok()
     }
 }
 
-impl Drop for AddressFileGuard {
+impl Drop for AddressFile {
     fn drop(&mut self) {
         // The lock is still held here. If the file cannot be removed, the next reader removes it.
         let _ = fs::remove_file(&self.path);
@@ -215,14 +207,14 @@ impl Drop for AddressFileGuard {
 
 /// The parent directory of the realm directories.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct RuntimeBaseDir {
+pub(crate) struct RuntimeDir {
     path: PathBuf,
     /// Whether this crate chose the directory, rather than an operator, who is responsible for its
     /// permissions.
     is_automatic: bool,
 }
 
-impl RuntimeBaseDir {
+impl RuntimeDir {
     /// Returns the directory `given`, else `MACULA_RUNTIME_DIR`, else both `macula` in
     /// `XDG_RUNTIME_DIR` and `macula-<user id>` in the directory for temporary files. System
     /// services and jobs have no `XDG_RUNTIME_DIR`, and that of a login session ends with the
@@ -259,12 +251,12 @@ impl RuntimeBaseDir {
 /// }
 /// ```
 pub fn local_realms(runtime_dir: Option<PathBuf>) -> Vec<String> {
-    let bases = RuntimeBaseDir::all(runtime_dir).unwrap_or_default();
+    let bases = RuntimeDir::all(runtime_dir).unwrap_or_default();
     let names = bases.iter().flat_map(|base| {
         let entries = fs::read_dir(&base.path).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|realm| {
-            let directory = RealmAddressFileDir::existing(base, realm).ok().flatten();
+            let directory = RealmDir::existing(base, realm).ok().flatten();
             let peers = directory.and_then(|directory| directory.peers().ok());
             peers.is_some_and(|peers| !peers.is_empty())
         })
@@ -338,15 +330,15 @@ mod tests {
         SocketAddr::from(([127, 0, 0, 1], port))
     }
 
-    fn given(base: &Path) -> RuntimeBaseDir {
-        RuntimeBaseDir::all(Some(base.to_owned())).unwrap().remove(0)
+    fn given(base: &Path) -> RuntimeDir {
+        RuntimeDir::all(Some(base.to_owned())).unwrap().remove(0)
     }
 
-    fn open(base: &Path) -> RealmAddressFileDir {
-        RealmAddressFileDir::open(&given(base), "r").unwrap()
+    fn open(base: &Path) -> RealmDir {
+        RealmDir::open(&given(base), "r").unwrap()
     }
 
-    fn files(directory: &RealmAddressFileDir) -> usize {
+    fn files(directory: &RealmDir) -> usize {
         fs::read_dir(&directory.path).unwrap().count()
     }
 
@@ -359,7 +351,7 @@ mod tests {
         let _published_b = b.publish(id(2), "[fe80::1%4294967295]:65535".parse().unwrap()).unwrap();
         assert_eq!(b.peers().unwrap(), [(id(1), addr(1))]);
         assert_eq!(a.peers().unwrap()[0].0, id(2));
-        let elsewhere = RealmAddressFileDir::open(&given(&base), "other").unwrap();
+        let elsewhere = RealmDir::open(&given(&base), "other").unwrap();
         assert_eq!(elsewhere.peers().unwrap(), []);
         assert_eq!(local_realms(Some(base.clone())), ["r"]);
 
@@ -413,7 +405,7 @@ mod tests {
     fn address_publication_succeeds_during_concurrent_directory_reads() {
         let temp = tempfile::tempdir().unwrap();
         let base = temp.path();
-        let kept: Vec<AddressFileGuard> = std::thread::scope(|scope| {
+        let kept: Vec<AddressFile> = std::thread::scope(|scope| {
             let publishers: Vec<_> = (0..4)
                 .map(|n| {
                     scope.spawn(move || {
@@ -439,7 +431,7 @@ mod tests {
     #[test]
     fn realm_directory_that_is_shared_linked_or_foreign_is_refused() {
         let temp = tempfile::tempdir().unwrap();
-        let open = || RealmAddressFileDir::open(&given(temp.path()), "r");
+        let open = || RealmDir::open(&given(temp.path()), "r");
         let path = open().unwrap().path;
         let mode = fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700);
@@ -465,7 +457,7 @@ mod tests {
             another,
             Err(LocalError::Unsafe { reason: "belongs to another user", .. })
         ));
-        let outside = RealmAddressFileDir::open(&given(temp.path()), "../r");
+        let outside = RealmDir::open(&given(temp.path()), "../r");
         assert!(matches!(outside, Err(LocalError::Realm(_))));
     }
 
@@ -474,7 +466,7 @@ mod tests {
         let base = |given: Option<&str>, vars: &[(&str, &str)]| {
             let value = |name: &str| vars.iter().find(|(n, _)| *n == name);
             let var = |name: &str| value(name).map(|(_, value)| OsString::from(value));
-            let bases = RuntimeBaseDir::find(given.map(PathBuf::from), var, Path::new("/tmp"), 7);
+            let bases = RuntimeDir::find(given.map(PathBuf::from), var, Path::new("/tmp"), 7);
             let shown = bases
                 .iter()
                 .map(|base| (base.path.to_str().unwrap().to_owned(), base.is_automatic));

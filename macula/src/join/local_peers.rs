@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
-use super::local::{AddressFileGuard, LocalError, RealmAddressFileDir, RuntimeBaseDir};
+use super::local::{AddressFile, LocalError, RealmDir, RuntimeDir};
 use super::programs::own_program;
 use crate::identity::realm::DEFAULT_REALM;
 use crate::identity::{FileError, NodeId};
@@ -24,7 +24,7 @@ const ATTEMPTS: usize = 8;
 /// The files of a node in the runtime directories, which are removed when it stops.
 #[derive(Debug, Default)]
 pub(crate) struct OwnAddressFiles {
-    published: Mutex<SortedMap<RuntimeBaseDir, AddressFileGuard>>,
+    published: Mutex<SortedMap<RuntimeDir, AddressFile>>,
     /// The node has stopped. It is set before the files are removed.
     has_left: AtomicBool,
 }
@@ -37,11 +37,11 @@ impl OwnAddressFiles {
     }
 
     /// Returns whether the file in this directory is in place.
-    fn is_in(&self, base: &RuntimeBaseDir) -> bool {
-        self.published.lock().get(base).is_some_and(AddressFileGuard::is_there)
+    fn is_in(&self, base: &RuntimeDir) -> bool {
+        self.published.lock().get(base).is_some_and(AddressFile::is_there)
     }
 
-    fn take(&self, base: RuntimeBaseDir, published: AddressFileGuard) {
+    fn take(&self, base: RuntimeDir, published: AddressFile) {
         let mut files = self.published.lock();
         if !self.has_left.load(SeqCst) {
             files.insert(base, published);
@@ -51,21 +51,21 @@ impl OwnAddressFiles {
 
 /// Finds the other nodes of this machine.
 #[derive(Debug)]
-pub(crate) struct LocalPeerDiscovery {
+pub(crate) struct LocalDiscovery {
     /// The configured directory, if there is one.
     given: Option<PathBuf>,
     realm: String,
     /// None if this node is hidden.
     itself: Option<(NodeId, SocketAddr)>,
     place: Arc<OwnAddressFiles>,
-    directories: SortedMap<RuntimeBaseDir, RealmAddressFileDir>,
+    directories: SortedMap<RuntimeDir, RealmDir>,
     /// The reason why no directory can be used, after it was logged.
     fault: Option<String>,
     /// The realm is the default one, and no node of another program has been found in it yet.
     checks_programs: bool,
 }
 
-impl LocalPeerDiscovery {
+impl LocalDiscovery {
     pub(crate) fn new(
         given: Option<PathBuf>,
         realm: &str,
@@ -88,7 +88,7 @@ impl LocalPeerDiscovery {
             return Vec::new();
         }
         let (mut peers, mut fault, mut is_seen) = (SortedMap::new(), None, false);
-        let bases = RuntimeBaseDir::all(self.given.clone());
+        let bases = RuntimeDir::all(self.given.clone());
         for base in bases.unwrap_or_else(|error| {
             fault = Some(error);
             Vec::new()
@@ -140,11 +140,11 @@ impl LocalPeerDiscovery {
     /// Returns the other nodes in this directory, and publishes the address of this node there.
     fn peers(
         &mut self,
-        base: &RuntimeBaseDir,
+        base: &RuntimeDir,
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Result<Vec<(NodeId, SocketAddr)>, LocalError> {
         let Some(itself) = self.itself else {
-            let directory = RealmAddressFileDir::existing(base, &self.realm)?;
+            let directory = RealmDir::existing(base, &self.realm)?;
             return directory.map_or(Ok(Vec::new()), |directory| directory.peers());
         };
         if !self.place.is_in(base) {
@@ -158,12 +158,12 @@ impl LocalPeerDiscovery {
 
     fn enter(
         &self,
-        base: &RuntimeBaseDir,
+        base: &RuntimeDir,
         (id, addr): (NodeId, SocketAddr),
-    ) -> Result<(RealmAddressFileDir, AddressFileGuard), LocalError> {
+    ) -> Result<(RealmDir, AddressFile), LocalError> {
         let mut attempts = 1;
         loop {
-            let entered = RealmAddressFileDir::open(base, &self.realm)
+            let entered = RealmDir::open(base, &self.realm)
                 .and_then(|directory| directory.publish(id, addr).map(|file| (directory, file)));
             match entered {
                 // The last node that left has removed the directory.
@@ -185,14 +185,14 @@ mod tests {
 
     use super::*;
 
-    fn live(peers: &mut LocalPeerDiscovery) -> Vec<(NodeId, SocketAddr)> {
+    fn live(peers: &mut LocalDiscovery) -> Vec<(NodeId, SocketAddr)> {
         peers.live_peers(|_, _| false)
     }
 
-    fn neighbours(base: &std::path::Path, n: u8) -> (LocalPeerDiscovery, Arc<OwnAddressFiles>) {
+    fn neighbours(base: &std::path::Path, n: u8) -> (LocalDiscovery, Arc<OwnAddressFiles>) {
         let (place, id) = (Arc::new(OwnAddressFiles::default()), NodeId::from_bytes([n; 32]));
         let itself = Some((id, SocketAddr::from(([127, 0, 0, 1], n.into()))));
-        (LocalPeerDiscovery::new(Some(base.to_owned()), "r", itself, Arc::clone(&place)), place)
+        (LocalDiscovery::new(Some(base.to_owned()), "r", itself, Arc::clone(&place)), place)
     }
 
     #[test]
@@ -217,12 +217,8 @@ mod tests {
     fn hidden_node_finds_others_and_leaves_no_file() {
         let temp = tempfile::tempdir().unwrap();
         let base = temp.path().join("run");
-        let mut hidden = LocalPeerDiscovery::new(
-            Some(base.clone()),
-            "r",
-            None,
-            Arc::<OwnAddressFiles>::default(),
-        );
+        let mut hidden =
+            LocalDiscovery::new(Some(base.clone()), "r", None, Arc::<OwnAddressFiles>::default());
         assert_eq!((live(&mut hidden), hidden.fault(), base.exists()), (Vec::new(), None, false));
         let (mut a, _a) = neighbours(&base, 1);
         live(&mut a);
@@ -238,7 +234,7 @@ mod tests {
             let peers = |n| {
                 let (place, id) = (Arc::default(), NodeId::from_bytes([n; 32]));
                 let itself = Some((id, SocketAddr::from(([127, 0, 0, 1], n.into()))));
-                LocalPeerDiscovery::new(Some(temp.path().to_owned()), realm, itself, place)
+                LocalDiscovery::new(Some(temp.path().to_owned()), realm, itself, place)
             };
             let (mut a, mut b) = (peers(1), peers(2));
             assert_eq!((live(&mut a).len(), live(&mut b).len(), live(&mut a).len()), (0, 1, 1));

@@ -28,28 +28,28 @@ const MAX_HOSTS: usize = 1024;
 
 /// The lookups in progress, and the results that are kept.
 #[derive(Debug)]
-pub(crate) struct SharedHostLookups<T: Clone> {
-    hosts: Arc<HostLookupTable<T>>,
+pub(crate) struct HostLookups<T: Clone> {
+    hosts: Arc<LookupTable<T>>,
     permits: Arc<Semaphore>,
 }
 
-type HostLookupTable<T> = Mutex<BTreeMap<String, HostLookupEntry<T>>>;
-type HostLookupResult<T> = Result<T, Arc<io::Error>>;
+type LookupTable<T> = Mutex<BTreeMap<String, HostLookup<T>>>;
+type LookupResult<T> = Result<T, Arc<io::Error>>;
 
 #[derive(Debug)]
-struct HostLookupEntry<T: Clone> {
-    stage: HostLookupStage,
-    answer: Shared<BoxFuture<'static, HostLookupResult<T>>>,
+struct HostLookup<T: Clone> {
+    stage: LookupStage,
+    answer: Shared<BoxFuture<'static, LookupResult<T>>>,
 }
 
 #[derive(Debug)]
-enum HostLookupStage {
+enum LookupStage {
     Waiting,
     Running,
     Ended(Instant),
 }
 
-impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
+impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
     /// Runs `lookup` for the host, or returns the kept result if there is one. The lookup runs to
     /// its end, also if the caller is dropped. 64 lookups run at once, and further ones wait.
     pub(crate) async fn run(
@@ -65,17 +65,14 @@ impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
 
     /// Returns whether the lookup of the host has not begun because of the limit.
     pub(crate) fn waits(&self, host: &str) -> bool {
-        self.hosts
-            .lock()
-            .get(host)
-            .is_some_and(|known| matches!(known.stage, HostLookupStage::Waiting))
+        self.hosts.lock().get(host).is_some_and(|known| matches!(known.stage, LookupStage::Waiting))
     }
 
     fn begin(
         &self,
         host: &str,
         lookup: impl Future<Output = io::Result<T>> + Send + 'static,
-    ) -> Shared<BoxFuture<'static, HostLookupResult<T>>> {
+    ) -> Shared<BoxFuture<'static, LookupResult<T>>> {
         self.forget_old();
         let mut hosts = self.hosts.lock();
         if let Some(known) = hosts.get(host) {
@@ -89,10 +86,10 @@ impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
         let answer = receiver.boxed().shared();
         hosts.insert(
             host.to_owned(),
-            HostLookupEntry { stage: HostLookupStage::Waiting, answer: answer.clone() },
+            HostLookup { stage: LookupStage::Waiting, answer: answer.clone() },
         );
         drop(hosts);
-        let running = LookupCompletionGuard {
+        let running = RunningLookup {
             hosts: Arc::clone(&self.hosts),
             host: host.to_owned(),
             answer: None,
@@ -120,7 +117,7 @@ impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
     }
 
     /// Removes a result that a caller has received.
-    fn forget(&self, host: &str, heard: &Shared<BoxFuture<'static, HostLookupResult<T>>>) {
+    fn forget(&self, host: &str, heard: &Shared<BoxFuture<'static, LookupResult<T>>>) {
         let mut hosts = self.hosts.lock();
         let is_same = hosts.get(host).is_some_and(|known| known.answer.ptr_eq(heard));
         let removed = if is_same { hosts.remove(host) } else { None };
@@ -129,44 +126,44 @@ impl<T: Clone + Send + Sync + 'static> SharedHostLookups<T> {
     }
 }
 
-impl<T: Clone> Default for SharedHostLookups<T> {
+impl<T: Clone> Default for HostLookups<T> {
     fn default() -> Self {
         let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_ATTEMPTS));
         Self { hosts: Arc::default(), permits }
     }
 }
 
-impl<T: Clone> HostLookupEntry<T> {
+impl<T: Clone> HostLookup<T> {
     fn is_old(&self) -> bool {
-        matches!(self.stage, HostLookupStage::Ended(at) if at.elapsed() > RESULT_LIFETIME)
+        matches!(self.stage, LookupStage::Ended(at) if at.elapsed() > RESULT_LIFETIME)
     }
 }
 
 /// A lookup in progress. If it ends without a result, for example by a panic, it is removed so that
 /// no further caller waits for it.
-struct LookupCompletionGuard<T: Clone> {
-    hosts: Arc<HostLookupTable<T>>,
+struct RunningLookup<T: Clone> {
+    hosts: Arc<LookupTable<T>>,
     host: String,
-    answer: Option<HostLookupResult<T>>,
-    sender: Option<oneshot::Sender<HostLookupResult<T>>>,
+    answer: Option<LookupResult<T>>,
+    sender: Option<oneshot::Sender<LookupResult<T>>>,
 }
 
-impl<T: Clone> LookupCompletionGuard<T> {
+impl<T: Clone> RunningLookup<T> {
     fn mark_running(&self) {
         if let Some(known) = self.hosts.lock().get_mut(&self.host) {
-            known.stage = HostLookupStage::Running;
+            known.stage = LookupStage::Running;
         }
     }
 }
 
-impl<T: Clone> Drop for LookupCompletionGuard<T> {
+impl<T: Clone> Drop for RunningLookup<T> {
     fn drop(&mut self) {
         let mut hosts = self.hosts.lock();
         let mut removed = None;
         // An error may not occur again at the next attempt.
         let is_kept = matches!(self.answer, Some(Ok(_))) && hosts.len() <= MAX_HOSTS;
         match hosts.get_mut(&self.host) {
-            Some(known) if is_kept => known.stage = HostLookupStage::Ended(Instant::now()),
+            Some(known) if is_kept => known.stage = LookupStage::Ended(Instant::now()),
             _ => removed = hosts.remove(&self.host),
         }
         drop(hosts);
@@ -192,7 +189,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hanging_lookup_is_shared_by_all_callers() {
-        let (lookups, begun) = (SharedHostLookups::default(), Arc::new(AtomicU32::new(0)));
+        let (lookups, begun) = (HostLookups::default(), Arc::new(AtomicU32::new(0)));
         let (answer, answered) = oneshot::channel();
         let counted = begun.clone();
         let hangs = lookups.run("site", async move {
@@ -222,7 +219,7 @@ mod tests {
     /// a limited time.
     #[tokio::test(start_paused = true)]
     async fn unreceived_lookup_result_is_kept_for_the_next_caller_for_a_minute() {
-        let lookups = SharedHostLookups::default();
+        let lookups = HostLookups::default();
         let late = |host: String, answer| {
             let slow = async move {
                 sleep(SECOND).await;
@@ -251,7 +248,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lookup_waits_while_the_maximum_number_of_lookups_is_running() {
-        let (lookups, gate) = (SharedHostLookups::default(), Arc::new(Semaphore::new(0)));
+        let (lookups, gate) = (HostLookups::default(), Arc::new(Semaphore::new(0)));
         for n in 0..MAX_CONCURRENT_ATTEMPTS {
             let gate = gate.clone();
             drop(lookups.begin(&n.to_string(), async move {
@@ -269,7 +266,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lookup_error_reaches_all_callers_and_is_not_kept() {
-        let lookups = SharedHostLookups::default();
+        let lookups = HostLookups::default();
         let fails = |kind: io::ErrorKind| async move {
             sleep(SECOND).await;
             Err::<u8, _>(io::Error::new(kind, "no such host"))
@@ -293,7 +290,7 @@ mod tests {
         let (sender, receiver) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
             let _entered = handle.enter();
-            let lookups = SharedHostLookups::default();
+            let lookups = HostLookups::default();
             let looked = lookups.run("site", async { Ok(1) }).now_or_never();
             let open = lookups.hosts.lock().len();
             let _ = sender.send((looked.map(|looked| looked.is_err()), open));
@@ -304,7 +301,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lookups_run_concurrently_up_to_the_limit() {
-        let (lookups, began) = (SharedHostLookups::default(), Instant::now());
+        let (lookups, began) = (HostLookups::default(), Instant::now());
         let (now, most) = (AtomicU32::new(0), AtomicU32::new(0));
         let counts = Arc::new((now, most));
         let lookup = |host: usize| {

@@ -16,7 +16,7 @@ use rand::rngs::StdRng;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Seed;
-use super::lookups::SharedHostLookups;
+use super::lookups::HostLookups;
 use super::seed::{DEFAULT_PORT, SeedLocation, named};
 use super::srv::{SrvRecord, in_order};
 use crate::limits::MAX_SEED_ADDRS;
@@ -67,9 +67,9 @@ pub(crate) enum SeedLookupError {
 
 /// The resolver of the system. It looks up SRV records only with the feature `dns`.
 #[derive(Debug, Default)]
-pub(crate) struct SystemNameResolver(SharedHostLookups<Vec<SocketAddr>>);
+pub(crate) struct SystemResolver(HostLookups<Vec<SocketAddr>>);
 
-impl NameResolver for SystemNameResolver {
+impl NameResolver for SystemResolver {
     fn addresses<'a>(&'a self, host: &'a str, port: u16) -> ResolveFuture<'a, Vec<SocketAddr>> {
         let asked = host.to_owned();
         // Seeds on several ports of a host share one lookup.
@@ -98,14 +98,14 @@ impl NameResolver for SystemNameResolver {
 
 /// The addresses of a seed.
 #[derive(Debug)]
-pub(crate) struct ResolvedSeedAddrs {
+pub(crate) struct ResolvedSeed {
     /// The addresses without duplicates, in the order in which they are dialled: 64 at most.
     pub(crate) addrs: Vec<SocketAddr>,
     /// Whether all lookups succeeded. If not, some hosts are missing.
     pub(crate) is_complete: bool,
 }
 
-impl ResolvedSeedAddrs {
+impl ResolvedSeed {
     fn all(addrs: Vec<SocketAddr>) -> Self {
         Self { addrs, is_complete: true }
     }
@@ -116,12 +116,12 @@ pub(crate) async fn look_up(
     seed: &Seed,
     resolver: &dyn NameResolver,
     rng: StdRng,
-) -> Result<ResolvedSeedAddrs, SeedLookupError> {
+) -> Result<ResolvedSeed, SeedLookupError> {
     let found = async {
         match &seed.place {
-            SeedLocation::Address(addr) => Ok(ResolvedSeedAddrs::all(vec![*addr])),
+            SeedLocation::Address(addr) => Ok(ResolvedSeed::all(vec![*addr])),
             SeedLocation::Host { host, port } => {
-                addresses(resolver, host, *port).await.map(ResolvedSeedAddrs::all)
+                addresses(resolver, host, *port).await.map(ResolvedSeed::all)
             }
             SeedLocation::Service { service, host } => hosts(resolver, service, host, rng).await,
         }
@@ -131,7 +131,7 @@ pub(crate) async fn look_up(
         SeedLocation::Host { host, .. } | SeedLocation::Service { host, .. } => Some(host.as_str()),
     };
     let found = timeout(LOOKUP_TIMEOUT, found).await;
-    let ResolvedSeedAddrs { addrs, is_complete } =
+    let ResolvedSeed { addrs, is_complete } =
         found.map_err(|_| timeout_error(resolver, host))??;
     let mut seen = SortedSet::new();
     let addrs = addrs.into_iter().filter(|addr| addr.port() > 0 && seen.insert(*addr));
@@ -139,7 +139,7 @@ pub(crate) async fn look_up(
     if addrs.is_empty() {
         Err(SeedLookupError::NoAddress)
     } else {
-        Ok(ResolvedSeedAddrs { addrs, is_complete })
+        Ok(ResolvedSeed { addrs, is_complete })
     }
 }
 
@@ -167,7 +167,7 @@ async fn hosts(
     service: &str,
     host: &str,
     mut rng: StdRng,
-) -> Result<ResolvedSeedAddrs, SeedLookupError> {
+) -> Result<ResolvedSeed, SeedLookupError> {
     let name = format!("_{service}._udp.{host}");
     let asked = timeout(SRV_TIMEOUT, resolver.services(&name)).await;
     let asked = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
@@ -177,7 +177,7 @@ async fn hosts(
         Vec::new()
     });
     if records.is_empty() {
-        return addresses(resolver, host, DEFAULT_PORT).await.map(ResolvedSeedAddrs::all);
+        return addresses(resolver, host, DEFAULT_PORT).await.map(ResolvedSeed::all);
     }
     records.retain(|record| record.port > 0 && named(&record.target).is_some());
     if records.is_empty() {
@@ -207,7 +207,7 @@ async fn hosts(
     }
     let is_complete = found.len() == targets.len();
     let addrs: Vec<_> = found.into_values().flatten().collect();
-    if addrs.is_empty() { Err(fault) } else { Ok(ResolvedSeedAddrs { addrs, is_complete }) }
+    if addrs.is_empty() { Err(fault) } else { Ok(ResolvedSeed { addrs, is_complete }) }
 }
 
 #[cfg(test)]
@@ -218,13 +218,13 @@ mod tests {
     use rand::SeedableRng;
     use tokio::sync::Semaphore;
 
-    use super::super::table::TestTableResolver;
+    use super::super::table::FakeResolver;
     use super::*;
     use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 
     #[tokio::test]
     async fn simultaneous_lookups_of_a_host_each_return_their_own_port() {
-        let system = SystemNameResolver::default();
+        let system = SystemResolver::default();
         let (one, other) =
             tokio::join!(system.addresses("127.0.0.1", 7), system.addresses("127.0.0.1", 8));
         let here = |port| vec![SocketAddr::from(([127, 0, 0, 1], port))];
@@ -234,14 +234,13 @@ mod tests {
     async fn found(table: &dyn NameResolver, seed: &str) -> Result<Vec<String>, String> {
         let seed = Seed::parse(seed, "").unwrap();
         let found = look_up(&seed, table, StdRng::seed_from_u64(1)).await;
-        let shown =
-            |found: ResolvedSeedAddrs| found.addrs.iter().map(ToString::to_string).collect();
+        let shown = |found: ResolvedSeed| found.addrs.iter().map(ToString::to_string).collect();
         found.map(shown).map_err(|error| error.to_string())
     }
 
     /// Knows one host. The lookups of all other hosts wait for the semaphore.
     #[derive(Debug)]
-    struct Queue(SharedHostLookups<Vec<SocketAddr>>, Arc<Semaphore>);
+    struct Queue(HostLookups<Vec<SocketAddr>>, Arc<Semaphore>);
 
     impl NameResolver for Queue {
         fn addresses<'a>(&'a self, host: &'a str, port: u16) -> ResolveFuture<'a, Vec<SocketAddr>> {
@@ -273,7 +272,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn host_behind_hanging_lookups_is_reported_as_waiting_and_resolved_later() {
-        let queue = Queue(SharedHostLookups::default(), Arc::new(Semaphore::new(0)));
+        let queue = Queue(HostLookups::default(), Arc::new(Semaphore::new(0)));
         let silent: Vec<_> = (0..MAX_CONCURRENT_ATTEMPTS).map(|n| format!("silent{n}:1")).collect();
         let all = join_all(silent.iter().map(|seed| found(&queue, seed))).await;
         assert!(all.into_iter().all(|found| found.unwrap_err() == "DNS did not answer in time"));
@@ -294,7 +293,7 @@ mod tests {
     /// CL-1: the records of `_name._udp.host`, else the addresses of the host.
     #[tokio::test(start_paused = true)]
     async fn name_at_host_uses_srv_records_or_else_the_host() {
-        let table = TestTableResolver::default()
+        let table = FakeResolver::default()
             .srv("_users._udp.site", 20, 1, 7001, "c.site")
             .srv("_users._udp.site", 10, 1, 7000, "b.site")
             .host("b.site", &["10.0.0.2", "2001:db8::2"])
@@ -309,7 +308,7 @@ mod tests {
     /// stands for its addresses.
     #[tokio::test(start_paused = true)]
     async fn host_alone_uses_srv_records_or_else_its_addresses() {
-        let table = TestTableResolver::default()
+        let table = FakeResolver::default()
             .srv("_macula._udp.site", 1, 1, 7000, "b.site.")
             .host("b.site.", &["10.0.0.2"])
             .host("site", &["10.0.0.1"])
@@ -323,9 +322,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn host_addresses_are_used_when_the_srv_lookup_fails_or_hangs() {
-        for table in
-            [TestTableResolver::default().srv_fails(), TestTableResolver::default().srv_never()]
-        {
+        for table in [FakeResolver::default().srv_fails(), FakeResolver::default().srv_never()] {
             let table = table.host("site", &["10.0.0.1"]);
             assert_eq!(found(&table, "site").await.unwrap(), ["10.0.0.1:9443"]);
         }
@@ -334,13 +331,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn invalid_srv_records_are_skipped_and_a_seed_without_addresses_is_an_error() {
         // RFC 2782: the root as the only target means that there is no such service.
-        let table = TestTableResolver::default()
+        let table = FakeResolver::default()
             .srv("_macula._udp.site", 0, 0, 0, ".")
             .host("site", &["1.1.1.1"]);
         let error = found(&table, "site").await.unwrap_err();
         assert_eq!(error, "DNS says that there is no such service at that host");
 
-        let table = TestTableResolver::default()
+        let table = FakeResolver::default()
             .srv("_macula._udp.site", 0, 0, 7, "gone.site")
             .srv("_macula._udp.site", 0, 0, 7, "10.0.0.7")
             .srv("_macula._udp.site", 0, 0, 7, "a b")
@@ -350,16 +347,16 @@ mod tests {
             .host("b.site", &["10.0.0.2"]);
         assert_eq!(found(&table, "site").await.unwrap(), ["10.0.0.2:7"], "once");
 
-        let table = TestTableResolver::default().srv("_macula._udp.site", 0, 0, 7, "gone.site");
+        let table = FakeResolver::default().srv("_macula._udp.site", 0, 0, 7, "gone.site");
         let error = found(&table, "site").await.unwrap_err();
         assert_eq!(error, "its name was not found: `gone.site` is not in the table");
-        let table = TestTableResolver::default().host("empty", &[]);
+        let table = FakeResolver::default().host("empty", &[]);
         assert_eq!(found(&table, "empty:1").await.unwrap_err(), "its name has no address");
     }
 
     #[tokio::test(start_paused = true)]
     async fn seed_lookup_is_limited_to_64_hosts_and_skips_hosts_that_do_not_answer() {
-        let mut table = TestTableResolver::default();
+        let mut table = FakeResolver::default();
         for n in 0..200_u8 {
             let (target, addr) = (format!("h{n}.site"), format!("10.0.0.{n}"));
             table = table.srv("_macula._udp.site", 0, 0, 7, &target).host(&target, &[&addr]);
@@ -367,7 +364,7 @@ mod tests {
         assert_eq!(found(&table, "site").await.unwrap().len(), 64);
         assert_eq!(table.most_at_once(), 8);
         // A host whose lookup does not end does not hide the others.
-        let table = TestTableResolver::default()
+        let table = FakeResolver::default()
             .srv("_macula._udp.site", 0, 0, 7, "silent.site")
             .srv("_macula._udp.site", 1, 0, 7, "b.site")
             .host("b.site", &["10.0.0.2"])
@@ -377,7 +374,7 @@ mod tests {
         let rng = StdRng::seed_from_u64(1);
         let all = look_up(&Seed::parse("site", "").unwrap(), &table, rng).await.unwrap();
         assert!(!all.is_complete);
-        let table = TestTableResolver::default().never();
+        let table = FakeResolver::default().never();
         assert_eq!(found(&table, "site:1").await.unwrap_err(), "DNS did not answer in time");
     }
 }

@@ -11,7 +11,7 @@ use super::srv::SrvRecord;
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]
-pub(crate) struct TestTableResolver {
+pub(crate) struct FakeResolver {
     hosts: Mutex<BTreeMap<String, Vec<IpAddr>>>,
     services: BTreeMap<String, Vec<SrvRecord>>,
     /// The name of each lookup.
@@ -25,7 +25,7 @@ pub(crate) struct TestTableResolver {
     most: AtomicUsize,
 }
 
-impl TestTableResolver {
+impl FakeResolver {
     pub(crate) fn host(self, host: &str, addrs: &[&str]) -> Self {
         self.set(host, addrs);
         self
@@ -86,7 +86,7 @@ impl TestTableResolver {
     }
 }
 
-impl NameResolver for TestTableResolver {
+impl NameResolver for FakeResolver {
     fn addresses<'a>(&'a self, host: &'a str, port: u16) -> ResolveFuture<'a, Vec<SocketAddr>> {
         self.note().push(host.into());
         if self.never || self.silent.as_deref() == Some(host) {

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::table::TestTableResolver;
+use super::table::FakeResolver;
 use crate::identity::{Cookie, NodeId};
-use crate::membership::{Member, MembershipInput, MembershipOutput, MembershipStateMachine};
+use crate::membership::{Member, MembershipInput, MembershipMachine, MembershipOutput};
 use crate::{Limits, MemoryNetwork, Mesh, MeshBuilder};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -25,11 +25,11 @@ fn addr(host: u8) -> SocketAddr {
 
 struct Site {
     network: MemoryNetwork,
-    names: Arc<TestTableResolver>,
+    names: Arc<FakeResolver>,
 }
 
 impl Site {
-    fn new(names: TestTableResolver) -> Self {
+    fn new(names: FakeResolver) -> Self {
         Self { network: MemoryNetwork::new(1), names: Arc::new(names) }
     }
 
@@ -92,7 +92,7 @@ fn tried(mesh: &Mesh) -> Vec<(String, String)> {
 #[tokio::test(start_paused = true)]
 async fn a_name_at_a_host_connects_to_each_host_of_its_service() {
     let site = Site::new(
-        TestTableResolver::default()
+        FakeResolver::default()
             .srv("_users._udp.site", 2, 0, 9443, "b.site")
             .srv("_users._udp.site", 1, 0, 9443, "a.site")
             .srv("_users._udp.site", 0, 0, 9443, "down.site")
@@ -114,7 +114,7 @@ async fn a_name_at_a_host_connects_to_each_host_of_its_service() {
 #[tokio::test(start_paused = true)]
 async fn host_alone_is_dialled_by_srv_records_or_else_by_address() {
     let site = Site::new(
-        TestTableResolver::default()
+        FakeResolver::default()
             .srv("_macula._udp.site", 1, 1, 9443, "a.site")
             .host("a.site", &["10.0.0.1"])
             .host("plain", &["10.0.0.1"]),
@@ -127,7 +127,7 @@ async fn host_alone_is_dialled_by_srv_records_or_else_by_address() {
 #[tokio::test(start_paused = true)]
 async fn silent_address_does_not_delay_the_others() {
     let down = ["10.0.0.97", "10.0.0.98", "2001:db8::99", "10.0.0.1"];
-    let site = Site::new(TestTableResolver::default().host("site", &down));
+    let site = Site::new(FakeResolver::default().host("site", &down));
     let a = site.start(1, &[]).await;
     let began = Instant::now();
     let b = site.start(2, &["site:9443"]).await;
@@ -145,7 +145,7 @@ async fn silent_address_does_not_delay_the_others() {
 
 #[tokio::test(start_paused = true)]
 async fn name_is_looked_up_at_each_attempt() {
-    let site = Site::new(TestTableResolver::default());
+    let site = Site::new(FakeResolver::default());
     let a = site.start(1, &[]).await;
     let b = site.node(2).seed("site:9443").join_timeout(SECOND).start().await.unwrap();
     assert!(!b.has_joined());
@@ -172,7 +172,7 @@ async fn name_is_looked_up_at_each_attempt() {
 #[tokio::test(start_paused = true)]
 async fn members_are_not_dialled_again_and_unreachable_seeds_are_no_error() {
     let site =
-        Site::new(TestTableResolver::default().host("site", &["10.0.0.1", "10.0.0.2", "10.0.0.3"]));
+        Site::new(FakeResolver::default().host("site", &["10.0.0.1", "10.0.0.2", "10.0.0.3"]));
     let a = site.start(1, &[]).await;
     assert!(a.has_joined());
     let b = site.start(2, &["10.0.0.1:9443"]).await;
@@ -206,7 +206,7 @@ async fn members_are_not_dialled_again_and_unreachable_seeds_are_no_error() {
 #[tokio::test(start_paused = true)]
 async fn partitions_without_shared_members_merge_through_a_name() {
     let all = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
-    let site = Site::new(TestTableResolver::default().host("site", &all));
+    let site = Site::new(FakeResolver::default().host("site", &all));
     site.cut(&[1, 2], &[3, 4]);
     let [a, b] = [site.start(1, &["site"]).await, site.start(2, &["site"]).await];
     let [c, d] = [site.start(3, &["site"]).await, site.start(4, &["site"]).await];
@@ -227,7 +227,7 @@ async fn partitions_without_shared_members_merge_through_a_name() {
 /// The node at the next address may not know the cluster.
 #[tokio::test(start_paused = true)]
 async fn join_attempt_continues_to_the_next_address_when_a_known_member_answers() {
-    let site = Site::new(TestTableResolver::default());
+    let site = Site::new(FakeResolver::default());
     let a = site.node(1).advertise(addr(9)).start().await.unwrap();
     let c = site.start(3, &[]).await;
     let b = site.start(2, &["10.0.0.1:9443", "site"]).await;
@@ -244,7 +244,7 @@ async fn seed_file_changes_apply_while_the_node_runs() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("seeds");
     fs::write(&path, "").unwrap();
-    let site = Site::new(TestTableResolver::default());
+    let site = Site::new(FakeResolver::default());
     let a = site.start(1, &[]).await;
     let b = site.node(2).seed_file(&path).start().await.unwrap();
     assert!(b.has_joined(), "there is nobody to be met");
@@ -269,7 +269,7 @@ async fn seed_file_changes_apply_while_the_node_runs() {
 /// A node counts as met even if it joins and leaves between two checks of the members.
 #[tokio::test(start_paused = true)]
 async fn member_that_joins_and_leaves_between_two_checks_counts_as_met() {
-    let alone = Site::new(TestTableResolver::default()).start(1, &[]).await;
+    let alone = Site::new(FakeResolver::default()).start(1, &[]).await;
     tokio::time::sleep(10 * SECOND).await;
     assert!(!alone.joining().borrow().met);
     let (mut events, mut joining) = (alone.watch_members(), alone.joining());
@@ -287,7 +287,7 @@ async fn member_that_joins_and_leaves_between_two_checks_counts_as_met() {
 #[tokio::test(start_paused = true)]
 async fn lost_member_is_contacted_for_about_a_day() {
     let member = |n: u8| Member { id: NodeId::from_bytes([n; 32]), addr: addr(n), generation: 1 };
-    let mut machine = MembershipStateMachine::new(member(1), 1, 100);
+    let mut machine = MembershipMachine::new(member(1), 1, 100);
     let (mut down, mut sought) = (None, None);
     let began = Instant::now();
     let mut now = began;
@@ -330,7 +330,7 @@ fn write(path: &Path, content: &str) {
 async fn missing_or_invalid_seed_file_prevents_the_start() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("seeds");
-    let site = Site::new(TestTableResolver::default());
+    let site = Site::new(FakeResolver::default());
     let start = || async { site.node(1).seed_file(&path).start().await.unwrap_err().to_string() };
     assert!(start().await.starts_with("cannot read the seed file"));
     fs::write(&path, "a\nb:0\n").unwrap();
@@ -341,7 +341,7 @@ async fn missing_or_invalid_seed_file_prevents_the_start() {
 #[tokio::test(start_paused = true)]
 async fn seeds_and_nodes_may_have_addresses_of_ipv6() {
     let at = |host: u16| SocketAddr::from(([0xfd00, 0, 0, 0, 0, 0, 0, host], 9443));
-    let site = Site::new(TestTableResolver::default().host("site", &["fd00::99", "fd00::2"]));
+    let site = Site::new(FakeResolver::default().host("site", &["fd00::99", "fd00::2"]));
     let a = site.at(at(1)).start().await.unwrap();
     let b = site.at(at(2)).seed("[fd00::1]:9443").start().await.unwrap();
     let c = site.at(at(3)).seed("site").start().await.unwrap();

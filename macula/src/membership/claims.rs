@@ -20,7 +20,7 @@ use crate::identity::NodeId;
 use crate::limits;
 
 /// A statement about one generation of a node.
-pub(crate) type MemberStateClaim = foca::Member<Member>;
+pub(crate) type MemberClaim = foca::Member<Member>;
 
 /// The highest incarnation that is accepted. A node refutes each suspicion by raising its
 /// incarnation by one, and never reaches this value within one generation. At the largest number a
@@ -50,7 +50,7 @@ pub(crate) struct Packet<'p> {
     pub(super) accused: Option<Member>,
     counted: bool,
     /// The claims of the sender about other nodes.
-    pub(super) claims: Vec<MemberStateClaim>,
+    pub(super) claims: Vec<MemberClaim>,
     tail: &'p [u8],
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Packet<'p> {
 #[derive(Debug)]
 pub(super) struct ClaimFilter {
     /// Claims that are being verified, at most one per node.
-    pending: BTreeMap<NodeId, MemberStateClaim>,
+    pending: BTreeMap<NodeId, MemberClaim>,
     /// Members that were unknown until another member mentioned them.
     unconfirmed: BTreeSet<NodeId>,
     /// The number of nodes that may be known at once, including dead ones.
@@ -75,10 +75,10 @@ impl ClaimFilter {
     /// state of the node in question, and `nodes` is the number of known nodes.
     pub(super) fn judge(
         &mut self,
-        claim: &MemberStateClaim,
+        claim: &MemberClaim,
         from: Option<NodeId>,
         me: &Member,
-        (known, nodes): (Option<&MemberStateClaim>, usize),
+        (known, nodes): (Option<&MemberClaim>, usize),
         now: Instant,
     ) -> ClaimVerdict {
         let claimed = claim.id();
@@ -125,7 +125,7 @@ impl ClaimFilter {
 
     /// Ends the verification of a claim about this generation of a node. Returns the claim if it
     /// was true.
-    pub(super) fn settle(&mut self, claimed: &Member, is_true: bool) -> Option<MemberStateClaim> {
+    pub(super) fn settle(&mut self, claimed: &Member, is_true: bool) -> Option<MemberClaim> {
         let pending = self.pending.get(&claimed.id)?;
         if pending.id().generation != claimed.generation {
             return None;
@@ -270,9 +270,9 @@ mod tests {
     /// Returns the decision of node 9 in generation 5 about a claim by node 1 about node `n`. Node
     /// 9 knows that node 2 is alive in generation 5.
     fn judged(n: u8, generation: u64, incarnation: u16, state: State) -> ClaimVerdict {
-        let known = MemberStateClaim::alive(life(2, 5));
+        let known = MemberClaim::alive(life(2, 5));
         let known = (n == 2).then_some(&known);
-        let claim = MemberStateClaim::new(life(n, generation), incarnation, state);
+        let claim = MemberClaim::new(life(n, generation), incarnation, state);
         let from = Some(life(1, 1).id);
         ClaimFilter::new(8).judge(&claim, from, &life(9, 5), (known, 1), origin())
     }
@@ -312,9 +312,9 @@ mod tests {
     #[test]
     fn only_one_claim_about_a_node_is_verified_at_a_time() {
         let mut filter = ClaimFilter::new(8);
-        let (me, known) = (life(9, 5), MemberStateClaim::alive(life(2, 5)));
+        let (me, known) = (life(9, 5), MemberClaim::alive(life(2, 5)));
         let judge = |filter: &mut ClaimFilter, generation| {
-            let claim = MemberStateClaim::down(life(2, generation));
+            let claim = MemberClaim::down(life(2, generation));
             filter.judge(&claim, None, &me, (Some(&known), 1), origin())
         };
         assert_eq!(judge(&mut filter, 5), ClaimVerdict::Verify);
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!(filter.settle(&life(2, 5), false), None);
         assert_eq!(judge(&mut filter, 6), ClaimVerdict::Verify);
         assert_eq!(filter.settle(&life(2, 5), true), None, "that is another life");
-        assert_eq!(filter.settle(&life(2, 6), true), Some(MemberStateClaim::down(life(2, 6))));
+        assert_eq!(filter.settle(&life(2, 6), true), Some(MemberClaim::down(life(2, 6))));
         assert_eq!(filter.settle(&life(2, 6), true), None);
     }
 
@@ -333,7 +333,7 @@ mod tests {
         assert!(filter.may_renew(now) && !filter.may_renew(now));
         assert!(filter.may_renew(now + RENEWAL_INTERVAL));
         for n in 20..30 {
-            let claim = MemberStateClaim::alive(life(n, 1));
+            let claim = MemberClaim::alive(life(n, 1));
             let mut judge = |nodes| filter.judge(&claim, None, &life(9, 5), (None, nodes), now);
             assert_eq!((judge(1), judge(2)), (ClaimVerdict::Accept, ClaimVerdict::Drop));
         }
@@ -346,8 +346,7 @@ mod tests {
         let state = prop::sample::select(vec![State::Alive, State::Suspect, State::Down]);
         let claim = (any::<u8>(), any::<u64>(), any::<u16>(), state);
         let claim = claim.prop_map(|(n, generation, incarnation, state)| {
-            postcard::to_stdvec(&MemberStateClaim::new(life(n, generation), incarnation, state))
-                .unwrap()
+            postcard::to_stdvec(&MemberClaim::new(life(n, generation), incarnation, state)).unwrap()
         });
         let claims = prop::collection::vec(claim, 0..10);
         let tail = prop::collection::vec(any::<u8>(), 0..60);

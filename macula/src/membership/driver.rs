@@ -2,7 +2,7 @@ use futures_util::FutureExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use super::machine::MembershipStateMachine;
+use super::machine::MembershipMachine;
 use super::{MembershipInput, MembershipOutput};
 use crate::identity::NodeId;
 
@@ -17,7 +17,7 @@ const BATCH: usize = 256;
 pub(crate) struct MembershipHandle(mpsc::Sender<MembershipInput>);
 
 impl MembershipHandle {
-    /// Returns a handle, and the inputs for [`MembershipStateMachine::run`].
+    /// Returns a handle, and the inputs for [`MembershipMachine::run`].
     pub(crate) fn new() -> (Self, mpsc::Receiver<MembershipInput>) {
         let (sender, inputs) = mpsc::channel(QUEUE);
         (Self(sender), inputs)
@@ -58,13 +58,13 @@ impl MembershipHandle {
 /// Passes this input to the machine of a node that knows one member, for the fuzzer.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn feed(known: super::Member, me: super::Member, input: MembershipInput) {
-    let (mut machine, now) = (MembershipStateMachine::new(me, 7, 64), Instant::now());
+    let (mut machine, now) = (MembershipMachine::new(me, 7, 64), Instant::now());
     machine.take(MembershipInput::Alive(known), now, &mut |_| {});
     machine.take(input, now, &mut |_| {});
     machine.flush(now, &mut |_| {});
 }
 
-impl MembershipStateMachine {
+impl MembershipMachine {
     /// Feeds the machine with inputs and timers. `is_preferred` is that of [`fire`](Self::fire).
     pub(crate) async fn run(
         mut self,

@@ -35,24 +35,24 @@ impl Invalidates for RecordVersionHint {
 }
 
 /// The hints that wait for the driver, each with the peer that forwarded it.
-pub(super) type RecordHintInbox = Arc<Mutex<Vec<(RecordVersionHint, Option<Member>)>>>;
+pub(super) type HintInbox = Arc<Mutex<Vec<(RecordVersionHint, Option<Member>)>>>;
 
 /// Forwards each hint once, and stores it for the driver.
 #[derive(Debug)]
-pub(super) struct RecordHintBroadcastHandler {
+pub(super) struct HintForwarder {
     newest: BTreeMap<NodeId, (u64, u64)>,
-    inbox: RecordHintInbox,
+    inbox: HintInbox,
     limit: usize,
 }
 
-impl RecordHintBroadcastHandler {
-    pub(super) fn new(limit: usize) -> (Self, RecordHintInbox) {
-        let inbox = RecordHintInbox::default();
+impl HintForwarder {
+    pub(super) fn new(limit: usize) -> (Self, HintInbox) {
+        let inbox = HintInbox::default();
         (Self { newest: BTreeMap::new(), inbox: inbox.clone(), limit }, inbox)
     }
 }
 
-impl BroadcastHandler<Member> for RecordHintBroadcastHandler {
+impl BroadcastHandler<Member> for HintForwarder {
     type Error = postcard::Error;
     type Key = RecordVersionHint;
 
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn hint_is_forwarded_once_per_version() {
-        let (mut hints, inbox) = RecordHintBroadcastHandler::new(2);
+        let (mut hints, inbox) = HintForwarder::new(2);
         let node = NodeId::from_bytes([1; 32]);
         let hint = |version| RecordVersionHint { node, incarnation: 5, version };
         assert_eq!(hints.receive_item(&hint(2).encode(), None).unwrap(), Some(hint(2)));

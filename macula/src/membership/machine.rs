@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use super::Member;
 use super::claims::ClaimFilter;
 use super::config::{SEEK_INTERVAL, config_for};
-use super::gossip::{RecordHintBroadcastHandler, RecordHintInbox};
+use super::gossip::{HintForwarder, HintInbox};
 use super::news::{MembershipInput, MembershipOutput};
 use crate::identity::NodeId;
-use crate::util::log_throttle::{LogEventKind, LogSubject, LogThrottle};
+use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
 
 mod belief;
 mod probe;
@@ -36,9 +36,9 @@ const LEFT: u16 = u16::MAX;
 const READ_TIME: Duration = Duration::from_secs(1);
 
 /// The membership state machine of one node.
-pub(crate) struct MembershipStateMachine {
-    foca: Foca<Member, PostcardCodec, StdRng, RecordHintBroadcastHandler>,
-    inbox: RecordHintInbox,
+pub(crate) struct MembershipMachine {
+    foca: Foca<Member, PostcardCodec, StdRng, HintForwarder>,
+    inbox: HintInbox,
     outputs: AccumulatingRuntime<Member>,
     timers: BTreeMap<(Instant, u64), Timer<Member>>,
     timer_number: u64,
@@ -65,9 +65,9 @@ pub(crate) struct MembershipStateMachine {
     pub(crate) accused: Vec<Member>,
 }
 
-impl MembershipStateMachine {
+impl MembershipMachine {
     pub(crate) fn new(me: Member, seed: u64, max_members: usize) -> Self {
-        let (hints, inbox) = RecordHintBroadcastHandler::new(max_members);
+        let (hints, inbox) = HintForwarder::new(max_members);
         let config = config_for(1);
         let rng = StdRng::seed_from_u64(seed);
         Self {
@@ -215,7 +215,7 @@ impl MembershipStateMachine {
             MembershipInput::Alive(member) => {
                 if !self.has_room_for(&member) {
                     let who = LogSubject::Node(member.id);
-                    if let Some(left_out) = self.log.may_log(LogEventKind::ClusterFull, who, now) {
+                    if let Some(left_out) = self.log.may_log(LogTopic::ClusterFull, who, now) {
                         let most = self.max_members;
                         tracing::warn!(left_out, "the cluster is at its limit of {most} nodes");
                     }

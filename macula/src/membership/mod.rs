@@ -15,12 +15,12 @@ mod news;
 
 pub(crate) use crate::identity::Member;
 #[cfg(feature = "fuzzing")]
-pub(crate) use claims::MemberStateClaim;
+pub(crate) use claims::MemberClaim;
 pub(crate) use claims::Packet;
 pub(crate) use config::{CLAIM_TIMEOUT, SUSPECT_TIMEOUT};
 pub(crate) use driver::MembershipHandle;
 #[cfg(feature = "fuzzing")]
 pub(crate) use driver::feed;
 pub(crate) use gossip::RecordVersionHint;
-pub(crate) use machine::{MembershipStateMachine, read_members};
+pub(crate) use machine::{MembershipMachine, read_members};
 pub(crate) use news::{MembershipInput, MembershipOutput};

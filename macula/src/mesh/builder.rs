@@ -8,7 +8,7 @@ use crate::error::StartError;
 use crate::identity::realm::DEFAULT_REALM;
 use crate::identity::{Cookie, SecretKey};
 use crate::io::Io;
-use crate::join::resolve::{NameResolver, SystemNameResolver};
+use crate::join::resolve::{NameResolver, SystemResolver};
 use crate::limits::Limits;
 use crate::rpc::Service;
 use crate::transport::MemoryNetwork;
@@ -21,7 +21,7 @@ pub struct MeshBuilder {
     pub(crate) realm: String,
     pub(crate) cookie: Option<Cookie>,
     pub(crate) config_dir: Option<PathBuf>,
-    pub(crate) identity: NodeKeySource,
+    pub(crate) identity: KeySource,
     pub(crate) listen: Option<SocketAddr>,
     pub(crate) advertise: Option<SocketAddr>,
     pub(crate) memory: Option<MemoryNetwork>,
@@ -45,7 +45,7 @@ pub struct MeshBuilder {
 
 /// The source of a node's key.
 #[derive(Debug)]
-pub(crate) enum NodeKeySource {
+pub(crate) enum KeySource {
     Ephemeral,
     File(PathBuf),
     /// The environment variable with this name.
@@ -62,14 +62,14 @@ impl MeshBuilder {
             realm: DEFAULT_REALM.into(),
             cookie: None,
             config_dir: None,
-            identity: NodeKeySource::Ephemeral,
+            identity: KeySource::Ephemeral,
             listen: None,
             advertise: None,
             memory: None,
             seeds: Vec::new(),
             seed_files: Vec::new(),
             seeds_from_env: true,
-            resolver: Arc::new(SystemNameResolver::default()),
+            resolver: Arc::new(SystemResolver::default()),
             local_discovery: true,
             runtime_dir: None,
             join_timeout: Duration::from_secs(5),
@@ -114,21 +114,21 @@ impl MeshBuilder {
     /// Keeps the node's key in this file, so that the node has the same id after a restart. The
     /// first start creates the file with mode 0600. Without it each start creates a new id.
     pub fn identity_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.identity = NodeKeySource::File(path.into());
+        self.identity = KeySource::File(path.into());
         self
     }
 
     /// Reads the node's key from this environment variable: 64 hexadecimal digits, as in a key
     /// file. The generation of the node is the current time, as for [`identity`](Self::identity).
     pub fn identity_from_env(mut self, variable: impl Into<String>) -> Self {
-        self.identity = NodeKeySource::Variable(variable.into());
+        self.identity = KeySource::Variable(variable.into());
         self
     }
 
     /// Uses this key. The generation of the node is the current time in milliseconds, so the clock
     /// must have advanced since the last start with this key.
     pub fn identity(mut self, key: SecretKey) -> Self {
-        self.identity = NodeKeySource::Key(key.into(), None);
+        self.identity = KeySource::Key(key.into(), None);
         self
     }
 
@@ -136,7 +136,7 @@ impl MeshBuilder {
     /// the generation of every earlier run, because a node that learns that it was declared dead
     /// increases its generation by itself.
     pub fn identity_in_life(mut self, key: SecretKey, generation: u64) -> Self {
-        self.identity = NodeKeySource::Key(key.into(), Some(generation));
+        self.identity = KeySource::Key(key.into(), Some(generation));
         self
     }
 

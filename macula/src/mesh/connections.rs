@@ -18,8 +18,8 @@ use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use self::inbound::PeerControlMessageHandler;
-use self::pool::{DialResultWatch, PeerConnectionPool, PeerConnectionState};
+use self::inbound::PeerMessageHandler;
+use self::pool::{ConnectionPool, PeerRoute, PendingDial};
 use super::MeshInner;
 use super::reach::needs_relay;
 use crate::identity::NodeId;
@@ -29,7 +29,7 @@ use crate::news::MemberEvent;
 use crate::rpc::channel::Channel;
 use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
 use crate::transport::{CLOSE_GAVE_UP, CLOSE_REFUSED, DialError};
-use crate::util::log_throttle::{LogEventKind, LogSubject};
+use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::{Introduction, Message};
 
 /// The first byte of a datagram with a membership packet.
@@ -159,10 +159,10 @@ impl MeshInner {
         let mut dial = {
             let mut pool = self.pool();
             match pool.route(&peer, addr, Instant::now()) {
-                PeerConnectionState::Connected(channel) => return Ok(channel),
-                PeerConnectionState::Dialling(dial) => dial,
-                PeerConnectionState::Backoff => return Err(DialError::Backoff),
-                PeerConnectionState::None => self.begin_dial(&mut pool, peer, addr),
+                PeerRoute::Connected(channel) => return Ok(channel),
+                PeerRoute::Dialling(dial) => dial,
+                PeerRoute::Backoff => return Err(DialError::Backoff),
+                PeerRoute::None => self.begin_dial(&mut pool, peer, addr),
             }
         };
         let outcome = dial.wait_for(Option::is_some).await;
@@ -172,10 +172,10 @@ impl MeshInner {
     /// Dials a peer in the background. Calls to it wait for the result, unless it has a connection that is not silent.
     pub(super) fn begin_dial(
         self: &Arc<Self>,
-        pool: &mut PeerConnectionPool,
+        pool: &mut ConnectionPool,
         peer: NodeId,
         addr: SocketAddr,
-    ) -> DialResultWatch {
+    ) -> PendingDial {
         let (done, dial) = watch::channel(None);
         pool.begin_dial(peer, addr, dial.clone());
         let (inner, own) = (self.clone(), dial.clone());
@@ -210,7 +210,7 @@ impl MeshInner {
             return self.meet_member(link);
         }
         // This node requested the member table of the peer.
-        let messages = PeerControlMessageHandler::new(self.clone(), requested_members);
+        let messages = PeerMessageHandler::new(self.clone(), requested_members);
         let channel = Channel::start(link, self.server.clone(), messages);
         if channel.link.is_relayed {
             self.seek_direct_path(&channel);
@@ -280,8 +280,7 @@ impl MeshInner {
             }
             MembershipOutput::Renewed(me) => {
                 if self.me().addr == me.addr
-                    && let Some(left_out) =
-                        self.may_log(LogEventKind::Renewed, LogSubject::ThisNode)
+                    && let Some(left_out) = self.may_log(LogTopic::Renewed, LogSubject::ThisNode)
                 {
                     let generation = me.generation;
                     tracing::warn!(generation, left_out, "declared dead by others, and back");

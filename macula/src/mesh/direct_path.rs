@@ -40,7 +40,7 @@ impl MeshInner {
             let seek = async {
                 let mut pause = PAUSE.0;
                 loop {
-                    let found = socket.probes.lock().begin(link, NodeIdPrefix::of(&peer));
+                    let found = socket.probes.lock().begin(link, NodeIdPrefix::new(&peer));
                     if let Some(addr) = inner.probe_candidates(&channel, found).await
                         && inner.use_direct_path(peer, addr).await
                     {
@@ -128,7 +128,7 @@ impl MeshInner {
         let mut pool = self.pool();
         let is_current = pool.channel(&peer).is_some_and(|current| Arc::ptr_eq(current, silent));
         if is_current && pool.may_dial(&peer, Instant::now()) {
-            self.begin_dial(&mut pool, peer, NodeIdPrefix::of(&peer).addr());
+            self.begin_dial(&mut pool, peer, NodeIdPrefix::new(&peer).addr());
         }
     }
 }

@@ -8,9 +8,9 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
-use super::{LockedClusterState, MeshInner};
+use super::{ClusterState, MeshInner};
 use crate::directory::facts::{decode_batch, encode_batch};
-use crate::directory::record::SignedNodeRecord;
+use crate::directory::record::SignedRecord;
 use crate::directory::replica::{
     NodeRecordVersion, RecordInsertResult, decode_digest, encode_digest,
 };
@@ -19,7 +19,7 @@ use crate::limits;
 use crate::membership::{Member, RecordVersionHint};
 use crate::transport::LaneClosed;
 use crate::transport::link::PeerLink;
-use crate::util::log_throttle::{LogEventKind, LogSubject};
+use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::Message;
 
 /// The first byte of a datagram with facts.
@@ -82,11 +82,11 @@ impl MeshInner {
         // The bytes are copied, so that a small record does not keep the large receive buffer
         // alive.
         let bytes = Bytes::copy_from_slice(&bytes);
-        let sealed = match SignedNodeRecord::open(bytes, self.realm.tag(), NodeId::verify) {
+        let sealed = match SignedRecord::open(bytes, self.realm.tag(), NodeId::verify) {
             Ok(sealed) => sealed,
             Err(error) => {
                 if let Some(left_out) =
-                    self.may_log(LogEventKind::BadRecord, LogSubject::Node(link.peer.id))
+                    self.may_log(LogTopic::BadRecord, LogSubject::Node(link.peer.id))
                 {
                     tracing::warn!(from = %self.name_of(&link.peer.id), %error, left_out, "a record was refused");
                 }
@@ -111,8 +111,7 @@ impl MeshInner {
             }
             RecordInsertResult::Stale => {}
             RecordInsertResult::Full => {
-                if let Some(left_out) =
-                    self.may_log(LogEventKind::DirectoryFull, LogSubject::ThisNode)
+                if let Some(left_out) = self.may_log(LogTopic::DirectoryFull, LogSubject::ThisNode)
                 {
                     tracing::warn!(left_out, "the directory is full: a record was refused");
                 }
@@ -138,7 +137,7 @@ impl MeshInner {
     pub(crate) fn on_digest(self: &Arc<Self>, link: &Arc<PeerLink>, bytes: &[u8]) {
         let Ok(theirs) = decode_digest(bytes) else {
             if let Some(left_out) =
-                self.may_log(LogEventKind::BadDigest, LogSubject::Node(link.peer.id))
+                self.may_log(LogTopic::BadDigest, LogSubject::Node(link.peer.id))
             {
                 tracing::warn!(from = %self.name_of(&link.peer.id), left_out, "a digest does not decode");
             }
@@ -240,7 +239,7 @@ impl MeshInner {
         self.end_unused();
         self.wake_quiet();
         let me = self.me().id;
-        let LockedClusterState { replica, facts, alive, .. } = &mut *self.state();
+        let ClusterState { replica, facts, alive, .. } = &mut *self.state();
         let lives = |node: &NodeId| *node == me || alive.contains_key(node);
         replica.expire(lives, Instant::now().into_std());
         facts.retain(lives);
@@ -289,7 +288,7 @@ impl MeshInner {
     }
 }
 
-impl LockedClusterState {
+impl ClusterState {
     /// Returns whether no record has changed for so long that all nodes have received the last
     /// change.
     fn has_settled(&self) -> bool {

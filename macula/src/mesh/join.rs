@@ -19,13 +19,11 @@ use self::ask::{dial_local_node, dial_seed_addrs};
 use super::MeshInner;
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
-use crate::join::attempt::{
-    JoinAttemptResult, JoinTargetRetryState, LastResponderByAddr, MembersAtJoinTargets,
-};
+use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMembers};
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::SeedLists;
-use crate::join::local_peers::LocalPeerDiscovery;
+use crate::join::local_peers::LocalDiscovery;
 use crate::join::resolve::NameResolver;
 use crate::join::{Joining, Seed, SeedError, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
@@ -46,7 +44,7 @@ const NOTED_SEEDS: usize = 8;
 pub(crate) struct DiscoverySources {
     pub(crate) seeds: SeedLists,
     pub(crate) resolver: Arc<dyn NameResolver>,
-    pub(crate) local_peers: Option<LocalPeerDiscovery>,
+    pub(crate) local_peers: Option<LocalDiscovery>,
     #[cfg(feature = "lan")]
     pub(crate) lan: Option<LanDiscovery>,
 }
@@ -66,7 +64,7 @@ impl DiscoverySources {
 /// Starts the join task and waits for its success, at most for `max_wait`. The attempts continue as
 /// long as the node runs, so that a lost seed or local node is found again.
 pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_wait: Duration) {
-    let joiner = ClusterJoinTask {
+    let joiner = JoinTask {
         inner: inner.clone(),
         seeds: sources.seeds.seeds(),
         sources,
@@ -87,7 +85,7 @@ pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_
     let _ = timeout(max_wait, joining.wait_for(|joining| joining.joined)).await;
 }
 
-struct ClusterJoinTask {
+struct JoinTask {
     inner: Arc<MeshInner>,
     sources: DiscoverySources,
     seeds: Vec<Seed>,
@@ -95,7 +93,7 @@ struct ClusterJoinTask {
     read: Instant,
     /// The errors in the files at that time.
     errors: Vec<String>,
-    attempts: SortedMap<JoinTarget, JoinTargetRetryState>,
+    attempts: SortedMap<JoinTarget, JoinRetries>,
     /// A member has joined or left.
     met: bool,
 }
@@ -106,7 +104,7 @@ enum JoinTarget {
     LocalNode(NodeId),
 }
 
-impl ClusterJoinTask {
+impl JoinTask {
     async fn run(mut self) {
         let mut members = self.inner.events.subscribe();
         let mut introduced: watch::Receiver<bool> = self.inner.introduced.subscribe();
@@ -182,12 +180,10 @@ impl ClusterJoinTask {
         self.attempts.retain(|target, _| targets.contains_key(target));
         for (target, addr) in targets {
             let attempts = self.attempts.entry(target).or_insert_with_key(|target| match target {
-                JoinTarget::Seed(seed) => {
-                    JoinTargetRetryState::seed(seed.text.clone(), addr.is_none(), now)
-                }
+                JoinTarget::Seed(seed) => JoinRetries::seed(seed.text.clone(), addr.is_none(), now),
                 JoinTarget::LocalNode(id) => {
                     let at = addr.map(|addr| addr.to_string()).unwrap_or_default();
-                    JoinTargetRetryState::local_node(format!("{at} on this machine"), *id, now)
+                    JoinRetries::local_node(format!("{at} on this machine"), *id, now)
                 }
             });
             if let Some(addr) = addr {
@@ -221,7 +217,7 @@ impl ClusterJoinTask {
     ) -> impl Future<Output = (JoinTarget, JoinAttemptResult)> + use<> {
         let (inner, resolver) = (self.inner.clone(), self.sources.resolver.clone());
         let known_addrs = self.attempts.get(&target).map(|known| known.known_addrs().clone());
-        let known_addrs: LastResponderByAddr = known_addrs.unwrap_or_default();
+        let known_addrs: KnownAddrs = known_addrs.unwrap_or_default();
         async move {
             let result = match &target {
                 JoinTarget::Seed(seed) => {
@@ -248,8 +244,8 @@ impl ClusterJoinTask {
         }
     }
 
-    fn live_nodes(&self) -> MembersAtJoinTargets {
-        self.inner.live_nodes(self.attempts.values().flat_map(JoinTargetRetryState::known_addrs))
+    fn live_nodes(&self) -> KnownMembers {
+        self.inner.live_nodes(self.attempts.values().flat_map(JoinRetries::known_addrs))
     }
 
     fn note_silent_seeds(&self) {
@@ -289,11 +285,9 @@ impl ClusterJoinTask {
             Some(Tried { target: attempts.name().to_owned(), outcome })
         });
         let unseen =
-            self.sources.local_peers.as_ref().and_then(LocalPeerDiscovery::fault).map(|fault| {
-                Tried {
-                    target: "other nodes of this machine".to_owned(),
-                    outcome: fault.to_owned(),
-                }
+            self.sources.local_peers.as_ref().and_then(LocalDiscovery::fault).map(|fault| Tried {
+                target: "other nodes of this machine".to_owned(),
+                outcome: fault.to_owned(),
             });
         let tried: Vec<_> = failed.chain(unseen).collect();
         self.inner.joining.send_if_modified(|joining| {

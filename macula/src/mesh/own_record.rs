@@ -3,11 +3,11 @@
 use tokio::time::Instant;
 
 use super::MeshInner;
-use super::shared_key::DuplicateNodeKeyVerdict;
-use crate::directory::record::{NodeRecord, RecordError, SignedNodeRecord};
+use super::shared_key::SharedKeyVerdict;
+use crate::directory::record::{NodeRecord, RecordError, SignedRecord};
 use crate::membership::{MembershipInput, RecordVersionHint};
 use crate::text::Safe;
-use crate::util::log_throttle::{LogEventKind, LogSubject};
+use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::Message;
 
 impl MeshInner {
@@ -50,7 +50,7 @@ impl MeshInner {
             change(&mut record);
             record.version += 1;
             let sealed =
-                SignedNodeRecord::seal(record, self.realm.tag(), |bytes| self.key.sign(bytes))?;
+                SignedRecord::seal(record, self.realm.tag(), |bytes| self.key.sign(bytes))?;
             state.own = sealed.clone();
             let own = sealed.bytes().clone();
             state.replica.insert(sealed, Instant::now().into_std());
@@ -88,7 +88,7 @@ impl MeshInner {
                 detector.judge(theirs.addrs != ours.addrs, Instant::now())
             };
             match verdict {
-                DuplicateNodeKeyVerdict::EarlierRun => {
+                SharedKeyVerdict::EarlierRun => {
                     tracing::warn!("others know a newer record of this node than its own");
                 }
                 verdict => {
@@ -96,8 +96,7 @@ impl MeshInner {
                     if let Some(addr) = addr {
                         self.note_same_key(*addr);
                     }
-                    if let Some(left_out) =
-                        self.may_log(LogEventKind::SharedKey, LogSubject::ThisNode)
+                    if let Some(left_out) = self.may_log(LogTopic::SharedKey, LogSubject::ThisNode)
                     {
                         tracing::error!(
                             %name,
@@ -108,7 +107,7 @@ impl MeshInner {
                              give each node an identity file or key of its own"
                         );
                     }
-                    if verdict == DuplicateNodeKeyVerdict::Yield {
+                    if verdict == SharedKeyVerdict::Yield {
                         return;
                     }
                 }

@@ -91,7 +91,7 @@ impl MeshInner {
         }
         if needs_relays {
             tracing::info!(%seen, "this node is behind a NAT: others reach it through relays first");
-            self.change_addr(NodeIdPrefix::of(&me.id).addr()).await;
+            self.change_addr(NodeIdPrefix::new(&me.id).addr()).await;
         } else {
             tracing::info!(addr = %seen, "others reach this node directly");
             self.change_addr(seen).await;
@@ -164,7 +164,7 @@ impl MeshInner {
         let me = self.me().id;
         let rank = |relay: &NodeId| {
             let is_connected = self.channel(relay).is_some_and(|channel| !channel.is_silent());
-            (!is_connected, spread(relay, NodeIdPrefix::of(&me)))
+            (!is_connected, spread(relay, NodeIdPrefix::new(&me)))
         };
         let mut relays: Vec<_> = known.iter().map(|(relay, addr)| (*relay, *addr)).collect();
         relays.sort_by_cached_key(|(relay, _)| rank(relay));
@@ -191,12 +191,12 @@ impl MeshInner {
         let Some(socket) = &self.endpoint.relays else { return BTreeSet::new() };
         let mut needed: BTreeSet<_> = self.known_relays().into_keys().collect();
         if self.reach.is_relay {
-            let me = NodeIdPrefix::of(&self.me().id);
+            let me = NodeIdPrefix::new(&self.me().id);
             let users =
                 socket.table.lock().users(self.limits.unused_connection_time, Instant::now());
             let view = self.view.load();
             let is_served = |record: &NodeRecord| {
-                users.contains(&NodeIdPrefix::of(&record.node))
+                users.contains(&NodeIdPrefix::new(&record.node))
                     || relays_of(record).any(|relay| relay == me)
             };
             let served =

@@ -14,10 +14,12 @@ impl Mesh {
             return Some(PeerPath::Direct(SocketAddr::new(addr.ip().to_canonical(), addr.port())));
         }
         let socket = self.0.endpoint.relays.as_ref();
-        let relay = socket.and_then(|socket| socket.table.lock().relay_of(&NodeIdPrefix::of(node)));
+        let relay =
+            socket.and_then(|socket| socket.table.lock().relay_of(&NodeIdPrefix::new(node)));
         let view = self.view();
-        let relay = relay
-            .and_then(|relay| view.nodes().iter().find(|node| NodeIdPrefix::of(&node.id) == relay));
+        let relay = relay.and_then(|relay| {
+            view.nodes().iter().find(|node| NodeIdPrefix::new(&node.id) == relay)
+        });
         Some(PeerPath::Relayed(relay.map(|relay| relay.id)))
     }
 

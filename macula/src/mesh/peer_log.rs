@@ -3,7 +3,7 @@
 use super::MeshInner;
 use crate::identity::NodeId;
 use crate::text::Safe;
-use crate::util::log_throttle::{LogEventKind, LogSubject};
+use crate::util::log_throttle::{LogSubject, LogTopic};
 
 impl MeshInner {
     /// Returns the name of a node, or the beginning of its id if its record is not known.
@@ -17,7 +17,7 @@ impl MeshInner {
     pub(super) fn log_up(&self, node: NodeId) {
         let addr = self.state().alive.get(&node).map(|member| member.addr);
         if let (Some(addr), Some(left_out)) =
-            (addr, self.may_log(LogEventKind::Up, LogSubject::Node(node)))
+            (addr, self.may_log(LogTopic::Up, LogSubject::Node(node)))
         {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
             tracing::info!(node = %name, id = ?node, %addr, left_out, "node up");
@@ -25,21 +25,21 @@ impl MeshInner {
     }
 
     pub(super) fn log_down(&self, node: NodeId) {
-        if let Some(left_out) = self.may_log(LogEventKind::Down, LogSubject::Node(node)) {
+        if let Some(left_out) = self.may_log(LogTopic::Down, LogSubject::Node(node)) {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
             tracing::info!(node = %name, id = ?node, left_out, "node down");
         }
     }
 
     pub(super) fn log_silent(&self, node: NodeId) {
-        if let Some(left_out) = self.may_log(LogEventKind::Silent, LogSubject::Node(node)) {
+        if let Some(left_out) = self.may_log(LogTopic::Silent, LogSubject::Node(node)) {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
             tracing::info!(node = %name, left_out, "a node does not answer");
         }
     }
 
     pub(super) fn log_answers(&self, node: NodeId) {
-        if let Some(left_out) = self.may_log(LogEventKind::Answers, LogSubject::Node(node)) {
+        if let Some(left_out) = self.may_log(LogTopic::Answers, LogSubject::Node(node)) {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
             tracing::info!(node = %name, left_out, "a node answers again");
         }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::{LockedClusterState, MeshInner};
+use super::{ClusterState, MeshInner};
 use crate::directory::{Changes, NodeView};
 use crate::identity::NodeId;
 
 impl MeshInner {
     /// Marks a node as changed. The next view contains the change, together with all others until
     /// then.
-    pub(crate) fn mark_changed(&self, state: &mut LockedClusterState, node: NodeId) {
+    pub(crate) fn mark_changed(&self, state: &mut ClusterState, node: NodeId) {
         state.stale.insert(node);
         self.stale.notify_one();
     }

@@ -50,7 +50,7 @@ pub enum PeerPath {
 
 /// The relays of a node, and its addresses as far as it knows them.
 #[derive(Debug, Default)]
-pub(crate) struct ReachabilityState {
+pub(crate) struct Reachability {
     pub(super) may_need_relay: bool,
     pub(super) is_relay: bool,
     /// Some nodes have relays. Read for each call.
@@ -75,7 +75,7 @@ impl ObservedAddr {
     }
 }
 
-impl ReachabilityState {
+impl Reachability {
     /// A node may need relays unless its address was configured, or it uses none.
     pub(super) fn new(may_need_relay: bool, is_relay: bool) -> Self {
         Self { may_need_relay: may_need_relay && !is_relay, is_relay, ..Self::default() }
@@ -113,7 +113,7 @@ impl ReachabilityState {
         let relays = self.relays();
         let own = self.own.lock().clone().into_iter().filter(|_| needs_relay(me));
         let itself = self.is_relay.then_some(&me.id);
-        let named = relays.keys().chain(itself).map(|relay| NodeIdPrefix::of(relay).relay_addr());
+        let named = relays.keys().chain(itself).map(|relay| NodeIdPrefix::new(relay).relay_addr());
         [me.addr].into_iter().chain(own).chain(named).collect()
     }
 
@@ -132,7 +132,7 @@ pub(super) fn needs_relay(node: &Member) -> bool {
 
 /// The relays that a record names.
 pub(super) fn relays_of(record: &NodeRecord) -> impl Iterator<Item = NodeIdPrefix> {
-    let itself = NodeIdPrefix::of(&record.node);
+    let itself = NodeIdPrefix::new(&record.node);
     record.addrs.iter().filter_map(NodeIdPrefix::relay_at).filter(move |relay| *relay != itself)
 }
 
@@ -153,6 +153,6 @@ impl NodeRecord {
 
     /// Whether the node is a relay.
     pub fn is_relay(&self) -> bool {
-        self.addrs.contains(&NodeIdPrefix::of(&self.node).relay_addr())
+        self.addrs.contains(&NodeIdPrefix::new(&self.node).relay_addr())
     }
 }

@@ -83,7 +83,7 @@ impl MeshInner {
             }
             if self.may_use_relays(&node)
                 && let Ok(channel) =
-                    self.dial_through_relays(NodeIdPrefix::of(&node), Some(node)).await
+                    self.dial_through_relays(NodeIdPrefix::new(&node), Some(node)).await
             {
                 return Some(channel);
             }
@@ -130,7 +130,7 @@ impl MeshInner {
             for (relay, addr) in relays {
                 let attempt = async {
                     inner.channel_to(relay, addr).await?;
-                    let refused = socket.table.lock().set_route(node, NodeIdPrefix::of(&relay));
+                    let refused = socket.table.lock().set_route(node, NodeIdPrefix::new(&relay));
                     tokio::select! {
                         dialled = inner.connect(node.addr(), expected) => dialled,
                         Ok(()) = refused => Err(DialError::NotAtRelay),
@@ -172,7 +172,7 @@ impl MeshInner {
         let silent =
             silent.and_then(|_| self.endpoint.relays.as_ref()?.table.lock().relay_of(&prefix));
         let rank = |relay: &NodeId| {
-            let (channel, relay_prefix) = (self.channel(relay), NodeIdPrefix::of(relay));
+            let (channel, relay_prefix) = (self.channel(relay), NodeIdPrefix::new(relay));
             let is_silent = channel.as_ref().is_some_and(|channel| channel.is_silent());
             let is_named = named.contains(&relay_prefix);
             let is_last = is_silent || Some(relay_prefix) == silent;

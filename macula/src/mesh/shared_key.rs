@@ -20,7 +20,7 @@ const MAX_EARLIER_RUNS: u32 = 3;
 
 /// Counts such records.
 #[derive(Debug, Default)]
-pub(super) struct DuplicateNodeKeyDetector {
+pub(super) struct SharedKeyDetector {
     /// The start of the counting period. `seen` counts the records since then.
     since: Option<Instant>,
     seen: u32,
@@ -30,7 +30,7 @@ pub(super) struct DuplicateNodeKeyDetector {
 
 /// The result of the check of a newer record of this node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum DuplicateNodeKeyVerdict {
+pub(super) enum SharedKeyVerdict {
     /// The record comes from an earlier run. Continue with a higher incarnation.
     EarlierRun,
     /// Another node has the key. Reclaim it with a higher incarnation.
@@ -39,10 +39,10 @@ pub(super) enum DuplicateNodeKeyVerdict {
     Yield,
 }
 
-impl DuplicateNodeKeyDetector {
+impl SharedKeyDetector {
     /// Checks a newer record of this node. `is_elsewhere` means that the record contains another
     /// address.
-    pub(super) fn judge(&mut self, is_elsewhere: bool, now: Instant) -> DuplicateNodeKeyVerdict {
+    pub(super) fn judge(&mut self, is_elsewhere: bool, now: Instant) -> SharedKeyVerdict {
         let is_recent = self.since.is_some_and(|then| now.saturating_duration_since(then) < PERIOD);
         let is_shared = self.seen > 0 && (is_elsewhere || self.seen >= MAX_EARLIER_RUNS);
         if !is_recent {
@@ -50,9 +50,9 @@ impl DuplicateNodeKeyDetector {
         }
         self.seen = self.seen.saturating_add(1);
         match (is_shared, is_recent) {
-            (false, _) => DuplicateNodeKeyVerdict::EarlierRun,
-            (true, true) => DuplicateNodeKeyVerdict::Yield,
-            (true, false) => DuplicateNodeKeyVerdict::Claim,
+            (false, _) => SharedKeyVerdict::EarlierRun,
+            (true, true) => SharedKeyVerdict::Yield,
+            (true, false) => SharedKeyVerdict::Claim,
         }
     }
 }
@@ -64,17 +64,17 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
     fn repeated_newer_records_mean_that_another_node_has_the_same_key() {
-        let (mut key, now) = (DuplicateNodeKeyDetector::default(), Instant::now());
+        let (mut key, now) = (SharedKeyDetector::default(), Instant::now());
         let second = Duration::from_secs(1);
-        assert_eq!(key.judge(true, now), DuplicateNodeKeyVerdict::EarlierRun);
-        assert_eq!(key.judge(false, now + second), DuplicateNodeKeyVerdict::EarlierRun);
-        assert_eq!(key.judge(true, now + second), DuplicateNodeKeyVerdict::Yield);
-        assert_eq!(key.judge(true, now + PERIOD), DuplicateNodeKeyVerdict::Claim);
-        assert_eq!(key.judge(true, now + PERIOD), DuplicateNodeKeyVerdict::Yield);
+        assert_eq!(key.judge(true, now), SharedKeyVerdict::EarlierRun);
+        assert_eq!(key.judge(false, now + second), SharedKeyVerdict::EarlierRun);
+        assert_eq!(key.judge(true, now + second), SharedKeyVerdict::Yield);
+        assert_eq!(key.judge(true, now + PERIOD), SharedKeyVerdict::Claim);
+        assert_eq!(key.judge(true, now + PERIOD), SharedKeyVerdict::Yield);
         // Two containers may have the same address.
-        let mut key = DuplicateNodeKeyDetector::default();
+        let mut key = SharedKeyDetector::default();
         let verdicts = [0, 1, 2, 3].map(|n| key.judge(false, now + second * n));
-        assert_eq!(verdicts[..3], [DuplicateNodeKeyVerdict::EarlierRun; 3]);
-        assert_eq!(verdicts[3], DuplicateNodeKeyVerdict::Yield);
+        assert_eq!(verdicts[..3], [SharedKeyVerdict::EarlierRun; 3]);
+        assert_eq!(verdicts[3], SharedKeyVerdict::Yield);
     }
 }

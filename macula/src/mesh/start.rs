@@ -16,27 +16,27 @@ use tokio_util::task::TaskTracker;
 
 use super::MeshInner;
 use super::advertised_addr::{default_listen, is_guess, reachable, without_ipv6};
-use super::builder::{MeshBuilder, NodeKeySource};
-use super::connections::pool::PeerConnectionPool;
+use super::builder::{KeySource, MeshBuilder};
+use super::connections::pool::ConnectionPool;
 use super::join::{DiscoverySources, join};
-use super::reach::{Reach, ReachabilityState};
+use super::reach::{Reach, Reachability};
 use super::services::{now_ms, set_start_time};
-use super::state::LockedClusterState;
+use super::state::ClusterState;
 use crate::directory::NodeStatus;
-use crate::directory::record::{NodeRecord, SignedNodeRecord};
+use crate::directory::record::{NodeRecord, SignedRecord};
 use crate::error::{ServeError, StartError};
 use crate::identity::cookie::default_config_dir;
 use crate::identity::tls::TlsIdentity;
 use crate::identity::{Cookie, Realm, SecretKey, lock_key_file, next_generation};
-use crate::io::{CallTaskSpawner, Io, IoThread};
+use crate::io::{CallSpawner, Io, IoThread};
 use crate::join::Joining;
 #[cfg(feature = "lan")]
 use crate::join::lan::LanDiscovery;
 use crate::join::list::{SEEDS_VARIABLE, SeedLists};
-use crate::join::local_peers::LocalPeerDiscovery;
+use crate::join::local_peers::LocalDiscovery;
 use crate::limits::HIDDEN_PEERS;
-use crate::membership::{Member, MembershipHandle, MembershipInput, MembershipStateMachine};
-use crate::rpc::server::SharedServerState;
+use crate::membership::{Member, MembershipHandle, MembershipInput, MembershipMachine};
+use crate::rpc::server::RpcServer;
 use crate::rpc::services::ServiceTable;
 use crate::sync::Mutex;
 use crate::text::Safe;
@@ -108,12 +108,12 @@ pub(crate) fn start(
                 None => builder.memory.is_none() && !listen.ip().is_loopback(),
             };
         let relays = uses_relays.then(|| RelayConfig {
-            me: NodeIdPrefix::of(&key.id()),
+            me: NodeIdPrefix::new(&key.id()),
             bytes_per_second: builder.relay.map(|limits| limits.bytes_per_second),
         });
         // Nobody dials a hidden node, so its address need not be known.
         let is_dialled = builder.advertise.is_none() && !builder.hidden;
-        let reach = ReachabilityState::new(uses_relays && is_dialled, is_relay);
+        let reach = Reachability::new(uses_relays && is_dialled, is_relay);
         let bind = |addr| {
             // The endpoint is driven by the runtime in which it is created.
             let _entered = io.as_ref().map(|thread| thread.handle().enter());
@@ -139,11 +139,10 @@ pub(crate) fn start(
             services: services.records(),
             topology: builder.topology,
         };
-        let own = SignedNodeRecord::seal(record, realm.tag(), |bytes| key.sign(bytes))?;
+        let own = SignedRecord::seal(record, realm.tag(), |bytes| key.sign(bytes))?;
         let log = Arc::<LogThrottle>::default();
-        let executor = CallTaskSpawner::new(io.as_ref());
-        let server =
-            SharedServerState::new(builder.limits.clone(), services, executor, log.clone());
+        let executor = CallSpawner::new(io.as_ref());
+        let server = RpcServer::new(builder.limits.clone(), services, executor, log.clone());
         let (membership, inputs) = MembershipHandle::new();
         let inner = Arc::new(MeshInner {
             name: builder.name,
@@ -165,8 +164,8 @@ pub(crate) fn start(
             changing_services: Mutex::default(),
             service_holds: AtomicUsize::new(0),
             me: Mutex::new(me),
-            pool: Mutex::new(PeerConnectionPool::new(me.id)),
-            state: Mutex::new(LockedClusterState::new(own, builder.hidden)),
+            pool: Mutex::new(ConnectionPool::new(me.id)),
+            state: Mutex::new(ClusterState::new(own, builder.hidden)),
             view: ArcSwap::default(),
             publishing: Mutex::default(),
             stale: Notify::new(),
@@ -191,7 +190,7 @@ pub(crate) fn start(
         let local_peers = local.then(|| {
             let place = Arc::clone(&inner.published);
             let itself = (!builder.hidden).then_some((me.id, me.addr));
-            LocalPeerDiscovery::new(builder.runtime_dir, inner.realm.name(), itself, place)
+            LocalDiscovery::new(builder.runtime_dir, inner.realm.name(), itself, place)
         });
         let sources = DiscoverySources {
             seeds: lists,
@@ -234,7 +233,7 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
     }
     inner.publish();
     let machine =
-        MembershipStateMachine::new(inner.me(), rand::rng().next_u64(), inner.limits.max_members);
+        MembershipMachine::new(inner.me(), rand::rng().next_u64(), inner.limits.max_members);
     let node = Arc::clone(inner);
     inner.spawn(async move {
         machine.run(inputs, |peer| node.is_preferred(peer), |news| node.on_membership(news)).await;
@@ -280,13 +279,13 @@ impl MeshInner {
 }
 
 /// Returns the key of the node, the generation of this run, and the lock of the key file.
-async fn identity(identity: NodeKeySource) -> Result<(SecretKey, u64, Option<File>), StartError> {
+async fn identity(identity: KeySource) -> Result<(SecretKey, u64, Option<File>), StartError> {
     let now = now_ms();
     Ok(match identity {
-        NodeKeySource::Ephemeral => (SecretKey::generate(), now, None),
-        NodeKeySource::Key(key, generation) => (*key, generation.unwrap_or(now), None),
-        NodeKeySource::Variable(name) => (SecretKey::from_env(&name)?, now, None),
-        NodeKeySource::File(path) => {
+        KeySource::Ephemeral => (SecretKey::generate(), now, None),
+        KeySource::Key(key, generation) => (*key, generation.unwrap_or(now), None),
+        KeySource::Variable(name) => (SecretKey::from_env(&name)?, now, None),
+        KeySource::File(path) => {
             let key = SecretKey::load_or_create(&path)?;
             let lock = lock_key_file(&path).await?;
             (key, next_generation(&path, now_ms())?, lock)

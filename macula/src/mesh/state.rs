@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
 use crate::directory::facts::LoadReportTable;
-use crate::directory::record::SignedNodeRecord;
+use crate::directory::record::SignedRecord;
 use crate::directory::replica::DirectoryReplica;
 use crate::identity::NodeId;
 use crate::membership::Member;
@@ -11,8 +11,8 @@ use crate::news::MemberEvent;
 
 /// The state of a node that one lock protects: its own record, and the known state of the other
 /// nodes.
-pub(crate) struct LockedClusterState {
-    pub(crate) own: SignedNodeRecord,
+pub(crate) struct ClusterState {
+    pub(crate) own: SignedRecord,
     pub(crate) replica: DirectoryReplica,
     pub(crate) facts: LoadReportTable,
     /// The live members other than this node.
@@ -24,9 +24,9 @@ pub(crate) struct LockedClusterState {
     pub(crate) changed: Instant,
 }
 
-impl LockedClusterState {
+impl ClusterState {
     /// Creates the state of a node that knows no other one. A hidden node is in no directory.
-    pub(super) fn new(own: SignedNodeRecord, is_hidden: bool) -> Self {
+    pub(super) fn new(own: SignedRecord, is_hidden: bool) -> Self {
         let (me, now) = (own.record().node, Instant::now());
         let mut replica = DirectoryReplica::default();
         if !is_hidden {

@@ -14,7 +14,7 @@ use crate::text::Safe;
 use crate::transport::DialError;
 use crate::transport::admission::AdmissionError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
-use crate::util::log_throttle::{LogEventKind, LogSubject};
+use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// The number of refused peers that are remembered, and for how long.
 const REFUSALS: usize = 64;
@@ -86,8 +86,7 @@ impl MeshInner {
     fn keep_refusal(&self, addr: SocketAddr, reason: String) {
         // A dual-stack socket returns IPv4 addresses as mapped IPv6 addresses.
         let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
-        if let Some(left_out) = self.may_log(LogEventKind::Refused, LogSubject::Address(addr.ip()))
-        {
+        if let Some(left_out) = self.may_log(LogTopic::Refused, LogSubject::Address(addr.ip())) {
             tracing::warn!(%addr, reason = %Safe(&reason), left_out, "a peer was refused");
         }
         let mut refusals = self.refusals.lock();
@@ -103,7 +102,7 @@ impl MeshInner {
             return addr.ip().to_canonical().to_string();
         };
         let view = self.view.load();
-        let node = view.nodes().iter().find(|node| NodeIdPrefix::of(&node.id) == prefix);
+        let node = view.nodes().iter().find(|node| NodeIdPrefix::new(&node.id) == prefix);
         let name = node.and_then(|node| Some(node.record.as_ref()?.name.clone()));
         name.unwrap_or_else(|| "an address behind a relay".to_owned())
     }

@@ -23,8 +23,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
-use hold_time::MeanSlotHoldTime;
-use slots::{CallSlots, QueueJoinResult};
+use hold_time::MeanHoldTime;
+use slots::{CallSlots, QueueOutcome};
 use tokio::sync::oneshot;
 
 /// The largest number of calls that may run at once in one gate.
@@ -41,9 +41,9 @@ pub struct Gate {
     outer: Option<Arc<Gate>>,
     max_concurrent: usize,
     max_queued: usize,
-    slots: CallSlots<ReservedSlotGuard>,
+    slots: CallSlots<ReservedSlot>,
     /// The time that calls hold their slots.
-    held: MeanSlotHoldTime,
+    held: MeanHoldTime,
 }
 
 impl Gate {
@@ -71,7 +71,7 @@ impl Gate {
             max_concurrent,
             max_queued: queue,
             slots: CallSlots::new(max_concurrent, SAMPLED_FROM),
-            held: MeanSlotHoldTime::default(),
+            held: MeanHoldTime::default(),
         })
     }
 
@@ -99,22 +99,19 @@ impl Gate {
     /// wait.
     fn enter_if(self: &Arc<Self>, fits: impl Fn(Duration, Duration) -> bool) -> Entry {
         let waiting = match self.take_or_join(None, &fits) {
-            QueueJoinResult::Free => return self.enter_outer(fits),
-            QueueJoinResult::Queued(number, turn) => {
-                AdmissionQueueGuard { gate: Arc::clone(self), number, turn }
+            QueueOutcome::Free => return self.enter_outer(fits),
+            QueueOutcome::Queued(number, turn) => {
+                QueuedCall { gate: Arc::clone(self), number, turn }
             }
-            QueueJoinResult::Full => return self.refuse(),
+            QueueOutcome::Full => return self.refuse(),
         };
         Entry::Queued(
             async move {
                 let slot = waiting.turn().await;
                 if let Some(outer) = &slot.gate.outer
-                    && let QueueJoinResult::Queued(number, turn) = outer.take_or_join_anyway()
+                    && let QueueOutcome::Queued(number, turn) = outer.take_or_join_anyway()
                 {
-                    AdmissionQueueGuard { gate: Arc::clone(outer), number, turn }
-                        .turn()
-                        .await
-                        .keep();
+                    QueuedCall { gate: Arc::clone(outer), number, turn }.turn().await.keep();
                 }
                 slot.permit()
             }
@@ -163,21 +160,21 @@ impl Gate {
         };
         let joined = match self.max_queued {
             // Without a queue here, calls do not wait in the outer gate either.
-            0 if outer.slots.take() => QueueJoinResult::Free,
-            0 => QueueJoinResult::Full,
+            0 if outer.slots.take() => QueueOutcome::Free,
+            0 => QueueOutcome::Full,
             _ => outer.take_or_join(Some(self), fits),
         };
         let waiting = match joined {
-            QueueJoinResult::Free => return Entry::Admitted(Permit::new(Arc::clone(self))),
-            QueueJoinResult::Queued(number, turn) => {
-                AdmissionQueueGuard { gate: Arc::clone(outer), number, turn }
+            QueueOutcome::Free => return Entry::Admitted(Permit::new(Arc::clone(self))),
+            QueueOutcome::Queued(number, turn) => {
+                QueuedCall { gate: Arc::clone(outer), number, turn }
             }
-            QueueJoinResult::Full => {
+            QueueOutcome::Full => {
                 self.give_back();
                 return outer.refuse();
             }
         };
-        let slot = ReservedSlotGuard::new(self);
+        let slot = ReservedSlot::new(self);
         Entry::Queued(
             async move {
                 waiting.turn().await.keep();
@@ -193,24 +190,24 @@ impl Gate {
         &self,
         inner: Option<&Self>,
         fits: impl Fn(Duration, Duration) -> bool,
-    ) -> QueueJoinResult<ReservedSlotGuard> {
+    ) -> QueueOutcome<ReservedSlot> {
         if self.slots.take() {
-            return QueueJoinResult::Free;
+            return QueueOutcome::Free;
         }
         if self.queued() < self.max_queued && !self.is_in_time(inner, fits) {
-            return QueueJoinResult::Full;
+            return QueueOutcome::Full;
         }
         self.slots.join(self.max_queued)
     }
 
     /// Like `take_or_join`, for a call that has waited before: it is not refused.
-    fn take_or_join_anyway(&self) -> QueueJoinResult<ReservedSlotGuard> {
-        if self.slots.take() { QueueJoinResult::Free } else { self.slots.join(usize::MAX) }
+    fn take_or_join_anyway(&self) -> QueueOutcome<ReservedSlot> {
+        if self.slots.take() { QueueOutcome::Free } else { self.slots.join(usize::MAX) }
     }
 
     #[inline]
     fn give_back(self: &Arc<Self>) {
-        self.slots.give_back(|| ReservedSlotGuard::new(self), ReservedSlotGuard::keep);
+        self.slots.give_back(|| ReservedSlot::new(self), ReservedSlot::keep);
     }
 
     fn refuse(&self) -> Entry {
@@ -332,14 +329,14 @@ impl fmt::Debug for Pass<'_> {
 }
 
 /// An entry in the queue, removed when dropped.
-struct AdmissionQueueGuard {
+struct QueuedCall {
     gate: Arc<Gate>,
     number: u64,
-    turn: oneshot::Receiver<ReservedSlotGuard>,
+    turn: oneshot::Receiver<ReservedSlot>,
 }
 
-impl AdmissionQueueGuard {
-    async fn turn(mut self) -> ReservedSlotGuard {
+impl QueuedCall {
+    async fn turn(mut self) -> ReservedSlot {
         match (&mut self.turn).await {
             Ok(slot) => slot,
             // The sender is dropped only together with this future.
@@ -348,7 +345,7 @@ impl AdmissionQueueGuard {
     }
 }
 
-impl Drop for AdmissionQueueGuard {
+impl Drop for QueuedCall {
     fn drop(&mut self) {
         if !cfg!(mutant = "queue_seat_kept") {
             self.gate.slots.leave(self.number);
@@ -357,12 +354,12 @@ impl Drop for AdmissionQueueGuard {
 }
 
 /// A slot that has no permit yet: freed when dropped.
-struct ReservedSlotGuard {
+struct ReservedSlot {
     gate: Arc<Gate>,
     kept: bool,
 }
 
-impl ReservedSlotGuard {
+impl ReservedSlot {
     fn new(gate: &Arc<Gate>) -> Self {
         Self { gate: Arc::clone(gate), kept: false }
     }
@@ -380,7 +377,7 @@ impl ReservedSlotGuard {
     }
 }
 
-impl Drop for ReservedSlotGuard {
+impl Drop for ReservedSlot {
     fn drop(&mut self) {
         if !self.kept && !cfg!(mutant = "permit_leaked") {
             self.gate.give_back();

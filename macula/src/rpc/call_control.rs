@@ -25,7 +25,7 @@ struct CallControlInner {
     /// read without the lock.
     first: Instant,
     moved: AtomicU64,
-    state: Mutex<CallControlState>,
+    state: Mutex<CallLifecycle>,
     /// The call takes or returns items.
     has_items: AtomicBool,
     /// Created on demand: most calls end without any task that waits for it.
@@ -48,7 +48,8 @@ pub enum StopReason {
     Idle,
 }
 
-struct CallControlState {
+/// What changes while a call runs, under one lock.
+struct CallLifecycle {
     term: DeadlineBudget,
     stop_reason: Option<StopReason>,
     /// The headers of the reply.
@@ -75,7 +76,7 @@ impl CallControl {
         caller: Option<(Weak<PeerLink>, u64)>,
         long_headers: bool,
     ) -> Self {
-        let state = CallControlState {
+        let state = CallLifecycle {
             term,
             stop_reason: None,
             reply_headers: ReplyHeaderCollector::new(long_headers),

@@ -1,6 +1,6 @@
 //! Contains [`Channel`], one connection with its calls in both directions.
 //!
-//! A [`Channel`] needs a transport link and the [`SharedServerState`] of its node, and nothing else of the
+//! A [`Channel`] needs a transport link and the [`RpcServer`] of its node, and nothing else of the
 //! node. Messages that belong to no call go to a [`ControlMessageHandler`].
 
 pub(super) mod call_table;
@@ -23,55 +23,55 @@ use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use self::call_table::CallTable;
-use self::deadlines::NextDeadlineCheck;
-use self::go_away::GoAwayState;
+use self::deadlines::DeadlineTimer;
+use self::go_away::GracefulClose;
 pub(crate) use self::health::TICK;
 pub(crate) use self::inbound::ControlMessageHandler;
-use self::inbound::InboundMessageDispatcher;
-use self::load::ReportedPeerLoad;
+use self::inbound::MessageDispatcher;
+use self::load::PeerLoad;
 pub(super) use self::pending_call::{PendingCall, UnpolledCallResult};
-use self::running::RunningCalls;
+use self::running::IncomingCalls;
 use self::silence::PeerHealth;
 pub(crate) use self::silence::PeerHealthChange;
 use self::usage::LastCallTime;
 use super::RpcError;
-use super::server::SharedServerState;
+use super::server::RpcServer;
 use crate::sync::{Mutex, MutexGuard};
 use crate::transport::link::{LaneStream, PeerLink, ProtocolViolation};
-use crate::util::log_throttle::{LogEventKind, LogSubject};
+use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// The calls of one connection.
 #[derive(Debug)]
 pub(crate) struct Channel {
     pub(crate) link: Arc<PeerLink>,
-    pub(super) server: Arc<SharedServerState>,
+    pub(super) server: Arc<RpcServer>,
     /// Requests of this node.
     calls: Mutex<CallTable<PendingCall, UnpolledCallResult>>,
-    deadlines: NextDeadlineCheck,
+    deadlines: DeadlineTimer,
     /// Requests of the peer.
-    pub(super) running: RunningCalls,
+    pub(super) running: IncomingCalls,
     silence: PeerHealth,
-    go_away: GoAwayState,
+    go_away: GracefulClose,
     usage: LastCallTime,
-    load: ReportedPeerLoad,
+    load: PeerLoad,
 }
 
 impl Channel {
     /// Takes over a link, and starts the tasks that read and write it. They end with it.
     pub(crate) fn start(
         (link, stream): (Arc<PeerLink>, LaneStream),
-        server: Arc<SharedServerState>,
+        server: Arc<RpcServer>,
         control: impl ControlMessageHandler,
     ) -> Arc<Self> {
         let channel = Arc::new(Self {
             server,
             calls: Mutex::new(CallTable::new()),
-            deadlines: NextDeadlineCheck::new(link.since),
-            running: RunningCalls::default(),
+            deadlines: DeadlineTimer::new(link.since),
+            running: IncomingCalls::default(),
             silence: PeerHealth::default(),
-            go_away: GoAwayState::default(),
+            go_away: GracefulClose::default(),
             usage: LastCallTime::default(),
-            load: ReportedPeerLoad::default(),
+            load: PeerLoad::default(),
             link,
         });
         channel.test_port();
@@ -92,10 +92,10 @@ impl Channel {
     }
 
     async fn run(self: Arc<Self>, stream: LaneStream, control: impl ControlMessageHandler) {
-        let inbound = Arc::new(InboundMessageDispatcher { channel: self.clone(), control });
+        let inbound = Arc::new(MessageDispatcher { channel: self.clone(), control });
         if let Some(violation) = self.link.run(stream, &inbound).await {
             let peer = self.link.peer.id;
-            if let Some(left_out) = self.may_log(LogEventKind::Violation) {
+            if let Some(left_out) = self.may_log(LogTopic::Violation) {
                 tracing::warn!(%peer, reason = %violation, left_out, "closing a connection");
             }
         }
@@ -113,7 +113,7 @@ impl Channel {
 
     /// Closes the connection with a peer that does not read its replies.
     pub(super) fn close_unread(&self) {
-        if let Some(left_out) = self.may_log(LogEventKind::NotReading) {
+        if let Some(left_out) = self.may_log(LogTopic::NotReading) {
             tracing::warn!(peer = %self.link.peer.id, left_out, "{}", ProtocolViolation::NotReading);
         }
         self.link.close_violated();
@@ -121,7 +121,7 @@ impl Channel {
 
     /// Decides whether a line of this kind may be logged about the peer now. Returns how many
     /// similar lines were omitted before it.
-    fn may_log(&self, kind: LogEventKind) -> Option<u64> {
+    fn may_log(&self, kind: LogTopic) -> Option<u64> {
         self.server.log.may_log(kind, LogSubject::Node(self.link.peer.id), Instant::now())
     }
 }

@@ -19,7 +19,7 @@ const UNLIMITED: Duration = Duration::from_secs(1_000_000_000);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct DeadlineBudget {
     deadline: Instant,
-    /// In microseconds: a term is copied with every call.
+    /// In microseconds: a budget is copied with every call.
     room: u64,
     left: u32,
 }
@@ -50,7 +50,7 @@ impl DeadlineBudget {
         Self { deadline, room, left: extensions.min(MAX_EXTENSIONS) }
     }
 
-    /// Creates a term whose deadline cannot be extended.
+    /// Creates a budget whose deadline cannot be extended.
     pub fn fixed(deadline: Instant) -> Self {
         Self::new(deadline, Duration::ZERO, 0)
     }

@@ -11,7 +11,7 @@
 //! extends it through its [`CallControl`], which notifies the caller. Both sides compute the new deadline
 //! with the same [`DeadlineBudget`].
 
-// A `Channel` is one connection with its calls, `SharedServerState` handles the requests of peers, and a
+// A `Channel` is one connection with its calls, `RpcServer` handles the requests of peers, and a
 // `ChannelProvider` finds or opens the channel to a node. None of them needs a mesh.
 
 pub mod admission;

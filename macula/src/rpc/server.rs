@@ -15,13 +15,13 @@ use tokio_util::sync::CancellationToken;
 use super::Method;
 use super::rejections::RejectionCounters;
 use super::services::ServiceTable;
-use crate::io::CallTaskSpawner;
+use crate::io::CallSpawner;
 use crate::limits::Limits;
 use crate::util::log_throttle::LogThrottle;
 use crate::wire::ReplyStatus;
 
-/// The services of a node and the state that their calls share.
-pub(crate) struct SharedServerState {
+/// Serves the requests of all peers of a node: its services, its limits and its counters.
+pub(crate) struct RpcServer {
     pub(crate) limits: Limits,
     /// A replaced table may hold the last reference to a handler of the application, so it must be
     /// dropped when nothing is locked.
@@ -31,7 +31,7 @@ pub(crate) struct SharedServerState {
     pub(crate) refused: AtomicU64,
     /// Limits what is logged about peers.
     pub(super) log: Arc<LogThrottle>,
-    executor: CallTaskSpawner,
+    executor: CallSpawner,
     /// Running and queued requests of peers.
     serving: AtomicUsize,
     /// Notified when the last request has ended.
@@ -41,11 +41,11 @@ pub(crate) struct SharedServerState {
     drains: CancellationToken,
 }
 
-impl SharedServerState {
+impl RpcServer {
     pub(crate) fn new(
         limits: Limits,
         services: ServiceTable,
-        executor: CallTaskSpawner,
+        executor: CallSpawner,
         log: Arc<LogThrottle>,
     ) -> Self {
         Self {
@@ -105,8 +105,8 @@ impl SharedServerState {
     }
 }
 
-impl fmt::Debug for SharedServerState {
+impl fmt::Debug for RpcServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SharedServerState").field("serving", &self.serving).finish_non_exhaustive()
+        f.debug_struct("RpcServer").field("serving", &self.serving).finish_non_exhaustive()
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::admission::Gate;
 use super::call_counters::CallCounters;
-use super::server::polls::BlockingPollHistory;
+use super::server::polls::BlockingHistory;
 use super::{Answer, CallControl, Headers};
 use crate::directory::{MAX_METHODS, MethodRecord, ServiceRecord};
 use crate::identity::NodeId;
@@ -147,7 +147,7 @@ pub struct Method {
     /// beside it, since it may block its thread.
     pub spawn: bool,
     /// The polls of its handlers that blocked, as the server has seen them.
-    pub(crate) polls: Arc<BlockingPollHistory>,
+    pub(crate) polls: Arc<BlockingHistory>,
     /// The calls of other nodes that have ended.
     pub(crate) counters: Arc<CallCounters>,
 }

@@ -16,7 +16,7 @@ use super::link::{Conditions, Network, chance};
 use super::seeds;
 use super::trace::Trace;
 use super::world::{MS, SECOND, Time, World};
-use crate::directory::record::{NodeRecord, NodeStatus, SignedNodeRecord};
+use crate::directory::record::{NodeRecord, NodeStatus, SignedRecord};
 use crate::directory::replica::{
     DirectoryReplica, NodeRecordVersion, RecordInsertResult, decode_digest, encode_digest,
 };
@@ -60,7 +60,7 @@ struct Node {
     key: SecretKey,
     life: u64,
     up: bool,
-    own: SignedNodeRecord,
+    own: SignedRecord,
     replica: DirectoryReplica,
     alive: BTreeSet<NodeId>,
     stamps: Stamps,
@@ -190,7 +190,7 @@ impl Directory {
         let mut record = NodeRecord::clone(node.own.record());
         change(&mut record);
         record.version += 1;
-        node.own = SignedNodeRecord::seal(record, REALM, |bytes| node.key.sign(bytes)).unwrap();
+        node.own = SignedRecord::seal(record, REALM, |bytes| node.key.sign(bytes)).unwrap();
         self.keep_own(index);
         let own = self.nodes[index].own.clone();
         let (incarnation, version) = own.record().stamp();
@@ -282,7 +282,7 @@ impl Directory {
     }
 
     fn record(&mut self, to: usize, bytes: Bytes) {
-        let Ok(sealed) = SignedNodeRecord::open(bytes, REALM, NodeId::verify) else {
+        let Ok(sealed) = SignedRecord::open(bytes, REALM, NodeId::verify) else {
             self.refused += 1;
             return;
         };
@@ -317,7 +317,7 @@ impl Directory {
         record.version += 1000;
         record.name = "forged".into();
         let key = &self.nodes[forger].key;
-        let forged = SignedNodeRecord::seal(record, REALM, |bytes| key.sign(bytes)).unwrap();
+        let forged = SignedRecord::seal(record, REALM, |bytes| key.sign(bytes)).unwrap();
         let mut bytes = match self.world.rng.random_range(0..3) {
             // The record is signed with another key.
             0 => forged.bytes().to_vec(),
@@ -337,7 +337,7 @@ impl Directory {
     }
 }
 
-fn sealed(key: &SecretKey, incarnation: u64, version: u64, status: NodeStatus) -> SignedNodeRecord {
+fn sealed(key: &SecretKey, incarnation: u64, version: u64, status: NodeStatus) -> SignedRecord {
     let record = NodeRecord {
         node: key.id(),
         incarnation,
@@ -349,5 +349,5 @@ fn sealed(key: &SecretKey, incarnation: u64, version: u64, status: NodeStatus) -
         services: Vec::new(),
         topology: None,
     };
-    SignedNodeRecord::seal(record, REALM, |bytes| key.sign(bytes)).unwrap()
+    SignedRecord::seal(record, REALM, |bytes| key.sign(bytes)).unwrap()
 }

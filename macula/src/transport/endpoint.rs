@@ -66,7 +66,7 @@ struct ConfigByPath<T> {
 }
 
 impl<T> ConfigByPath<T> {
-    fn of(&self, addr: SocketAddr) -> &T {
+    fn for_peer(&self, addr: SocketAddr) -> &T {
         match addr.ip().to_canonical().is_loopback() {
             true => &self.loopback,
             false if NodeIdPrefix::at(&addr).is_some() => &self.relayed,
@@ -173,7 +173,7 @@ impl Endpoint {
         addr: SocketAddr,
         expected: Option<NodeId>,
     ) -> Result<quinn::Connecting, quinn::ConnectError> {
-        self.quinn.connect_with(self.client.of(addr).clone(), addr, &server_name(expected))
+        self.quinn.connect_with(self.client.for_peer(addr).clone(), addr, &server_name(expected))
     }
 
     /// Resolves when the port refuses packets, which cannot always be detected.
@@ -194,7 +194,7 @@ impl Endpoint {
         &self,
         incoming: quinn::Incoming,
     ) -> Result<quinn::Connecting, quinn::ConnectionError> {
-        let config = self.server.of(incoming.remote_address()).clone();
+        let config = self.server.for_peer(incoming.remote_address()).clone();
         incoming.accept_with(config)
     }
 

@@ -20,8 +20,8 @@ const CAPACITY_FACTOR: usize = 4;
 /// The sending half of a lane: callers append messages to a buffer, and one task writes the buffer
 /// in batches.
 #[derive(Debug, Default)]
-pub(crate) struct BatchedLaneSender {
-    buffer: Mutex<LaneSendBuffer>,
+pub(crate) struct LaneSender {
+    buffer: Mutex<LaneBuffer>,
     /// Closed, or so full that callers wait. Changes under the lock of the buffer, and is read
     /// without it.
     crowded: AtomicBool,
@@ -32,11 +32,11 @@ pub(crate) struct BatchedLaneSender {
 }
 
 #[derive(Debug, Default)]
-struct LaneSendBuffer {
+struct LaneBuffer {
     bytes: Vec<u8>,
     /// The room for the next batch, while none is written.
     spare: Vec<u8>,
-    /// The longest batch since the last [`trim`](BatchedLaneSender::trim), in bytes.
+    /// The longest batch since the last [`trim`](LaneSender::trim), in bytes.
     longest: usize,
     closed: bool,
     /// Wakes the task that writes, if that waits for something to write.
@@ -47,10 +47,10 @@ struct LaneSendBuffer {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct LaneClosed;
 
-impl BatchedLaneSender {
+impl LaneSender {
     /// Creates a lane on which these bytes are written first.
     pub(crate) fn with_initial_bytes(bytes: Vec<u8>) -> Self {
-        let buffer = Mutex::new(LaneSendBuffer { bytes, ..LaneSendBuffer::default() });
+        let buffer = Mutex::new(LaneBuffer { bytes, ..LaneBuffer::default() });
         Self { buffer, ..Self::default() }
     }
 
@@ -226,7 +226,7 @@ mod tests {
 
     #[tokio::test]
     async fn crowded_lane_makes_callers_wait_until_it_is_closed() {
-        let lane = Arc::new(BatchedLaneSender::with_initial_bytes(Vec::new()));
+        let lane = Arc::new(LaneSender::with_initial_bytes(Vec::new()));
         assert_eq!(lane.ready().await, Ok(()));
         let body = vec![0; limits::LANE_HIGH_WATER].into();
         lane.push(&Message::Record(body)).unwrap();
@@ -251,7 +251,7 @@ mod tests {
             }
         }
         let (lane, woken) =
-            (BatchedLaneSender::with_initial_bytes(Vec::new()), Arc::<WakeCounter>::default());
+            (LaneSender::with_initial_bytes(Vec::new()), Arc::<WakeCounter>::default());
         let (waker, mut batch) = (woken.clone().into(), Vec::new());
         let mut poll = || lane.poll_filled(&mut batch, &Context::from_waker(&waker));
         assert!(poll().is_pending());
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn crowded_lane_has_room_again_when_its_batch_is_taken() {
-        let lane = BatchedLaneSender::with_initial_bytes(Vec::new());
+        let lane = LaneSender::with_initial_bytes(Vec::new());
         assert!(lane.has_room());
         lane.push(&Message::Record(vec![0; limits::LANE_HIGH_WATER].into())).unwrap();
         assert!(!lane.has_room());
@@ -283,16 +283,16 @@ mod tests {
 
     #[test]
     fn lane_frees_capacity_that_it_does_not_need() {
-        let lane = BatchedLaneSender::with_initial_bytes(Vec::new());
+        let lane = LaneSender::with_initial_bytes(Vec::new());
         let room = || {
             let buffer = lane.buffer.lock();
             (buffer.bytes.capacity(), buffer.spare.capacity())
         };
-        *lane.buffer.lock() = LaneSendBuffer {
+        *lane.buffer.lock() = LaneBuffer {
             bytes: Vec::with_capacity(64 << 10),
             spare: Vec::with_capacity(MIN_CAPACITY / 2),
             longest: 20 << 10,
-            ..LaneSendBuffer::default()
+            ..LaneBuffer::default()
         };
         lane.trim();
         assert!(room().0 >= 64 << 10, "it was needed since the last time");
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn lane_is_closed_at_its_capacity_when_the_peer_does_not_read() {
-        let lane = BatchedLaneSender::with_initial_bytes(Vec::new());
+        let lane = LaneSender::with_initial_bytes(Vec::new());
         let message = Message::Record(vec![0; limits::LANE_CAPACITY / 4].into());
         let pushed = (0..5).take_while(|_| lane.push(&message).is_ok()).count();
         assert_eq!(pushed, 3);

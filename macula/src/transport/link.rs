@@ -21,8 +21,8 @@ use tokio_util::task::TaskTracker;
 
 use self::pings::PendingPings;
 use super::admission::AdmittedPeer;
-use super::items::ItemStreamTable;
-use super::lane::{BatchedLaneSender, LaneClosed};
+use super::items::ItemStreams;
+use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;
 use super::relay::node_addr::NodeIdPrefix;
 use super::{CLOSE_DONE, CLOSE_VIOLATION};
@@ -55,9 +55,9 @@ pub(crate) struct PeerLink {
     pub(crate) token: [u8; 8],
     /// The time at which the link was created.
     pub(crate) since: Instant,
-    pub(crate) lane: BatchedLaneSender,
+    pub(crate) lane: LaneSender,
     pub(crate) pings: PendingPings,
-    pub(crate) items: ItemStreamTable,
+    pub(crate) items: ItemStreams,
     /// The transfers that the peer has requested and that are in progress.
     pub(crate) transfers: Arc<Semaphore>,
     /// Cancelled when the connection has ended and nothing more is read from it.
@@ -139,9 +139,9 @@ impl PeerLink {
             dialled,
             token,
             since: Instant::now(),
-            lane: BatchedLaneSender::with_initial_bytes(admitted.first),
+            lane: LaneSender::with_initial_bytes(admitted.first),
             pings: PendingPings::default(),
-            items: ItemStreamTable::default(),
+            items: ItemStreams::default(),
             transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
             closed: CancellationToken::new(),
             is_closed: AtomicBool::new(false),

@@ -31,8 +31,8 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::Instant;
 
 pub use self::fault::Faults;
-use self::fault::{DatagramCopyDelays, SimulatedOneWayPath};
-use self::inbox::{Datagram, Inbox};
+use self::fault::{ArrivalDelays, SimulatedPath};
+use self::inbox::{Datagram, SocketInbox};
 use self::nat::Nat;
 pub use self::nat::NatMapping;
 pub(crate) use self::runtime::MemoryNetworkRuntime;
@@ -46,7 +46,7 @@ const FIRST_FREE_PORT: u16 = 49152;
 const TRANSMIT_SEGMENTS: usize = 10;
 
 /// From one address to another.
-type DirectedAddrPair = (SocketAddr, SocketAddr);
+type LinkDirection = (SocketAddr, SocketAddr);
 
 /// A network of datagram sockets inside one process, with faults at will.
 ///
@@ -58,14 +58,14 @@ pub struct MemoryNetwork {
 
 struct MemoryNetworkState {
     seed: u64,
-    inboxes: SortedMap<SocketAddr, Arc<Inbox>>,
+    inboxes: SortedMap<SocketAddr, Arc<SocketInbox>>,
     next_port: u16,
     nats: Vec<Nat>,
-    cuts: SortedSet<DirectedAddrPair>,
+    cuts: SortedSet<LinkDirection>,
     faults: Faults,
     /// The faults of directions that have their own.
-    link_faults: SortedMap<DirectedAddrPair, Faults>,
-    paths: BTreeMap<DirectedAddrPair, SimulatedOneWayPath>,
+    link_faults: SortedMap<LinkDirection, Faults>,
+    paths: BTreeMap<LinkDirection, SimulatedPath>,
     sent: TrafficCount,
 }
 
@@ -98,7 +98,7 @@ impl MemoryNetwork {
         if state.inboxes.contains_key(&addr) {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let inbox = Arc::new(Inbox::default());
+        let inbox = Arc::new(SocketInbox::default());
         state.inboxes.insert(addr, inbox.clone());
         Ok(Arc::new(MemorySocket { network: self.clone(), addr, inbox }))
     }
@@ -247,11 +247,11 @@ impl MemoryNetworkState {
         Err(io::ErrorKind::AddrInUse.into())
     }
 
-    fn faults_of(&self, direction: &DirectedAddrPair) -> &Faults {
+    fn faults_of(&self, direction: &LinkDirection) -> &Faults {
         self.link_faults.get(direction).unwrap_or(&self.faults)
     }
 
-    fn change(&mut self, direction: DirectedAddrPair, change: impl FnOnce(Faults) -> Faults) {
+    fn change(&mut self, direction: LinkDirection, change: impl FnOnce(Faults) -> Faults) {
         let faults = change(*self.faults_of(&direction));
         self.link_faults.insert(direction, faults);
     }
@@ -266,19 +266,17 @@ impl MemoryNetworkState {
     /// arrival times.
     fn route(
         &mut self,
-        (inner, to): DirectedAddrPair,
+        (inner, to): LinkDirection,
         bytes: usize,
-    ) -> Option<(SocketAddr, Arc<Inbox>, DatagramCopyDelays)> {
+    ) -> Option<(SocketAddr, Arc<SocketInbox>, ArrivalDelays)> {
         self.sent.messages += 1;
         self.sent.bytes += bytes as u64;
         let (seen, to) = nat::translate(&mut self.nats, inner, to)?;
         let direction = (inner, to);
         let faults = *self.faults_of(&direction);
         let (from, to) = direction;
-        let path = self
-            .paths
-            .entry(direction)
-            .or_insert_with(|| SimulatedOneWayPath::new(self.seed, from, to));
+        let path =
+            self.paths.entry(direction).or_insert_with(|| SimulatedPath::new(self.seed, from, to));
         let arrivals = path.next(&faults, bytes, Instant::now());
         if self.cuts.contains(&direction) {
             return None;
@@ -290,7 +288,7 @@ impl MemoryNetworkState {
 struct MemorySocket {
     network: MemoryNetwork,
     addr: SocketAddr,
-    inbox: Arc<Inbox>,
+    inbox: Arc<SocketInbox>,
 }
 
 impl fmt::Debug for MemorySocket {

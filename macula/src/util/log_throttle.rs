@@ -1,7 +1,7 @@
 //! Limits the number of log lines that peers can cause.
 //!
-//! Promise: at most [`LogEventKind::max_per_peer`] lines a minute about one peer and one kind of event, and
-//! at most [`LogEventKind::max_peers`] peers with lines of one kind. Each line contains how many before it
+//! Promise: at most [`LogTopic::max_per_peer`] lines a minute about one peer and one kind of event, and
+//! at most [`LogTopic::max_peers`] peers with lines of one kind. Each line contains how many before it
 //! were omitted. The memory for this is bounded in the same way.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
@@ -31,7 +31,7 @@ pub(crate) enum LogSubject {
 
 /// The event that a line reports.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum LogEventKind {
+pub(crate) enum LogTopic {
     Refused,
     Violation,
     NotReading,
@@ -48,7 +48,7 @@ pub(crate) enum LogEventKind {
     SharedKey,
 }
 
-impl LogEventKind {
+impl LogTopic {
     /// The number of peers about which lines of this kind may be written within a minute. Hundreds
     /// of nodes join and leave when a cluster starts; for errors, a few examples are enough.
     const fn max_peers(self) -> usize {
@@ -71,19 +71,19 @@ impl LogEventKind {
 
 /// Decides which lines are written.
 #[derive(Debug, Default)]
-pub(crate) struct LogThrottle(Mutex<SortedMap<LogEventKind, KindLogLineCounts>>);
+pub(crate) struct LogThrottle(Mutex<SortedMap<LogTopic, TopicLogBudget>>);
 
 /// The lines of one kind.
 #[derive(Debug, Default)]
-struct KindLogLineCounts {
-    peers: SortedMap<LogSubject, PeerLogLineCounts>,
+struct TopicLogBudget {
+    peers: SortedMap<LogSubject, PeerLogBudget>,
     /// The number of omitted lines about all other peers.
     others: u64,
 }
 
 /// The lines about one peer.
 #[derive(Debug)]
-struct PeerLogLineCounts {
+struct PeerLogBudget {
     /// The time at which the count restarts.
     until: Instant,
     written: u32,
@@ -93,7 +93,7 @@ struct PeerLogLineCounts {
 impl LogThrottle {
     /// Whether a line may be written now: then how many lines of this kind were left out since the
     /// last, about the same peer or about peers that are not remembered.
-    pub(crate) fn may_log(&self, kind: LogEventKind, who: LogSubject, now: Instant) -> Option<u64> {
+    pub(crate) fn may_log(&self, kind: LogTopic, who: LogSubject, now: Instant) -> Option<u64> {
         let mut kinds = self.0.lock();
         let kind_lines = kinds.entry(kind).or_default();
         if let Some(lines) = kind_lines.peers.get_mut(&who) {
@@ -117,7 +117,7 @@ impl LogThrottle {
                 return None;
             }
         }
-        let lines = PeerLogLineCounts { until: now + PERIOD, written: 1, left_out: 0 };
+        let lines = PeerLogBudget { until: now + PERIOD, written: 1, left_out: 0 };
         let own = kind_lines.peers.insert(who, lines).map_or(0, |lines| lines.left_out);
         Some(own + std::mem::take(&mut kind_lines.others))
     }
@@ -137,24 +137,24 @@ mod tests {
         let (throttle, start) = (LogThrottle::default(), Instant::now());
         let say =
             |kind, who, seconds| throttle.may_log(kind, who, start + Duration::from_secs(seconds));
-        assert_eq!(say(LogEventKind::Refused, at(1), 0), Some(0));
-        assert_eq!(say(LogEventKind::Refused, at(2), 0), Some(0));
-        assert_eq!(say(LogEventKind::Violation, at(1), 0), Some(0));
+        assert_eq!(say(LogTopic::Refused, at(1), 0), Some(0));
+        assert_eq!(say(LogTopic::Refused, at(2), 0), Some(0));
+        assert_eq!(say(LogTopic::Violation, at(1), 0), Some(0));
         for second in 0..60 {
-            assert_eq!(say(LogEventKind::Refused, at(1), second), None);
+            assert_eq!(say(LogTopic::Refused, at(1), second), None);
         }
-        assert_eq!(say(LogEventKind::Refused, at(1), 60), Some(60));
-        assert_eq!(say(LogEventKind::Refused, at(1), 119), None);
-        assert_eq!(say(LogEventKind::Refused, at(2), 119), Some(0));
-        assert_eq!(say(LogEventKind::Refused, at(1), 500), Some(1));
+        assert_eq!(say(LogTopic::Refused, at(1), 60), Some(60));
+        assert_eq!(say(LogTopic::Refused, at(1), 119), None);
+        assert_eq!(say(LogTopic::Refused, at(2), 119), Some(0));
+        assert_eq!(say(LogTopic::Refused, at(1), 500), Some(1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_throttle_allows_eight_lines_a_minute_about_a_node_that_comes_up() {
         let (throttle, now) = (LogThrottle::default(), Instant::now());
-        let lines = (0..20).filter_map(|_| throttle.may_log(LogEventKind::Up, at(1), now)).count();
+        let lines = (0..20).filter_map(|_| throttle.may_log(LogTopic::Up, at(1), now)).count();
         assert_eq!(lines, 8);
-        assert_eq!(throttle.may_log(LogEventKind::Up, at(1), now + PERIOD), Some(12));
+        assert_eq!(throttle.may_log(LogTopic::Up, at(1), now + PERIOD), Some(12));
     }
 
     #[tokio::test(start_paused = true)]
@@ -164,11 +164,11 @@ mod tests {
         // A hundred peers a second for ten minutes, each once.
         for n in 0..60_000 {
             let now = start + Duration::from_millis(10) * n;
-            if let Some(others) = throttle.may_log(LogEventKind::Refused, at(n), now) {
+            if let Some(others) = throttle.may_log(LogTopic::Refused, at(n), now) {
                 lines += 1;
                 left_out += others;
             }
-            assert!(throttle.0.lock()[&LogEventKind::Refused].peers.len() <= 16);
+            assert!(throttle.0.lock()[&LogTopic::Refused].peers.len() <= 16);
         }
         assert!((160..=176).contains(&lines), "{lines}");
         // All are accounted for, but for those since the last line.

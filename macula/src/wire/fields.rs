@@ -6,9 +6,9 @@ use super::WireError;
 
 /// Reads fields off the front of a message, each checked for being there.
 #[derive(Debug)]
-pub(super) struct MessageFieldReader(Bytes);
+pub(super) struct FieldReader(Bytes);
 
-impl MessageFieldReader {
+impl FieldReader {
     pub(super) fn new(bytes: Bytes) -> Self {
         Self(bytes)
     }
@@ -103,7 +103,7 @@ mod tests {
             let mut out = Vec::new();
             put_varint(&mut out, value);
             prop_assert!(out.len() <= 10);
-            let mut fields = MessageFieldReader::new(out.into());
+            let mut fields = FieldReader::new(out.into());
             prop_assert_eq!(fields.varint(), Ok(value));
             prop_assert_eq!(fields.end(), Ok(()));
         }
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn an_endless_varint_is_refused() {
         assert_eq!(
-            MessageFieldReader::new(Bytes::from(vec![0xff; 20])).varint(),
+            FieldReader::new(Bytes::from(vec![0xff; 20])).varint(),
             Err(WireError::BadField)
         );
     }

@@ -2,7 +2,7 @@ use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::WireError;
-use super::fields::MessageFieldReader;
+use super::fields::FieldReader;
 use crate::identity::Member;
 
 /// The oldest and the newest version of the protocol that this library speaks.
@@ -39,7 +39,7 @@ impl Hello {
     }
 
     pub(crate) fn decode(frame: Bytes) -> Result<Self, WireError> {
-        let mut fields = MessageFieldReader::new(frame);
+        let mut fields = FieldReader::new(frame);
         if fields.array()? != MAGIC {
             return Err(WireError::NotMacula);
         }
@@ -67,7 +67,7 @@ impl Welcome {
     }
 
     pub(crate) fn decode(frame: Bytes) -> Result<Self, WireError> {
-        let mut fields = MessageFieldReader::new(frame);
+        let mut fields = FieldReader::new(frame);
         let welcome = Self { version: fields.u16()?, proof: fields.array()? };
         fields.end()?;
         Ok(welcome)

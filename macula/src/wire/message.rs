@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 
-use super::fields::{MessageFieldReader, put_micros, put_varint};
+use super::fields::{FieldReader, put_micros, put_varint};
 use super::{Headers, ReplyStatus, WireError};
 use crate::identity::NodeId;
 
@@ -214,8 +214,7 @@ impl Message {
     /// `Err` of a reply.
     pub(super) fn peek_call(head: &[u8]) -> Option<Result<u64, u64>> {
         // A kind and a number take eleven bytes at most.
-        let mut fields =
-            MessageFieldReader::new(Bytes::copy_from_slice(head.get(..11).unwrap_or(head)));
+        let mut fields = FieldReader::new(Bytes::copy_from_slice(head.get(..11).unwrap_or(head)));
         match fields.u8().ok()? {
             kind::REQUEST | kind::REQUEST_WITH_HEADERS => fields.varint().ok().map(Ok),
             kind::REPLY | kind::REPLY_WITH_HEADERS => fields.varint().ok().map(Err),
@@ -264,7 +263,7 @@ impl Message {
 
     /// Reads the content of a frame, all of it.
     pub(crate) fn decode(frame: Bytes) -> Result<Self, WireError> {
-        let mut fields = MessageFieldReader::new(frame);
+        let mut fields = FieldReader::new(frame);
         let kind = fields.u8()?;
         let message = match kind {
             kind::REQUEST | kind::REQUEST_WITH_HEADERS => {
@@ -346,12 +345,12 @@ fn put_headers(out: &mut Vec<u8>, headers: &Headers) {
 
 /// Reads the headers of a message whose kind indicates them. They are copied, so that they do not
 /// keep the large receive buffer alive.
-fn read_headers(fields: &mut MessageFieldReader) -> Result<Headers, WireError> {
+fn read_headers(fields: &mut FieldReader) -> Result<Headers, WireError> {
     let length = fields.varint()?;
     read_header_block(fields, length)
 }
 
-fn read_header_block(fields: &mut MessageFieldReader, length: u64) -> Result<Headers, WireError> {
+fn read_header_block(fields: &mut FieldReader, length: u64) -> Result<Headers, WireError> {
     let block = fields.bytes(length)?;
     Headers::read(&block).ok_or(WireError::BadField)
 }
@@ -361,7 +360,7 @@ fn put_stream(out: &mut Vec<u8>, id: ItemStreamId) {
     out.put_u8(id.is_input.into());
 }
 
-fn read_stream(fields: &mut MessageFieldReader) -> Result<ItemStreamId, WireError> {
+fn read_stream(fields: &mut FieldReader) -> Result<ItemStreamId, WireError> {
     let call = fields.varint()?;
     match fields.u8()? {
         direction @ 0..=1 => Ok(ItemStreamId { call, is_input: direction == 1 }),

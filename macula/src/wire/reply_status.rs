@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::BufMut;
 
 use super::WireError;
-use super::fields::{MessageFieldReader, put_micros, put_varint};
+use super::fields::{FieldReader, put_micros, put_varint};
 
 /// The outcome of a request on the node that received it. The body of the reply contains the
 /// encoded result for `Done`, and a readable text for the statuses that have one.
@@ -86,7 +86,7 @@ impl ReplyStatus {
         }
     }
 
-    pub(super) fn decode(fields: &mut MessageFieldReader) -> Result<Self, WireError> {
+    pub(super) fn decode(fields: &mut FieldReader) -> Result<Self, WireError> {
         Ok(match fields.u8()? {
             0 => Self::Done,
             1 => Self::Overloaded { retry_after: fields.micros()? },

@@ -34,12 +34,12 @@ fn sign(message: &[u8]) -> [u8; 64] {
     key().sign(message)
 }
 
-fn seal(record: NodeRecord) -> Result<SignedNodeRecord, RecordError> {
-    SignedNodeRecord::seal(record, REALM, sign)
+fn seal(record: NodeRecord) -> Result<SignedRecord, RecordError> {
+    SignedRecord::seal(record, REALM, sign)
 }
 
-fn open(bytes: impl Into<Bytes>) -> Result<SignedNodeRecord, RecordError> {
-    SignedNodeRecord::open(bytes.into(), REALM, NodeId::verify)
+fn open(bytes: impl Into<Bytes>) -> Result<SignedRecord, RecordError> {
+    SignedRecord::open(bytes.into(), REALM, NodeId::verify)
 }
 
 /// Signs any bytes correctly, whatever they contain.
@@ -71,11 +71,11 @@ fn record_with_an_altered_byte_is_refused() {
 fn record_of_another_realm_or_key_is_refused() {
     let node = record().node;
     let bytes = seal(record()).unwrap().bytes().clone();
-    let elsewhere = SignedNodeRecord::open(bytes, *b"realm-02", NodeId::verify);
+    let elsewhere = SignedRecord::open(bytes, *b"realm-02", NodeId::verify);
     assert_eq!(elsewhere, Err(RecordError::Signature { node }));
 
     let other = SecretKey::from_bytes([8; 32]);
-    let forged = SignedNodeRecord::seal(record(), REALM, |m| other.sign(m)).unwrap();
+    let forged = SignedRecord::seal(record(), REALM, |m| other.sign(m)).unwrap();
     assert_eq!(open(forged.bytes().clone()), Err(RecordError::Signature { node }));
 }
 
@@ -96,7 +96,7 @@ fn record_that_is_too_short_or_too_long_or_has_trailing_bytes_is_refused() {
 fn record_is_not_decoded_before_its_signature_is_verified() {
     let mut body = record().node.as_bytes().to_vec();
     body.extend_from_slice(&[0xff; 200]);
-    let refused = SignedNodeRecord::open(body.clone().into(), REALM, |_, _, _| false);
+    let refused = SignedRecord::open(body.clone().into(), REALM, |_, _, _| false);
     assert!(matches!(refused, Err(RecordError::Signature { .. })));
     assert_eq!(open(signed(body)), Err(RecordError::Malformed));
 }
@@ -174,7 +174,7 @@ fn record_over_the_total_size_limit_is_refused_before_it_is_signed() {
     let mut large = record();
     large.services[0].methods = vec![large.services[0].methods[0].clone(); 256];
     large.services = vec![large.services[0].clone(); 256];
-    let refused = SignedNodeRecord::seal(large, REALM, |_| panic!("it was signed"));
+    let refused = SignedRecord::seal(large, REALM, |_| panic!("it was signed"));
     assert!(matches!(refused, Err(RecordError::TooLarge { bytes }) if bytes > 1 << 20));
 }
 
@@ -201,7 +201,7 @@ proptest! {
     fn open_never_panics_on_any_bytes_with_an_accepted_signature(tail in prop::collection::vec(any::<u8>(), 0..600)) {
         let mut body = record().node.as_bytes().to_vec();
         body.extend_from_slice(&tail);
-        let opened = SignedNodeRecord::open(with_invalid_signature(body).into(), REALM, |_, _, _| true);
+        let opened = SignedRecord::open(with_invalid_signature(body).into(), REALM, |_, _, _| true);
         if let Ok(sealed) = opened {
             prop_assert_eq!(sealed.record().check(), Ok(()));
         }
@@ -212,7 +212,7 @@ proptest! {
         let mut bytes = seal_unsigned().to_vec();
         let at = at.min(bytes.len() - 1);
         bytes[at] = byte;
-        if let Ok(sealed) = SignedNodeRecord::open(bytes.into(), REALM, |_, _, _| true) {
+        if let Ok(sealed) = SignedRecord::open(bytes.into(), REALM, |_, _, _| true) {
             prop_assert_eq!(sealed.record().check(), Ok(()));
         }
     }
@@ -224,5 +224,5 @@ fn with_invalid_signature(mut body: Vec<u8>) -> Vec<u8> {
 }
 
 fn seal_unsigned() -> Bytes {
-    SignedNodeRecord::seal(record(), REALM, |_| [0; 64]).unwrap().bytes().clone()
+    SignedRecord::seal(record(), REALM, |_| [0; 64]).unwrap().bytes().clone()
 }

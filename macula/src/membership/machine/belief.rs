@@ -7,13 +7,13 @@ use foca::Timer;
 use tokio::time::Instant;
 
 use super::super::Member;
-use super::super::claims::{ClaimVerdict, MemberStateClaim, Packet};
+use super::super::claims::{ClaimVerdict, MemberClaim, Packet};
 use super::super::config::config_for;
 use super::super::news::MembershipOutput;
-use super::{LEFT, MembershipStateMachine};
+use super::{LEFT, MembershipMachine};
 use crate::directory::list::{ListCodecError, decode_list};
 use crate::identity::NodeId;
-use crate::util::log_throttle::{LogEventKind, LogSubject};
+use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// The smallest size of a claim: an id, an address, and four small numbers.
 const MIN_CLAIM_BYTES: usize = 41;
@@ -23,7 +23,7 @@ pub(crate) fn read_members(
     table: &[u8],
     most: usize,
 ) -> Result<BTreeMap<NodeId, Member>, ListCodecError> {
-    let table: Vec<MemberStateClaim> = decode_list(table, MIN_CLAIM_BYTES, usize::MAX)?;
+    let table: Vec<MemberClaim> = decode_list(table, MIN_CLAIM_BYTES, usize::MAX)?;
     let alive = table.iter().filter(|claim| claim.state() != foca::State::Down);
     Ok(alive.take(most).map(|claim| (claim.id().id, *claim.id())).collect())
 }
@@ -37,7 +37,7 @@ pub(super) enum ClaimSource {
     Table(NodeId),
 }
 
-impl MembershipStateMachine {
+impl MembershipMachine {
     /// Removes the claims that are not accepted from a packet. Returns `None` if the whole packet
     /// is dropped.
     pub(super) fn screen(&mut self, packet: Bytes, now: Instant) -> Option<Bytes> {
@@ -55,12 +55,11 @@ impl MembershipStateMachine {
         // The sender claims that it leaves. The incarnation is replaced, so that the nodes that
         // receive the claim from this node know that, too. A node sends the same claim about its
         // former identity when it continues under another generation.
-        let leaves = |claim: &&mut MemberStateClaim| {
-            claim.id().id == from && claim.state() == foca::State::Down
-        };
+        let leaves =
+            |claim: &&mut MemberClaim| claim.id().id == from && claim.state() == foca::State::Down;
         let leave_claim = read.claims.iter_mut().find(leaves);
-        let leaves = leave_claim
-            .map(|claim| *claim = MemberStateClaim::new(*claim.id(), LEFT, claim.state()));
+        let leaves =
+            leave_claim.map(|claim| *claim = MemberClaim::new(*claim.id(), LEFT, claim.state()));
         read.claims.retain(|claim| self.accepts(claim, ClaimSource::Packet(from), now));
         // If there are more hints than possible nodes, some are about nodes that do not exist.
         let full = self.foca.custom_broadcast_backlog() >= self.max_members;
@@ -76,13 +75,12 @@ impl MembershipStateMachine {
         sender: NodeId,
         table: &[u8],
         now: Instant,
-    ) -> Option<Vec<MemberStateClaim>> {
-        let mut table: Vec<MemberStateClaim> = match decode_list(table, MIN_CLAIM_BYTES, usize::MAX)
-        {
+    ) -> Option<Vec<MemberClaim>> {
+        let mut table: Vec<MemberClaim> = match decode_list(table, MIN_CLAIM_BYTES, usize::MAX) {
             Ok(table) => table,
             Err(error) => {
                 if let Some(left_out) =
-                    self.log.may_log(LogEventKind::BadTable, LogSubject::Node(sender), now)
+                    self.log.may_log(LogTopic::BadTable, LogSubject::Node(sender), now)
                 {
                     let from = sender;
                     tracing::warn!(%from, %error, left_out, "a member table does not decode");
@@ -107,7 +105,7 @@ impl MembershipStateMachine {
 
     pub(super) fn accepts(
         &mut self,
-        claim: &MemberStateClaim,
+        claim: &MemberClaim,
         source: ClaimSource,
         now: Instant,
     ) -> bool {
@@ -137,7 +135,7 @@ impl MembershipStateMachine {
     }
 
     /// Records that a node has left, if an accepted claim contains that.
-    fn note_left(&mut self, claim: &MemberStateClaim) {
+    fn note_left(&mut self, claim: &MemberClaim) {
         if claim.state() == foca::State::Down && claim.incarnation() == LEFT {
             self.note_departure(claim.id());
         }

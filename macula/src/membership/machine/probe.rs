@@ -6,7 +6,7 @@ use bytes::Bytes;
 use foca::{AccumulatingRuntime, Notification, Runtime, Timer};
 
 use super::super::claims::Packet;
-use super::{Member, MembershipStateMachine};
+use super::{Member, MembershipMachine};
 use crate::identity::NodeId;
 
 /// Every 32nd probe may go to any member, so that the connections of a large cluster keep changing,
@@ -15,7 +15,7 @@ const ANY_MEMBER_INTERVAL: usize = 32;
 /// The most members that are passed over for one probe.
 const MAX_PASSED_OVER: usize = 256;
 
-impl MembershipStateMachine {
+impl MembershipMachine {
     /// Probes the next member for which `is_preferred` returns true, if there is one. In a large cluster this node has a
     /// connection to few members, and a new one costs more than all other packets of several
     /// seconds. Connections link random nodes, so each member is still probed once a second by one
@@ -27,7 +27,7 @@ impl MembershipStateMachine {
             _ => self.foca.num_members().min(MAX_PASSED_OVER),
         };
         for passed_over in 0..=most {
-            let mut probe = ProbeBufferingRuntime::new(&mut self.outputs);
+            let mut probe = HeldProbe::new(&mut self.outputs);
             // foca selects the member. If the last one was passed over, it reports an incomplete
             // probe, and goes on.
             if let Err(error) = self.foca.handle_timer(timer.clone(), &mut probe)
@@ -49,13 +49,13 @@ impl MembershipStateMachine {
 }
 
 /// Holds back a probe that foca has begun: its ping and the timers for its next steps.
-struct ProbeBufferingRuntime<'o> {
+struct HeldProbe<'o> {
     outputs: &'o mut AccumulatingRuntime<Member>,
     ping: Option<(Member, Bytes)>,
     timers: Vec<(Timer<Member>, Duration)>,
 }
 
-impl<'o> ProbeBufferingRuntime<'o> {
+impl<'o> HeldProbe<'o> {
     fn new(outputs: &'o mut AccumulatingRuntime<Member>) -> Self {
         Self { outputs, ping: None, timers: Vec::new() }
     }
@@ -70,7 +70,7 @@ impl<'o> ProbeBufferingRuntime<'o> {
     }
 }
 
-impl Runtime<Member> for ProbeBufferingRuntime<'_> {
+impl Runtime<Member> for HeldProbe<'_> {
     fn notify(&mut self, notification: Notification<'_, Member>) {
         self.outputs.notify(notification);
     }

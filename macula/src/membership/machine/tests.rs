@@ -19,14 +19,14 @@ fn member(number: u8) -> Member {
     Member { id: NodeId::from_bytes([number; 32]), addr, generation: 1 }
 }
 
-fn machine(number: u8) -> MembershipStateMachine {
-    MembershipStateMachine::new(member(number), u64::from(number), 100)
+fn machine(number: u8) -> MembershipMachine {
+    MembershipMachine::new(member(number), u64::from(number), 100)
 }
 
 /// Passes the input to the machine, if there is one, and advances the time to `end`. Returns the
 /// emitted events.
 fn run(
-    machine: &mut MembershipStateMachine,
+    machine: &mut MembershipMachine,
     input: Option<MembershipInput>,
     now: Instant,
     end: Instant,
@@ -111,7 +111,7 @@ fn other_members_are_probed_only_now_and_then_and_still_get_all_updates() {
 }
 
 /// Returns a machine that suspects node 2 after its own probes failed, the time, and node 2.
-fn suspicious() -> (MembershipStateMachine, Instant, Member) {
+fn suspicious() -> (MembershipMachine, Instant, Member) {
     let (mut now, mut one) = (start(), machine(1));
     run(&mut one, Some(MembershipInput::Alive(member(2))), now, now);
     while one.accused.is_empty() {
@@ -122,7 +122,7 @@ fn suspicious() -> (MembershipStateMachine, Instant, Member) {
 }
 
 /// Returns a packet of node 2 in its present incarnation and generation.
-fn packet_of(two: &mut MembershipStateMachine, now: Instant) -> Bytes {
+fn packet_of(two: &mut MembershipMachine, now: Instant) -> Bytes {
     let told = run(two, None, now, now + 2 * SECOND);
     packets_to(&told, 1).pop().unwrap()
 }
@@ -339,7 +339,7 @@ fn member_that_answers_no_probes_is_pinged_at_a_constant_rate() {
 /// A cluster at its limit accepts no further node from any source. Its members can still restart.
 #[test]
 fn full_cluster_accepts_no_further_nodes() {
-    let (now, mut one) = (start(), MembershipStateMachine::new(member(1), 1, 2));
+    let (now, mut one) = (start(), MembershipMachine::new(member(1), 1, 2));
     for peer in [2, 3] {
         run(&mut one, Some(MembershipInput::Alive(member(peer))), now, now);
     }

@@ -24,7 +24,7 @@ impl MeshInner {
         {
             // This takes the lock of the connection, whose packets need the table.
             let addr = link.0.peer_addr();
-            socket.table.lock().add_link(link.0.token, NodeIdPrefix::of(&link.0.peer.id), addr);
+            socket.table.lock().add_link(link.0.token, NodeIdPrefix::new(&link.0.peer.id), addr);
         }
         link
     }

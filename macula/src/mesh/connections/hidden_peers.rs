@@ -23,7 +23,7 @@ impl MeshInner {
             self.refused(link.0.remote_addr(), "too many hidden nodes at once".into());
             return link.0.close();
         };
-        let messages = HiddenNodeMessageHandler { node: Arc::clone(self), _place: place };
+        let messages = HiddenPeerHandler { node: Arc::clone(self), _place: place };
         let channel = Channel::start(link, self.server.clone(), messages);
         tracing::debug!(peer = %channel.link.peer.id, "linked with a hidden node");
         // No call of this node uses it, and it ends in order when this node stops.
@@ -49,12 +49,12 @@ impl MeshInner {
 }
 
 /// Answers the questions of a hidden node, and ignores what it says of itself or others.
-struct HiddenNodeMessageHandler {
+struct HiddenPeerHandler {
     node: Arc<MeshInner>,
     _place: OwnedSemaphorePermit,
 }
 
-impl ControlMessageHandler for HiddenNodeMessageHandler {
+impl ControlMessageHandler for HiddenPeerHandler {
     fn message(&self, channel: &Arc<Channel>, message: Message) {
         let (node, link) = (&self.node, &channel.link);
         match message {

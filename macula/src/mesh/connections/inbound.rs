@@ -12,7 +12,7 @@ use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::wire::Message;
 
 /// Passes the membership and directory messages of a peer to this node.
-pub(super) struct PeerControlMessageHandler {
+pub(super) struct PeerMessageHandler {
     node: Arc<MeshInner>,
     /// The peer must still send its member table.
     table_due: AtomicBool,
@@ -20,7 +20,7 @@ pub(super) struct PeerControlMessageHandler {
     has_left: AtomicBool,
 }
 
-impl PeerControlMessageHandler {
+impl PeerMessageHandler {
     pub(super) fn new(node: Arc<MeshInner>, table_due: bool) -> Self {
         Self { node, table_due: AtomicBool::new(table_due), has_left: AtomicBool::new(false) }
     }
@@ -39,7 +39,7 @@ impl PeerControlMessageHandler {
     }
 }
 
-impl ControlMessageHandler for PeerControlMessageHandler {
+impl ControlMessageHandler for PeerMessageHandler {
     fn message(&self, channel: &Arc<Channel>, message: Message) {
         let (node, link) = (&self.node, &channel.link);
         match message {

@@ -23,21 +23,21 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fro
 const SIMULTANEOUS: Duration = Duration::from_secs(3);
 
 /// The result of a dial, for which several callers may wait.
-pub(crate) type DialResultWatch = watch::Receiver<Option<Result<Arc<Channel>, DialError>>>;
+pub(crate) type PendingDial = watch::Receiver<Option<Result<Arc<Channel>, DialError>>>;
 
 /// The connections of a node, at most one in use per peer, and the dials in progress.
 #[derive(Debug)]
-pub(crate) struct PeerConnectionPool {
+pub(crate) struct ConnectionPool {
     me: NodeId,
-    peers: BTreeMap<NodeId, PeerConnectionEntry>,
+    peers: BTreeMap<NodeId, PooledPeer>,
     /// Replaced channels, until their calls have ended.
     retired: Vec<Arc<Channel>>,
 }
 
 #[derive(Debug, Default)]
-struct PeerConnectionEntry {
+struct PooledPeer {
     channel: Option<Arc<Channel>>,
-    dial: Option<DialResultWatch>,
+    dial: Option<PendingDial>,
     failures: u32,
     not_before: Option<Instant>,
     /// The address to which `dial`, `failures` and `not_before` belong.
@@ -46,47 +46,42 @@ struct PeerConnectionEntry {
 
 /// The current way to reach a peer.
 #[derive(Debug)]
-pub(crate) enum PeerConnectionState {
+pub(crate) enum PeerRoute {
     Connected(Arc<Channel>),
     /// A dial is in progress.
-    Dialling(DialResultWatch),
+    Dialling(PendingDial),
     /// The last dials failed, and the next one must wait.
     Backoff,
     /// There is neither a connection nor a dial.
     None,
 }
 
-impl PeerConnectionPool {
+impl ConnectionPool {
     pub(crate) fn new(me: NodeId) -> Self {
         Self { me, peers: BTreeMap::new(), retired: Vec::new() }
     }
 
     /// Returns the current way to reach `peer` at `addr`. After a restart a peer has another
     /// address, and dials to the previous address are ignored.
-    pub(crate) fn route(
-        &self,
-        peer: &NodeId,
-        addr: SocketAddr,
-        now: Instant,
-    ) -> PeerConnectionState {
+    pub(crate) fn route(&self, peer: &NodeId, addr: SocketAddr, now: Instant) -> PeerRoute {
         if let Some(channel) = self.channel(peer) {
             // While another way to a silent peer is being tried, calls wait for it.
             let dial = self.dial_in_progress(peer).filter(|_| channel.is_silent());
             return match dial {
-                Some(dial) => PeerConnectionState::Dialling(dial.clone()),
-                None => PeerConnectionState::Connected(channel.clone()),
+                Some(dial) => PeerRoute::Dialling(dial.clone()),
+                None => PeerRoute::Connected(channel.clone()),
             };
         }
         let peer = self.peers.get(peer).filter(|peer| peer.dialled == Some(addr));
-        let Some(peer) = peer else { return PeerConnectionState::None };
+        let Some(peer) = peer else { return PeerRoute::None };
         // A dial whose task ended without a result is ignored.
-        let live = |dial: &&DialResultWatch| dial.borrow().is_some() || dial.has_changed().is_ok();
+        let live = |dial: &&PendingDial| dial.borrow().is_some() || dial.has_changed().is_ok();
         if let Some(dial) = peer.dial.as_ref().filter(live) {
-            return PeerConnectionState::Dialling(dial.clone());
+            return PeerRoute::Dialling(dial.clone());
         }
         match peer.not_before {
-            Some(at) if at > now => PeerConnectionState::Backoff,
-            _ => PeerConnectionState::None,
+            Some(at) if at > now => PeerRoute::Backoff,
+            _ => PeerRoute::None,
         }
     }
 
@@ -110,7 +105,7 @@ impl PeerConnectionPool {
         self.dial_in_progress(peer).is_some()
     }
 
-    fn dial_in_progress(&self, peer: &NodeId) -> Option<&DialResultWatch> {
+    fn dial_in_progress(&self, peer: &NodeId) -> Option<&PendingDial> {
         let dial = self.peers.get(peer)?.dial.as_ref()?;
         (dial.borrow().is_none() && dial.has_changed().is_ok()).then_some(dial)
     }
@@ -201,14 +196,14 @@ impl PeerConnectionPool {
         ended
     }
 
-    pub(crate) fn begin_dial(&mut self, peer: NodeId, addr: SocketAddr, dial: DialResultWatch) {
+    pub(crate) fn begin_dial(&mut self, peer: NodeId, addr: SocketAddr, dial: PendingDial) {
         let peer = self.peers.entry(peer).or_default();
         if peer.dialled != Some(addr) {
             // The state of another address does not apply to this one.
-            *peer = PeerConnectionEntry {
+            *peer = PooledPeer {
                 channel: peer.channel.take(),
                 dialled: Some(addr),
-                ..PeerConnectionEntry::default()
+                ..PooledPeer::default()
             };
         }
         peer.dial = Some(dial);
@@ -218,7 +213,7 @@ impl PeerConnectionPool {
     pub(crate) fn dial_failed(
         &mut self,
         peer: NodeId,
-        dial: &DialResultWatch,
+        dial: &PendingDial,
         now: Instant,
         jitter: f64,
     ) {
@@ -229,16 +224,12 @@ impl PeerConnectionPool {
     }
 
     /// Records a successful dial.
-    pub(crate) fn dial_done(&mut self, peer: NodeId, dial: &DialResultWatch) {
+    pub(crate) fn dial_done(&mut self, peer: NodeId, dial: &PendingDial) {
         self.end_dial(peer, dial);
     }
 
     /// Forgets a dial and returns the entry of its peer, unless a newer dial has replaced it.
-    fn end_dial(
-        &mut self,
-        peer: NodeId,
-        dial: &DialResultWatch,
-    ) -> Option<&mut PeerConnectionEntry> {
+    fn end_dial(&mut self, peer: NodeId, dial: &PendingDial) -> Option<&mut PooledPeer> {
         let peer = self.peers.get_mut(&peer)?;
         peer.dial.take_if(|current| current.same_channel(dial))?;
         Some(peer)
@@ -330,7 +321,7 @@ mod tests {
         let (id, now) = (NodeId::from_bytes([2; 32]), Instant::now());
         let addr = |port| SocketAddr::from(([10, 0, 0, 2], port));
         for (new_port, has_failed) in [(1, false), (1, true), (2, false), (2, true)] {
-            let mut pool = PeerConnectionPool::new(NodeId::from_bytes([1; 32]));
+            let mut pool = ConnectionPool::new(NodeId::from_bytes([1; 32]));
             let ((_old, old), (_new, new)) = (watch::channel(None), watch::channel(None));
             pool.begin_dial(id, addr(1), old.clone());
             // The peer is restarted, at the same address or at another one.
@@ -341,9 +332,9 @@ mod tests {
                 false => pool.dial_done(id, &old),
             }
             let route = pool.route(&id, addr(new_port), now);
-            assert!(matches!(route, PeerConnectionState::Dialling(_)), "{route:?}");
+            assert!(matches!(route, PeerRoute::Dialling(_)), "{route:?}");
             pool.dial_failed(id, &new, now, 0.5);
-            assert!(matches!(pool.route(&id, addr(new_port), now), PeerConnectionState::Backoff));
+            assert!(matches!(pool.route(&id, addr(new_port), now), PeerRoute::Backoff));
         }
     }
 }

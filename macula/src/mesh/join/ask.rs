@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use crate::identity::NodeId;
 use crate::join::Seed;
-use crate::join::attempt::{JoinAttemptResult, LastResponderByAddr, MembersAtJoinTargets};
-use crate::join::resolve::{NameResolver, ResolvedSeedAddrs, look_up};
+use crate::join::attempt::{JoinAttemptResult, KnownAddrs, KnownMembers};
+use crate::join::resolve::{NameResolver, ResolvedSeed, look_up};
 use crate::limits::MAX_SEED_ADDRS;
 use crate::mesh::MeshInner;
 use crate::rpc::channel::Channel;
@@ -36,12 +36,12 @@ pub(crate) async fn dial_seed_addrs(
     seed: &Seed,
     resolver: &dyn NameResolver,
     rng: StdRng,
-    known: LastResponderByAddr,
+    known: KnownAddrs,
 ) -> JoinAttemptResult {
     let mut result = JoinAttemptResult::default();
     let mut reasons = Vec::new();
     let addrs = match look_up(seed, resolver, rng).await {
-        Ok(ResolvedSeedAddrs { mut addrs, is_complete }) => {
+        Ok(ResolvedSeed { mut addrs, is_complete }) => {
             // If only some of the hosts were found, the previous addresses are added.
             let before = known.keys().filter(|addr| !is_complete && !addrs.contains(addr));
             addrs.extend(before.copied().collect::<Vec<_>>());
@@ -54,8 +54,7 @@ pub(crate) async fn dial_seed_addrs(
         }
     };
     let answered = |addr: &SocketAddr| known.get(addr).copied().flatten();
-    let known_addrs: LastResponderByAddr =
-        addrs.iter().map(|addr| (*addr, answered(addr))).collect();
+    let known_addrs: KnownAddrs = addrs.iter().map(|addr| (*addr, answered(addr))).collect();
     let live_nodes = inner.live_nodes(&known_addrs);
     let mut waiting = addrs.into_iter().filter(|addr| !live_nodes.is_at(*addr, answered(addr)));
 
@@ -119,7 +118,7 @@ async fn dial_seed(
 pub(crate) async fn dial_local_node(
     inner: &Arc<MeshInner>,
     node: NodeId,
-    known_addrs: LastResponderByAddr,
+    known_addrs: KnownAddrs,
 ) -> JoinAttemptResult {
     let mut result = JoinAttemptResult::default();
     for addr in known_addrs.into_keys() {
@@ -149,7 +148,7 @@ impl MeshInner {
     pub(crate) fn live_nodes<'a>(
         &self,
         known_addrs: impl IntoIterator<Item = (&'a SocketAddr, &'a Option<NodeId>)>,
-    ) -> MembersAtJoinTargets {
+    ) -> KnownMembers {
         let (mut addrs, mut nodes) = (SortedSet::new(), BTreeSet::new());
         for (addr, node) in known_addrs {
             addrs.insert(*addr);
@@ -163,6 +162,6 @@ impl MeshInner {
             true => addrs,
             false => members.filter(|addr| addrs.contains(addr)).collect(),
         };
-        MembersAtJoinTargets { me, nodes, addrs }
+        KnownMembers { me, nodes, addrs }
     }
 }

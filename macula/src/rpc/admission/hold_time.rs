@@ -15,14 +15,14 @@ const MIN_SAMPLES: u32 = 8;
 ///
 /// Limits: samples that race lose one of the two, which an estimate can bear.
 #[derive(Default)]
-pub(super) struct MeanSlotHoldTime {
+pub(super) struct MeanHoldTime {
     /// In nanoseconds; zero before the first sample.
     mean: AtomicU64,
     /// The number of samples, up to [`SMOOTHING`].
     samples: AtomicU32,
 }
 
-impl MeanSlotHoldTime {
+impl MeanHoldTime {
     /// Adds the time that a call held its slot.
     pub(super) fn add(&self, held: Duration) {
         let held = u64::try_from(held.as_nanos()).unwrap_or(u64::MAX).max(1);
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn hold_time_is_the_mean_of_the_first_samples_and_follows_later_ones() {
-        let time = MeanSlotHoldTime::default();
+        let time = MeanHoldTime::default();
         assert_eq!((time.mean(), time.reliable_mean()), (None, None));
         for (at, held) in [2, 4, 6, 8, 10, 12, 14, 16].into_iter().enumerate() {
             assert_eq!(time.reliable_mean(), None, "{at} samples");
@@ -116,7 +116,7 @@ mod tests {
             spell in prop::collection::vec(0..u64::MAX, 0..50),
             then in 1..10_000_000_000_u64,
         ) {
-            let time = MeanSlotHoldTime::default();
+            let time = MeanHoldTime::default();
             for nanoseconds in &spell {
                 time.add(Duration::from_nanos(*nanoseconds));
                 let mean = time.mean().unwrap().as_nanos();

@@ -24,12 +24,12 @@ const ONE_TAKEN: u64 = 1 << (RUNNING_BITS + WAITING_BITS);
 pub(super) struct CallSlots<T> {
     capacity: u64,
     counts: AtomicU64,
-    queue: Mutex<SlotWaitQueue<T>>,
+    queue: Mutex<WaitQueue<T>>,
     idle: Notify,
     idle_waiters: AtomicUsize,
 }
 
-struct SlotWaitQueue<T> {
+struct WaitQueue<T> {
     next: u64,
     waiting: BTreeMap<u64, oneshot::Sender<T>>,
 }
@@ -40,7 +40,7 @@ impl<T> CallSlots<T> {
         Self {
             capacity: (capacity as u64).clamp(1, (1 << RUNNING_BITS) - 1),
             counts: AtomicU64::new(u64::from(taken) * ONE_TAKEN),
-            queue: Mutex::new(SlotWaitQueue { next: 0, waiting: BTreeMap::new() }),
+            queue: Mutex::new(WaitQueue { next: 0, waiting: BTreeMap::new() }),
             idle: Notify::new(),
             idle_waiters: AtomicUsize::new(0),
         }
@@ -86,18 +86,18 @@ impl<T> CallSlots<T> {
 
     /// Joins the queue if fewer than `capacity` calls wait. If a slot has become free meanwhile,
     /// takes it instead.
-    pub(super) fn join(&self, capacity: usize) -> QueueJoinResult<T> {
+    pub(super) fn join(&self, capacity: usize) -> QueueOutcome<T> {
         let mut queue = self.queue.lock();
         let capacity = (capacity as u64).min((1 << WAITING_BITS) - 1);
         let mut counts = self.counts.load(SeqCst);
         loop {
             let (next, free) = match running(counts) < self.capacity {
                 true => (after_taking(counts), true),
-                false if waiting(counts) >= capacity => return QueueJoinResult::Full,
+                false if waiting(counts) >= capacity => return QueueOutcome::Full,
                 false => (counts + ONE_WAITING, false),
             };
             match self.counts.compare_exchange(counts, next, SeqCst, SeqCst) {
-                Ok(_) if free => return QueueJoinResult::Free,
+                Ok(_) if free => return QueueOutcome::Free,
                 Ok(_) => break,
                 Err(changed) => counts = changed,
             }
@@ -106,7 +106,7 @@ impl<T> CallSlots<T> {
         let number = queue.next;
         queue.next += 1;
         queue.waiting.insert(number, give);
-        QueueJoinResult::Queued(number, turn)
+        QueueOutcome::Queued(number, turn)
     }
 
     /// Leaves the queue, unless its turn has come already.
@@ -177,7 +177,7 @@ impl<T> CallSlots<T> {
 }
 
 /// The result of joining the queue.
-pub(super) enum QueueJoinResult<T> {
+pub(super) enum QueueOutcome<T> {
     /// A slot has become free and is taken.
     Free,
     /// The call waits under this number for its turn.

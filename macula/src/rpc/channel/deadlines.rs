@@ -20,14 +20,14 @@ const NEVER: u64 = u64::MAX;
 
 /// The time of the next check of the deadlines.
 #[derive(Debug)]
-pub(super) struct NextDeadlineCheck {
+pub(super) struct DeadlineTimer {
     origin: Instant,
     /// In nanoseconds since the origin.
     due: AtomicU64,
     earlier: Notify,
 }
 
-impl NextDeadlineCheck {
+impl DeadlineTimer {
     pub(super) fn new(origin: Instant) -> Self {
         Self { origin, due: AtomicU64::new(NEVER), earlier: Notify::new() }
     }
@@ -116,7 +116,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn deadlines_wake_the_timer_only_for_an_earlier_deadline() {
         let start = Instant::now();
-        let deadlines = NextDeadlineCheck::new(start);
+        let deadlines = DeadlineTimer::new(start);
         assert_eq!(deadlines.due(), None);
         deadlines.add(start + 5 * SECOND);
         assert_eq!(deadlines.due(), Some(start + 5 * SECOND));

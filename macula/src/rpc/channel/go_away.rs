@@ -21,7 +21,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The progress of closing a connection.
 #[derive(Debug, Default)]
-pub(super) struct GoAwayState {
+pub(super) struct GracefulClose {
     /// New requests of the peer are rejected.
     begun: AtomicBool,
     /// The reason: this node considered the peer dead.

@@ -21,12 +21,12 @@ pub(crate) trait ControlMessageHandler: Send + Sync + 'static {
 }
 
 /// Dispatches each message to the calls or to the control plane.
-pub(super) struct InboundMessageDispatcher<C> {
+pub(super) struct MessageDispatcher<C> {
     pub(super) channel: Arc<Channel>,
     pub(super) control: C,
 }
 
-impl<C: ControlMessageHandler> LinkHandler for InboundMessageDispatcher<C> {
+impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
     fn message(&self, message: Message, now: &mut Instant) -> Result<(), ProtocolViolation> {
         let channel = &self.channel;
         match message {

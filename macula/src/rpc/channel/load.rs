@@ -9,7 +9,7 @@ const LOAD_VALID_MS: u64 = 2000;
 
 /// The last reported load of a peer.
 #[derive(Debug, Default)]
-pub(super) struct ReportedPeerLoad {
+pub(super) struct PeerLoad {
     all: AtomicU16,
     /// The part of it that was not caused by this node.
     foreign: AtomicU16,

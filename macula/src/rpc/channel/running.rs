@@ -16,15 +16,16 @@ const MAX_EARLY_CANCELLATIONS: usize = 1024;
 /// The running and queued requests of a peer. Each can be cancelled, from its admission until its
 /// reply has been sent.
 #[derive(Debug, Default)]
-pub(in crate::rpc) struct RunningCalls {
+pub(in crate::rpc) struct IncomingCalls {
     count: AtomicUsize,
-    cancellations: Mutex<CallCancellationTable>,
+    cancellations: Mutex<CancelTokens>,
     /// Bytes of replies that wait to be sent on streams of their own.
     unsent: AtomicUsize,
 }
 
+/// Finds the request that a cancellation of the peer refers to.
 #[derive(Debug, Default)]
-struct CallCancellationTable {
+struct CancelTokens {
     /// The tokens of requests that were not finished by their first poll.
     running: BTreeMap<u64, CancellationToken>,
     /// The last requests that the peer cancelled before they arrived: a cancellation is short and
@@ -34,7 +35,7 @@ struct CallCancellationTable {
     closed: bool,
 }
 
-impl RunningCalls {
+impl IncomingCalls {
     /// The number of running and queued requests.
     pub(in crate::rpc) fn count(&self) -> usize {
         self.count.load(Ordering::SeqCst)
@@ -133,7 +134,7 @@ impl RunningCalls {
     }
 }
 
-impl CallCancellationTable {
+impl CancelTokens {
     fn take_early(&mut self, id: u64) -> bool {
         let at = self.early.iter().position(|known| *known == id);
         at.is_some_and(|at| self.early.remove(at).is_some())

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use super::*;
 use crate::identity::tls::TlsIdentity;
 use crate::identity::{Cookie, Member, NodeId, Realm, SecretKey};
-use crate::io::CallTaskSpawner;
+use crate::io::CallSpawner;
 use crate::rpc::admission::Gate;
 use crate::rpc::client::ChannelProvider;
 use crate::rpc::services::ServiceTable;
@@ -43,7 +43,7 @@ struct Peer {
     realm: Realm,
     endpoint: Endpoint,
     me: Member,
-    server: Arc<SharedServerState>,
+    server: Arc<RpcServer>,
 }
 
 struct CallsOnly;
@@ -81,10 +81,10 @@ impl Peer {
             realm: Realm::new("test", Cookie::new(&b"of a test"[..]).unwrap()).unwrap(),
             endpoint: Endpoint::bind(addr, Some(network), &identity, &limits, None).unwrap(),
             me: Member { id: key.id(), addr, generation: 1 },
-            server: Arc::new(SharedServerState::new(
+            server: Arc::new(RpcServer::new(
                 limits,
                 services,
-                CallTaskSpawner::default(),
+                CallSpawner::default(),
                 Arc::<LogThrottle>::default(),
             )),
         }

@@ -30,7 +30,7 @@ const LOG_THRESHOLD: Duration = Duration::from_millis(200);
 
 /// The polls of a method's handlers that blocked.
 #[derive(Debug, Default)]
-pub(crate) struct BlockingPollHistory {
+pub(crate) struct BlockingHistory {
     /// The number of next calls that are treated as blocking.
     blocking_next: AtomicU32,
     /// The longest poll that was logged, in milliseconds.
@@ -39,7 +39,7 @@ pub(crate) struct BlockingPollHistory {
     longest_hold: AtomicU64,
 }
 
-impl BlockingPollHistory {
+impl BlockingHistory {
     /// Counts the call that begins now, and gives whether to treat it as blocking.
     pub(super) fn count_call(&self) -> bool {
         let next = self.blocking_next.load(Relaxed);
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn poll_history_treats_more_calls_as_blocking_after_a_longer_poll() {
-        let polls = BlockingPollHistory::default();
+        let polls = BlockingHistory::default();
         let treated = |took| {
             assert!(!polls.note(took), "too short for the log");
             (0..1000).take_while(|_| polls.may_block() && polls.count_call()).count()
@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn poll_history_logs_a_poll_that_took_twice_as_long_as_the_last_logged_one() {
-        let polls = BlockingPollHistory::default();
+        let polls = BlockingHistory::default();
         let long = [199, 200, 300, 399, 400, 700, 5000, 5000].map(Duration::from_millis);
         let logged = long.map(|took| polls.note(took));
         assert_eq!(logged, [false, true, false, false, true, false, true, false]);

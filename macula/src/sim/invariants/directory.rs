@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::directory::record::SignedNodeRecord;
+use crate::directory::record::SignedRecord;
 use crate::identity::NodeId;
 
 /// All records that their owners have signed.
@@ -11,12 +11,12 @@ pub(in super::super) struct SignedRecords(BTreeSet<Bytes>);
 
 impl SignedRecords {
     /// Adds a record that its owner has signed.
-    pub(in super::super) fn signed(&mut self, sealed: &SignedNodeRecord) {
+    pub(in super::super) fn signed(&mut self, sealed: &SignedRecord) {
         self.0.insert(sealed.bytes().clone());
     }
 
     /// Checks that the owner has signed a record that a replica has accepted.
-    pub(in super::super) fn check(&self, sealed: &SignedNodeRecord) -> Result<(), String> {
+    pub(in super::super) fn check(&self, sealed: &SignedRecord) -> Result<(), String> {
         if self.0.contains(sealed.bytes()) {
             return Ok(());
         }
@@ -31,7 +31,7 @@ pub(in super::super) struct Stamps(BTreeMap<NodeId, ((u64, u64), bool)>);
 
 impl Stamps {
     /// Checks a record that the replica has.
-    pub(in super::super) fn has(&mut self, sealed: &SignedNodeRecord) -> Result<(), String> {
+    pub(in super::super) fn has(&mut self, sealed: &SignedRecord) -> Result<(), String> {
         let (node, stamp) = (sealed.record().node, sealed.record().stamp());
         let before = self.0.insert(node, (stamp, false));
         match before {

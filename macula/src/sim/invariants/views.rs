@@ -1,11 +1,11 @@
 use std::collections::BTreeMap;
 
 use crate::identity::NodeId;
-use crate::membership::{Member, MembershipStateMachine};
+use crate::membership::{Member, MembershipMachine};
 
 /// Checks that the live nodes of the published view are those of the membership.
 pub(in super::super) fn views_agree<'a>(
-    nodes: impl Iterator<Item = (&'a MembershipStateMachine, &'a BTreeMap<NodeId, Member>)>,
+    nodes: impl Iterator<Item = (&'a MembershipMachine, &'a BTreeMap<NodeId, Member>)>,
 ) -> Result<(), String> {
     for (machine, alive) in nodes {
         let (me, known) = machine.view();

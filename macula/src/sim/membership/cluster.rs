@@ -13,7 +13,7 @@ use super::super::trace::Trace;
 use super::super::world::{MS, SECOND, Time, World};
 use super::node::{Link, Node, id_of, index_of, member};
 use crate::identity::NodeId;
-use crate::membership::{Member, MembershipInput, MembershipStateMachine};
+use crate::membership::{Member, MembershipInput, MembershipMachine};
 
 /// A scheduled event.
 #[derive(Debug)]
@@ -383,6 +383,6 @@ fn check(packet: &[u8]) -> u16 {
 }
 
 /// Creates a machine. All machines are created here.
-pub(super) fn machine(me: Member, seed: u64) -> MembershipStateMachine {
-    MembershipStateMachine::new(me, seed, crate::Limits::default().max_members)
+pub(super) fn machine(me: Member, seed: u64) -> MembershipMachine {
+    MembershipMachine::new(me, seed, crate::Limits::default().max_members)
 }

@@ -9,13 +9,13 @@ use super::super::world::Time;
 use super::cluster::{Event, machine};
 use super::records::PendingClaim;
 use crate::identity::NodeId;
-use crate::membership::{Member, MembershipStateMachine};
+use crate::membership::{Member, MembershipMachine};
 
 /// A simulated process with its connections and its view.
 pub(super) struct Node {
     pub(super) life: u32,
     pub(super) me: Member,
-    pub(super) machine: MembershipStateMachine,
+    pub(super) machine: MembershipMachine,
     pub(super) up: bool,
     pub(super) paused: bool,
     pub(super) introduced: bool,

@@ -61,8 +61,8 @@ const MIN_STREAMS_ALLOWED: u32 = 16;
 
 /// The items of one connection, in both directions.
 #[derive(Debug, Default)]
-pub(crate) struct ItemStreamTable {
-    state: Mutex<ItemStreamTableState>,
+pub(crate) struct ItemStreams {
+    state: Mutex<OpenItemStreams>,
     budget: WindowBudget,
     /// The longest item that is accepted, in bytes.
     limit: AtomicUsize,
@@ -71,7 +71,7 @@ pub(crate) struct ItemStreamTable {
 }
 
 #[derive(Debug, Default)]
-struct ItemStreamTableState {
+struct OpenItemStreams {
     sending: SortedMap<ItemStreamId, Arc<SendCredit>>,
     receiving: SortedMap<ItemStreamId, ExpectedItems>,
     /// The number of calls of this node whose results may come.
@@ -93,7 +93,7 @@ struct ExpectedItems {
     is_aborted: bool,
 }
 
-impl ItemStreamTable {
+impl ItemStreams {
     /// Sets the longest item that is accepted, in bytes.
     pub(super) fn set_limit(&self, limit: usize) {
         self.limit.store(limit, Ordering::Relaxed);

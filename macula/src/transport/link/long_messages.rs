@@ -23,7 +23,7 @@ impl PeerLink {
         &self,
         message: Message,
     ) -> Result<Option<SendStream>, quinn::WriteError> {
-        let mut stream = StreamResetGuard(Some(self.connection.open_uni().await?));
+        let mut stream = ResetOnDrop(Some(self.connection.open_uni().await?));
         let (head, body) = message.split();
         let length = u32::try_from(head.len() + body.len()).unwrap_or(u32::MAX);
         let frame = [&length.to_le_bytes()[..], &head].concat();
@@ -73,9 +73,9 @@ impl PeerLink {
 
 /// A stream that is reset unless it has been taken out: an incomplete message must not look
 /// complete.
-struct StreamResetGuard(Option<SendStream>);
+struct ResetOnDrop(Option<SendStream>);
 
-impl Drop for StreamResetGuard {
+impl Drop for ResetOnDrop {
     fn drop(&mut self) {
         if let Some(stream) = self.0.as_mut() {
             // A stream that is closed already needs no reset.

@@ -15,9 +15,9 @@ pub(crate) struct PendingPings {
 
 impl PendingPings {
     /// Opens a ping of this number, which is unique and cannot be guessed.
-    pub(crate) fn open(&self, number: u64) -> PendingPingGuard<'_> {
+    pub(crate) fn open(&self, number: u64) -> PendingPing<'_> {
         self.open.lock().insert(number);
-        PendingPingGuard { number, pings: self }
+        PendingPing { number, pings: self }
     }
 
     /// Whether none is open.
@@ -34,12 +34,12 @@ impl PendingPings {
 }
 
 /// An open ping. Dropped, it is forgotten.
-pub(crate) struct PendingPingGuard<'p> {
+pub(crate) struct PendingPing<'p> {
     number: u64,
     pings: &'p PendingPings,
 }
 
-impl PendingPingGuard<'_> {
+impl PendingPing<'_> {
     pub(crate) fn is_answered(&self) -> bool {
         !self.pings.open.lock().contains(&self.number)
     }
@@ -57,7 +57,7 @@ impl PendingPingGuard<'_> {
     }
 }
 
-impl Drop for PendingPingGuard<'_> {
+impl Drop for PendingPing<'_> {
     fn drop(&mut self) {
         self.pings.answer(self.number);
     }

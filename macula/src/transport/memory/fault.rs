@@ -1,7 +1,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Simulates the faults between two addresses in one direction.
 //!
-//! A [`SimulatedOneWayPath`] receives the faults, the length of a datagram and its sending time, and returns the
+//! A [`SimulatedPath`] receives the faults, the length of a datagram and its sending time, and returns the
 //! arrival times of its copies. Each direction has random numbers of its own, derived from the seed
 //! and the two addresses, and every datagram takes equally many of them. So under equal faults the
 //! n-th datagram of a direction has the same result in every run of a seed, whatever the other
@@ -147,11 +147,11 @@ impl Faults {
 }
 
 /// The delays with which the copies of a datagram arrive; none for a lost copy.
-pub(super) type DatagramCopyDelays = [Option<Duration>; 2];
+pub(super) type ArrivalDelays = [Option<Duration>; 2];
 
 /// The simulated path in one direction between two addresses.
 #[derive(Debug)]
-pub(super) struct SimulatedOneWayPath {
+pub(super) struct SimulatedPath {
     rng: StdRng,
     in_burst: bool,
     /// Whether there is an outage, and until when that stays so; with a random generator of its
@@ -162,7 +162,7 @@ pub(super) struct SimulatedOneWayPath {
     free: Option<Instant>,
 }
 
-impl SimulatedOneWayPath {
+impl SimulatedPath {
     pub(super) fn new(seed: u64, from: SocketAddr, to: SocketAddr) -> Self {
         let rng = |what| {
             let name = format!("{seed} {from} {to} {what}");
@@ -173,12 +173,7 @@ impl SimulatedOneWayPath {
     }
 
     /// Returns the delays of the next datagram, which has `bytes` bytes and is sent `now`.
-    pub(super) fn next(
-        &mut self,
-        faults: &Faults,
-        bytes: usize,
-        now: Instant,
-    ) -> DatagramCopyDelays {
+    pub(super) fn next(&mut self, faults: &Faults, bytes: usize, now: Instant) -> ArrivalDelays {
         // All numbers are drawn for every datagram, so that no fault changes the random numbers of
         // another.
         let [burst, loss, twice, held, first, second] =

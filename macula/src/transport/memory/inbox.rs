@@ -22,12 +22,12 @@ pub(super) struct Datagram {
 }
 
 #[derive(Default)]
-pub(super) struct Inbox {
-    queue: Mutex<DatagramDelayQueue>,
+pub(super) struct SocketInbox {
+    queue: Mutex<DatagramQueue>,
 }
 
 #[derive(Default)]
-pub(super) struct DatagramDelayQueue {
+pub(super) struct DatagramQueue {
     /// By the time they are due, then by the order of sending. No time is due at once.
     datagrams: BTreeMap<(Option<Instant>, u64), Datagram>,
     sent: u64,
@@ -37,7 +37,7 @@ pub(super) struct DatagramDelayQueue {
     waker: Option<Waker>,
 }
 
-impl Inbox {
+impl SocketInbox {
     pub(super) fn push(&self, delay: Duration, datagram: Datagram) {
         let mut queue = self.lock();
         if queue.datagrams.len() >= QUEUE_LIMIT {
@@ -68,7 +68,7 @@ impl Inbox {
         self.lock().held
     }
 
-    fn wake(mut queue: MutexGuard<'_, DatagramDelayQueue>) {
+    fn wake(mut queue: MutexGuard<'_, DatagramQueue>) {
         let waker = queue.waker.take();
         drop(queue);
         if let Some(waker) = waker {
@@ -76,12 +76,12 @@ impl Inbox {
         }
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, DatagramDelayQueue> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, DatagramQueue> {
         self.queue.lock()
     }
 }
 
-impl DatagramDelayQueue {
+impl DatagramQueue {
     pub(super) fn pop_due(&mut self) -> Option<Datagram> {
         if self.held {
             return None;

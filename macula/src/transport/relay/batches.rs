@@ -25,7 +25,7 @@ pub(super) enum PacketKind {
 }
 
 impl PacketKind {
-    fn of(datagram: &[u8]) -> Self {
+    fn classify(datagram: &[u8]) -> Self {
         if !is_frame(datagram) {
             return Self::Quic;
         }
@@ -53,7 +53,7 @@ pub(super) fn packet_batches(buf: &[u8], info: &RecvMeta) -> Vec<PacketBatch> {
     let mut runs: Vec<PacketBatch> = Vec::new();
     let mut start = 0;
     for datagram in buf.get(..info.len).unwrap_or_default().chunks(info.stride.max(1)) {
-        let (kind, end) = (PacketKind::of(datagram), start + datagram.len());
+        let (kind, end) = (PacketKind::classify(datagram), start + datagram.len());
         match runs.last_mut() {
             Some(run) if run.kind == kind => run.range.end = end,
             _ => runs.push(PacketBatch { kind, range: start..end }),

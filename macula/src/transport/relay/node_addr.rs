@@ -23,7 +23,7 @@ pub(crate) struct NodeIdPrefix(pub(super) [u8; NodeIdPrefix::BYTES]);
 impl NodeIdPrefix {
     pub(super) const BYTES: usize = 14;
 
-    pub(crate) fn of(node: &NodeId) -> Self {
+    pub(crate) fn new(node: &NodeId) -> Self {
         let mut prefix = [0; Self::BYTES];
         prefix.iter_mut().zip(node.as_bytes()).for_each(|(to, from)| *to = *from);
         Self(prefix)

@@ -1,4 +1,4 @@
-//! Questions about addresses that wait for an answer: [`Probes`].
+//! Questions about addresses that wait for an answer: [`PendingProbes`].
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use crate::sorted::SortedMap;
 
 /// What this node has asked others, and what they may ask it.
 #[derive(Debug, Default)]
-pub(crate) struct Probes {
+pub(crate) struct PendingProbes {
     /// The searches for a direct way to the other end of a connection.
     searches: SortedMap<LinkToken, HolePunch>,
     addr_requests: SortedMap<[u8; 8], oneshot::Sender<SocketAddr>>,
@@ -28,7 +28,7 @@ struct HolePunch {
     found: watch::Sender<Option<SocketAddr>>,
 }
 
-impl Probes {
+impl PendingProbes {
     /// A question with this token is sent to a relay.
     pub(super) fn request_addr(&mut self, token: [u8; 8]) -> oneshot::Receiver<SocketAddr> {
         self.addr_requests.retain(|_, request| !request.is_closed());
@@ -95,7 +95,7 @@ mod tests {
     fn direct_way_is_found_only_when_the_other_node_answers() {
         let (link, me, other) = ([1; 8], NodeIdPrefix([1; 14]), NodeIdPrefix([2; 14]));
         let addr: SocketAddr = "192.168.1.2:7".parse().unwrap();
-        let mut probes = Probes::default();
+        let mut probes = PendingProbes::default();
         probes.found(link, other, addr);
         assert_eq!(probes.is_found(link, other), None, "nobody looks for it");
         let found = probes.begin(link, other);

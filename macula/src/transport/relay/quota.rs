@@ -1,4 +1,4 @@
-//! How much a relay passes on for one node: [`Quota`].
+//! How much a relay passes on for one node: [`RelayQuota`].
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
 
@@ -11,12 +11,12 @@ const BURST: Duration = Duration::from_millis(100);
 
 /// The bytes that a relay still passes on for one node at this moment.
 #[derive(Debug)]
-pub(super) struct Quota {
+pub(super) struct RelayQuota {
     left: f64,
     at: Instant,
 }
 
-impl Quota {
+impl RelayQuota {
     /// A full one.
     pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
         Self { left: burst(bytes_per_second), at: now }
@@ -49,7 +49,7 @@ mod tests {
     fn quota_passes_what_is_allowed_per_second_however_much_is_sent() {
         const RATE: u64 = 10 << 20;
         let (start, mut passed) = (Instant::now(), 0);
-        let mut quota = Quota::new(RATE, start);
+        let mut quota = RelayQuota::new(RATE, start);
         for millis in 0..10_000 {
             let now = start + Duration::from_millis(millis);
             // Twice as much as is allowed.

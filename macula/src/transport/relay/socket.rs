@@ -20,11 +20,11 @@ use tokio::time::Instant;
 use super::batches::{PacketBatch, PacketKind, has_frames, packet_batches, remove_headers};
 use super::frame::{self, HEADER_BYTES, LinkToken, RelayFrame};
 use super::node_addr::NodeIdPrefix;
-use super::probes::Probes;
+use super::probes::PendingProbes;
 use super::received::ReceivedPacketQueue;
 use super::table::{Forwarding, PeerAddr, RelayTable};
 use crate::sync::Mutex;
-use crate::traffic::{SentTrafficCounter, TrafficCount};
+use crate::traffic::{TrafficCount, TrafficCounter};
 
 /// The number of times that the socket is read before other tasks run, if all that arrives is for other nodes.
 const MAX_READS: usize = 32;
@@ -39,9 +39,9 @@ pub(crate) struct RelaySocket {
     /// The bytes per second that this node forwards for each other one, if it is a relay.
     bytes_per_second: Option<u64>,
     pub(crate) table: Mutex<RelayTable>,
-    pub(crate) probes: Mutex<Probes>,
+    pub(crate) probes: Mutex<PendingProbes>,
     received: ReceivedPacketQueue,
-    forwarded: SentTrafficCounter,
+    forwarded: TrafficCounter,
     /// Packets that were not passed on, because a node sent too many or was not there.
     dropped: AtomicU64,
     /// Notified when packets of a node come from another address than before.
@@ -63,7 +63,7 @@ impl RelaySocket {
             table: Mutex::default(),
             probes: Mutex::default(),
             received: ReceivedPacketQueue::default(),
-            forwarded: SentTrafficCounter::default(),
+            forwarded: TrafficCounter::default(),
             dropped: AtomicU64::new(0),
             moved: Notify::new(),
         })

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::frame::LinkToken;
 use super::node_addr::NodeIdPrefix;
-use super::quota::Quota;
+use super::quota::RelayQuota;
 
 /// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
 /// forgotten.
@@ -21,7 +21,7 @@ const MAX_ROUTES: usize = 8192;
 #[derive(Debug, Default)]
 pub(crate) struct RelayTable {
     links: BTreeMap<LinkToken, DirectLink>,
-    nodes: BTreeMap<NodeIdPrefix, DirectlyConnectedNode>,
+    nodes: BTreeMap<NodeIdPrefix, DirectPeer>,
     moved: BTreeSet<LinkToken>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
     /// Increases with each use of a route.
@@ -51,11 +51,11 @@ struct DirectLink {
 
 /// A node with such connections.
 #[derive(Debug, Default)]
-struct DirectlyConnectedNode {
+struct DirectPeer {
     /// The latest is the last one. Usually there is only one.
     links: Vec<LinkToken>,
     /// What this node still passes on for the other one.
-    quota: Option<Quota>,
+    quota: Option<RelayQuota>,
     /// When this node has last passed on something for it or to it.
     forwarded: Option<Instant>,
 }
@@ -197,7 +197,7 @@ impl RelayTable {
         };
         let target = self.link_to(&to);
         let Some(sender) = self.nodes.get_mut(&from) else { return Forwarding::Drop };
-        let quota = sender.quota.get_or_insert_with(|| Quota::new(bytes_per_second, now));
+        let quota = sender.quota.get_or_insert_with(|| RelayQuota::new(bytes_per_second, now));
         if !quota.take(bytes, bytes_per_second, now) {
             return Forwarding::Drop;
         }
@@ -212,7 +212,7 @@ impl RelayTable {
 
     /// The nodes for which this one has passed on something within this time.
     pub(crate) fn users(&self, time: Duration, now: Instant) -> BTreeSet<NodeIdPrefix> {
-        let is_user = |node: &DirectlyConnectedNode| {
+        let is_user = |node: &DirectPeer| {
             node.forwarded.is_some_and(|at| now.saturating_duration_since(at) < time)
         };
         self.nodes.iter().filter(|(_, node)| is_user(node)).map(|(node, _)| *node).collect()

@@ -1,7 +1,7 @@
 //! Tests which nodes are remembered, and for how long.
 
 use super::super::*;
-use crate::membership::claims::MemberStateClaim;
+use crate::membership::claims::MemberClaim;
 
 const MAX_MEMBERS: usize = 8;
 
@@ -15,7 +15,7 @@ fn member(n: u16) -> Member {
 
 /// A machine, its clock, and its emitted events.
 struct Node {
-    machine: MembershipStateMachine,
+    machine: MembershipMachine,
     now: Instant,
     news: Vec<MembershipOutput>,
 }
@@ -23,7 +23,7 @@ struct Node {
 impl Node {
     #[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source")]
     fn new() -> Self {
-        let machine = MembershipStateMachine::new(member(0), 1, MAX_MEMBERS);
+        let machine = MembershipMachine::new(member(0), 1, MAX_MEMBERS);
         Self { machine, now: Instant::now(), news: Vec::new() }
     }
 
@@ -53,7 +53,7 @@ fn new_node_is_accepted_after_many_others_left_or_died() {
             if says_goodbye {
                 node.take(MembershipInput::Left(member(n)));
             } else {
-                let down = [MemberStateClaim::new(member(n), 0, foca::State::Down)].into_iter();
+                let down = [MemberClaim::new(member(n), 0, foca::State::Down)].into_iter();
                 node.machine.foca.apply_many(down, true, &mut node.machine.outputs).unwrap();
                 node.machine.flush(node.now, &mut |_| {});
             }
@@ -72,8 +72,8 @@ fn nodes_that_left_are_forgotten_in_minutes_and_lost_ones_in_a_day() {
     node.take(MembershipInput::Left(member(1)));
     // The second node reports that the third has left, and that the fourth does not answer.
     let said = vec![
-        MemberStateClaim::new(member(3), LEFT, foca::State::Down),
-        MemberStateClaim::new(member(4), 0, foca::State::Down),
+        MemberClaim::new(member(3), LEFT, foca::State::Down),
+        MemberClaim::new(member(4), 0, foca::State::Down),
     ];
     let table = postcard::to_allocvec(&said).unwrap();
     node.take(MembershipInput::Table(member(2).id, table.into()));

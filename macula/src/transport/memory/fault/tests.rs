@@ -2,15 +2,15 @@ use proptest::prelude::*;
 
 use super::*;
 
-const LOST: DatagramCopyDelays = [None, None];
-const AT_ONCE: DatagramCopyDelays = [Some(Duration::ZERO), None];
+const LOST: ArrivalDelays = [None, None];
+const AT_ONCE: ArrivalDelays = [Some(Duration::ZERO), None];
 
 fn addr(n: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, n], 7000))
 }
 
-fn path(seed: u64) -> SimulatedOneWayPath {
-    SimulatedOneWayPath::new(seed, addr(1), addr(2))
+fn path(seed: u64) -> SimulatedPath {
+    SimulatedPath::new(seed, addr(1), addr(2))
 }
 
 /// Any moment will do, and there is no other way to have one.
@@ -24,22 +24,18 @@ fn ms(ms: u64) -> Duration {
 }
 
 /// Sends datagrams of 1000 bytes, one a millisecond, and returns their arrivals.
-fn send_many(
-    path: &mut SimulatedOneWayPath,
-    faults: &Faults,
-    count: u64,
-) -> Vec<DatagramCopyDelays> {
+fn send_many(path: &mut SimulatedPath, faults: &Faults, count: u64) -> Vec<ArrivalDelays> {
     let start = moment();
     (0..count).map(|n| path.next(faults, 1000, start + ms(n))).collect()
 }
 
-fn lost(datagrams: &[DatagramCopyDelays]) -> usize {
+fn lost(datagrams: &[ArrivalDelays]) -> usize {
     datagrams.iter().filter(|arrivals| **arrivals == LOST).count()
 }
 
 /// The lengths of the runs of lost datagrams.
-fn bursts(datagrams: &[DatagramCopyDelays]) -> Vec<usize> {
-    let runs = datagrams.split(|arrivals| *arrivals != LOST).map(<[DatagramCopyDelays]>::len);
+fn bursts(datagrams: &[ArrivalDelays]) -> Vec<usize> {
+    let runs = datagrams.split(|arrivals| *arrivals != LOST).map(<[ArrivalDelays]>::len);
     runs.filter(|length| *length > 0).collect()
 }
 
@@ -137,7 +133,7 @@ fn outages_have_the_configured_share_of_the_time_and_mean_length() {
         let (mut path, start) = (path(3), moment());
         let count = 4_000_000 / every;
         let send = |n| path.next(&faults, 1000, start + ms(n * every));
-        let datagrams: Vec<DatagramCopyDelays> = (0..count).map(send).collect();
+        let datagrams: Vec<ArrivalDelays> = (0..count).map(send).collect();
         let share = lost(&datagrams) as f64 / datagrams.len() as f64;
         let outages = bursts(&datagrams);
         let mean = lost(&datagrams) as f64 * every as f64 / outages.len() as f64;
@@ -152,7 +148,7 @@ fn outages_depend_on_time_and_not_on_traffic() {
     let start = moment();
     let (mut busy, mut calm) = (path(5), path(5));
     let often = (0..60_000).map(|n| busy.next(&faults, 1000, start + ms(10 * n)));
-    let often: Vec<DatagramCopyDelays> = often.step_by(50).collect();
+    let often: Vec<ArrivalDelays> = often.step_by(50).collect();
     let seldom = (0..1200).map(|n| calm.next(&faults, 1000, start + ms(500 * n)));
     assert_eq!(often, seldom.collect::<Vec<_>>());
     assert!((400..800).contains(&lost(&often)));
@@ -179,8 +175,7 @@ fn bandwidth_limit_delays_datagrams_and_drops_those_that_would_wait_too_long() {
     let faults = Faults::none().bandwidth(10_000).delay(ms(5));
     let (mut path, now) = (path(1), moment());
     // Each takes 100 ms; those that would wait for more than five before them are lost.
-    let together: Vec<DatagramCopyDelays> =
-        (0..10).map(|_| path.next(&faults, 1000, now)).collect();
+    let together: Vec<ArrivalDelays> = (0..10).map(|_| path.next(&faults, 1000, now)).collect();
     let through = (1..=6).map(|n| [Some(ms(100 * n + 5)), None]);
     assert_eq!(together, through.chain([LOST; 4]).collect::<Vec<_>>());
     // After 150 ms there is room for one more, behind those on their way.
@@ -193,22 +188,22 @@ fn bandwidth_limit_delays_datagrams_and_drops_those_that_would_wait_too_long() {
 #[test]
 fn each_direction_has_its_own_random_numbers() {
     let faults = Faults::none().loss(0.5);
-    let of = |mut path: SimulatedOneWayPath| send_many(&mut path, &faults, 200);
+    let of = |mut path: SimulatedPath| send_many(&mut path, &faults, 200);
     assert_eq!(
-        of(SimulatedOneWayPath::new(7, addr(1), addr(2))),
-        of(SimulatedOneWayPath::new(7, addr(1), addr(2)))
+        of(SimulatedPath::new(7, addr(1), addr(2))),
+        of(SimulatedPath::new(7, addr(1), addr(2)))
     );
     assert_ne!(
-        of(SimulatedOneWayPath::new(7, addr(1), addr(2))),
-        of(SimulatedOneWayPath::new(7, addr(2), addr(1)))
+        of(SimulatedPath::new(7, addr(1), addr(2))),
+        of(SimulatedPath::new(7, addr(2), addr(1)))
     );
     assert_ne!(
-        of(SimulatedOneWayPath::new(7, addr(1), addr(2))),
-        of(SimulatedOneWayPath::new(7, addr(1), addr(3)))
+        of(SimulatedPath::new(7, addr(1), addr(2))),
+        of(SimulatedPath::new(7, addr(1), addr(3)))
     );
     assert_ne!(
-        of(SimulatedOneWayPath::new(7, addr(1), addr(2))),
-        of(SimulatedOneWayPath::new(8, addr(1), addr(2)))
+        of(SimulatedPath::new(7, addr(1), addr(2))),
+        of(SimulatedPath::new(8, addr(1), addr(2)))
     );
 }
 
