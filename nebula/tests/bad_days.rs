@@ -35,6 +35,8 @@ mod selectors;
 mod several;
 #[path = "bad_days/shapes.rs"]
 mod shapes;
+#[path = "bad_days/silent.rs"]
+mod silent;
 #[path = "bad_days/stragglers.rs"]
 mod stragglers;
 #[path = "bad_days/targets.rs"]

@@ -68,6 +68,12 @@ impl ResponseFuture {
         matches!(self.0, ResponseFutureState::Waits(_))
     }
 
+    /// Whether it [is sent](Self::is_sent) to a node that has not fallen silent. While a node is
+    /// silent, the tasks of its calls are woken once a second.
+    pub fn is_node_answering(&self) -> bool {
+        matches!(&self.0, ResponseFutureState::Waits(sent) if !sent.channel.is_silent())
+    }
+
     /// The current deadline, which the handler may have extended; none if the request has not been
     /// sent or has ended.
     pub fn deadline(&self) -> Option<Instant> {

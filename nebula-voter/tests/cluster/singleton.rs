@@ -75,8 +75,7 @@ fn singleton_moves_to_another_node_when_its_own_one_crashes() {
         let (answer, ()) = tokio::join!(client.runner().timeout(20 * SECOND).into_future(), moved);
         let (second, next_token) = answer.unwrap();
         assert!(second != first && next_token > token, "{first} {token}, {second} {next_token}");
-        // This call had no other candidate, and waits at the old node until that is declared dead.
-        assert!(crashed.elapsed() < 10 * SECOND, "{:?}", crashed.elapsed());
+        assert!(crashed.elapsed() < 8 * SECOND, "{:?}", crashed.elapsed());
     });
 }
 

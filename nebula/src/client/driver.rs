@@ -185,7 +185,10 @@ impl UnicastCallDriver {
             {
                 return Poll::Ready(UnicastCallNextStep::End(Err(error)));
             }
-            let next = match self.poll_attempts(payload, task) {
+            let next = match self
+                .poll_attempts(payload, task)
+                .or_else(|| self.leave_silent_node(payload).map(Err))
+            {
                 Some(Ok(())) => Some(UnicastCallNextStep::End(Ok(()))),
                 Some(Err(error)) => {
                     let can_repeat = self.args.are_kept() || has_args(payload);
@@ -224,6 +227,27 @@ impl UnicastCallDriver {
         let ended = poll(hedged.as_mut()?)?;
         *hedged = None;
         Some(ended)
+    }
+
+    /// Ends the attempt on the only candidate if that has fallen silent, another one has appeared,
+    /// and the call may be repeated. Where there were several from the start, the connection ends
+    /// the attempt.
+    fn leave_silent_node(&mut self, payload: &dyn ArgsAndReply) -> Option<Box<FailedAttempt>> {
+        let Self { runtime, plan, candidates, running, .. } = self;
+        let (Some(runtime), Some(RunningAttempt::Remote(attempt))) = (runtime, &mut *running)
+        else {
+            return None;
+        };
+        let may_leave = plan.idempotent && candidates.nodes.len() == 1;
+        if !may_leave || !attempt.is_node_silent() || is_input_taken(payload) {
+            return None;
+        }
+        plan.local = runtime.serving(&plan.method);
+        let now = CandidateSet::now(runtime, plan).ok()?;
+        now.nodes.iter().find(|node| !runtime.mesh.peer(&node.id).suspect)?;
+        let failed = attempt.leave(plan)?;
+        *running = None;
+        Some(failed)
     }
 
     fn is_running(&self) -> bool {

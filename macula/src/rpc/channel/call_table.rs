@@ -139,6 +139,15 @@ impl<W, E> CallTable<W, E> {
         })
     }
 
+    /// The wakers of all pending calls, in the order of their ids.
+    pub(crate) fn wakers(&self) -> Vec<Waker> {
+        let waker = |id| match self.calls.get(&id)? {
+            CallTableEntry::Waiting(_, waker) => Some(waker.clone()),
+            CallTableEntry::Ending | CallTableEntry::Ended(_) => None,
+        };
+        self.waiting_ids(|_| true).into_iter().filter_map(waker).collect()
+    }
+
     /// The number of pending calls.
     pub(crate) fn len(&self) -> usize {
         self.waiting

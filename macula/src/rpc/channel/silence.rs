@@ -1,6 +1,7 @@
 //! Detects a peer that no longer answers, and one whose process has ended.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -141,7 +142,8 @@ impl Channel {
         let _ = self.link.lane.push(&Message::Ping(0));
     }
 
-    /// Ends the calls that may be retried on another node.
+    /// Ends the calls that may be retried on another node, and wakes the callers of the others:
+    /// they may have found another node by now.
     fn end_retryable(&self) {
         let ended = self
             .calls()
@@ -150,5 +152,7 @@ impl Channel {
             waker.wake();
             let _ = self.link.lane.push(&Message::Cancel { id });
         }
+        let staying = self.calls().wakers();
+        staying.into_iter().for_each(Waker::wake);
     }
 }

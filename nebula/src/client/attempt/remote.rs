@@ -154,6 +154,31 @@ impl RemoteAttempt {
         Poll::Ready(Err(self.failed(failure, plan)))
     }
 
+    /// Whether the node has stopped answering. Mostly this is one atomic load.
+    pub(crate) fn is_node_silent(&self) -> bool {
+        !self.calling.is_node_answering() && {
+            let peer = self.request.runtime.mesh.peer(&self.request.target.id);
+            peer.connected && peer.suspect
+        }
+    }
+
+    /// Gives up the attempt on a silent node, unless no time would be left for another one.
+    #[cold]
+    pub(crate) fn leave(&mut self, plan: &ResolvedOptions) -> Option<Box<FailedAttempt>> {
+        let mut term = self.request.term;
+        if let Some(deadline) = self.calling.deadline() {
+            // This fails if the handler has not extended the call.
+            let _ = term.extend(deadline.saturating_duration_since(term.deadline()), self.began);
+        }
+        if term.deadline() <= Instant::now() {
+            return None;
+        }
+        self.request.term = term;
+        self.report_verdict(AttemptVerdict::Failed);
+        self.measure(false);
+        Some(self.failed(Failure::Rpc(RpcError::Silent), plan))
+    }
+
     /// Returns the encoding for sending the request again, if the node has refused the current one
     /// or has sent samples of its replies.
     ///
