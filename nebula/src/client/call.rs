@@ -1,5 +1,6 @@
 //! The builder of a call: a method, its arguments and its options.
 
+use std::any::TypeId;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -14,14 +15,14 @@ use crate::client::fanout::first::First;
 use crate::client::fanout::quorum::Quorum;
 use crate::client::future::Unicast;
 use crate::client::hedged::Hedged;
-use crate::client::method::CalledMethod;
+use crate::client::method::{CalledMethod, ClientTypeDescriptor};
 use crate::client::shared::SharedHandleData;
 use crate::client::strategy::threshold::Threshold;
 use crate::client::targets::{AnyTarget, Configured, PickedTarget};
 use crate::client::with_metadata::CallWithMetadata;
 use crate::cluster::{IntoSelector, NodeInfo, Nodes, Policy};
 use crate::service::info::Stragglers;
-use crate::service::method::{Described as _, Error, Idempotent, Method, Value};
+use crate::service::method::{Error, Idempotent, Method, Service, Value};
 use crate::service::streams::SentToMany;
 
 /// A call of the method `M` that has not been made yet.
@@ -42,7 +43,13 @@ pub struct Call<'a, M: Method, Targets = AnyTarget> {
 
 impl<'a, M: Method> Call<'a, M> {
     pub(crate) fn new(shared: &'a SharedHandleData, args: M::Args, input: M::Input) -> Self {
-        let method = CalledMethod::Typed(M::DESCRIPTOR, M::INFO.under(shared.renamed));
+        let client = const {
+            &ClientTypeDescriptor {
+                service: <M::Api as Service>::INFO,
+                client: TypeId::of::<M::Api>(),
+            }
+        };
+        let method = CalledMethod::Typed(client, M::INFO.under(shared.renamed));
         let spec = CallSpec::new(shared, method);
         Self { spec, args, input, targets: PhantomData }
     }
@@ -163,7 +170,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Shape: SentToMany,
     {
         self.spec.hedge = true;
-        Hedged::new(self.unsent())
+        Hedged(self.unsent())
     }
 }
 
@@ -205,7 +212,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// # }
     /// ```
     pub fn reply(self) -> CallWithMetadata<'a, M> {
-        CallWithMetadata::new(self.unsent())
+        CallWithMetadata(self.unsent())
     }
 
     /// Sends the call to every target and waits for all of them. Returns one entry per node.
@@ -268,7 +275,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
-        Cast::new(self.unsent())
+        Cast(self.unsent())
     }
 
     /// Sends the call to every target and ends as soon as enough nodes succeeded, or too few can.

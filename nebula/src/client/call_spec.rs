@@ -10,7 +10,7 @@ use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
 use crate::client::runtime::CallingNodeState;
-use crate::client::shared::{NodeOrLocalService, SharedHandleData};
+use crate::client::shared::SharedHandleData;
 use crate::cluster::{NodeInfo, Nodes, Policy, Selector};
 use crate::service::info::{MethodInfo, ServiceInfo, Stragglers};
 use crate::service::method::Method;
@@ -44,7 +44,7 @@ pub(crate) struct CallSpec<'a> {
 impl<'a> CallSpec<'a> {
     /// Stores the error of a call that has failed before its first attempt, for operators.
     pub(crate) fn note_failure(&self, error: &CallError) {
-        if let NodeOrLocalService::Node { runtime, .. } = &self.shared.place {
+        if let Some(runtime) = self.shared.place.node() {
             runtime.failed_calls.note(self.method.names(), error);
         }
     }
@@ -78,10 +78,7 @@ impl<'a> CallSpec<'a> {
 
     /// Returns the node that makes the call, if there is one.
     pub(crate) fn node(&self) -> Option<Arc<CallingNodeState>> {
-        match &self.shared.place {
-            NodeOrLocalService::Alone(_) => None,
-            NodeOrLocalService::Node { runtime, .. } => Some(Arc::clone(runtime)),
-        }
+        self.shared.place.node().cloned()
     }
 
     /// Returns the policy by which the call chooses a node.

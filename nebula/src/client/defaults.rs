@@ -50,7 +50,8 @@ impl MethodDefaults {
         options: &Options,
         contract: Option<ServiceAndMethodInfo>,
     ) -> Self {
-        let (defaults, (service, method)) = (place.defaults(), contract.unzip());
+        let (node, (service, method)) = (place.node(), contract.unzip());
+        let defaults = node.map(|node| node.defaults).unwrap_or_default();
         let timeout = options
             .timeout
             .or(method.and_then(MethodInfo::default_timeout))
@@ -74,12 +75,7 @@ impl MethodDefaults {
         let selector = options.selector().cloned().or_else(attributes);
         let policy = policy.unwrap_or_default();
         let is_restricted = selector.is_some() || options.requirement().is_some();
-        let history = match (place, method) {
-            (NodeOrLocalService::Node { runtime, .. }, Some(method)) => {
-                Some(runtime.histories.of(method.wire_id()))
-            }
-            _ => None,
-        };
+        let history = node.zip(method).map(|(node, method)| node.histories.get(method.wire_id()));
         Self {
             limits: CallTimeLimits::new(
                 timeout.unwrap_or(TIMEOUT_DEFAULT),

@@ -5,7 +5,6 @@
 //! attempts that are under way.
 
 mod confirm;
-mod step;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,9 +12,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep, sleep};
 
-pub(crate) use self::step::{UnicastCallDriverFuture, UnicastCallNextStep, UnicastCallStart};
 use crate::client::attempt::RunningAttempt;
 use crate::client::attempt::arguments::{EncodedArgsCache, has_args, is_input_taken};
 use crate::client::attempt::failed::FailedAttempt;
@@ -63,8 +62,23 @@ pub(crate) struct UnicastCallDriver {
     is_fresh: bool,
 }
 
+/// The next step of a call when no attempt is under way.
+pub(crate) enum UnicastCallNextStep {
+    /// The reply is in the payload, or there is none.
+    End(Result<(), CallError>),
+    /// The candidates must be found again, after this pause.
+    StartOver(Duration),
+    /// A node was lost: find out which of the other candidates are alive.
+    Confirm,
+}
+
+/// Resolves with the driver of a call when its candidates are known.
+pub(crate) type UnicastCallDriverFuture<'a> =
+    BoxFuture<'a, Result<Box<UnicastCallDriver>, CallError>>;
+
 impl UnicastCallDriver {
-    fn new(runtime: Option<Arc<CallingNodeState>>, plan: ResolvedOptions) -> Box<Self> {
+    /// Creates the driver of a call that has no candidates yet.
+    pub(crate) fn new(runtime: Option<Arc<CallingNodeState>>, plan: ResolvedOptions) -> Box<Self> {
         let failover = FailoverMachine::new(1, plan.idempotent);
         Box::new(Self {
             runtime,
@@ -94,26 +108,23 @@ impl UnicastCallDriver {
         let mut driver = Self::new(runtime, plan);
         let Self { runtime, plan, .. } = &*driver;
         let attempt =
-            LocalAttempt::new((runtime.clone(), served), plan, plan.started, start, payload);
+            LocalAttempt::new(runtime.clone(), served, plan, plan.started, start, payload);
         driver.running = Some(RunningAttempt::Local(attempt));
         driver
     }
 
-    /// Starts a call to the candidates, or to those of them that `pick` chooses. Ready at once if
-    /// all nodes are known.
-    pub(crate) fn begin<'a>(
-        runtime: &Arc<CallingNodeState>,
-        plan: ResolvedOptions,
-        pick: Option<NodePickClosure<'a>>,
-    ) -> Result<UnicastCallStart<'a>, CallError> {
-        let mut driver = Self::new(Some(Arc::clone(runtime)), plan);
-        let Some(found) = CandidateSet::known(runtime, &driver.plan) else {
-            return Ok(UnicastCallStart::Searching(driver.search(None, pick)));
-        };
+    /// Takes the candidates, or those of them that `pick` chooses, if there is nothing to wait for.
+    /// Returns false if the call must [search](Self::search) for them.
+    pub(crate) fn adopt_known(
+        &mut self,
+        pick: &mut Option<NodePickClosure<'_>>,
+    ) -> Result<bool, CallError> {
+        let Some(runtime) = &self.runtime else { return Ok(false) };
+        let Some(found) = CandidateSet::known(runtime, &self.plan) else { return Ok(false) };
         // The closure of the application may take any time.
-        driver.is_fresh = pick.is_none();
-        let found = CandidateSet::pick(found, runtime, &mut driver.plan, pick);
-        driver.adopt(found).map(|()| UnicastCallStart::Ready(driver))
+        self.is_fresh = pick.is_none();
+        let found = CandidateSet::pick(found, runtime, &mut self.plan, pick.take());
+        self.adopt(found).map(|()| true)
     }
 
     /// Sleeps for `after`, if it is set, and then finds the candidates.
@@ -191,7 +202,7 @@ impl UnicastCallDriver {
             {
                 Some(Ok(())) => Some(UnicastCallNextStep::End(Ok(()))),
                 Some(Err(error)) => {
-                    let can_repeat = self.args.are_kept() || has_args(payload);
+                    let can_repeat = self.args.kept.is_some() || has_args(payload);
                     self.failed(*error, is_input_taken(payload), can_repeat)
                 }
                 None if self.hedge_is_due(task) => None,
@@ -250,10 +261,6 @@ impl UnicastCallDriver {
         Some(failed)
     }
 
-    fn is_running(&self) -> bool {
-        self.running.is_some() || self.hedged.is_some()
-    }
-
     /// Starts an attempt on the next candidate.
     ///
     /// # Errors
@@ -293,8 +300,9 @@ impl UnicastCallDriver {
             // A hedged attempt that cannot be sent does not end the first attempt.
             Err(_) if running.is_some() || hedged.is_some() => Ok(()),
             Err(reason) => {
-                let unsent = plan.unsent(Some(runtime), reason);
-                Err(CallError::Protocol(unsent.after(log.take(&plan.method))))
+                let mut unsent = plan.unsent(Some(runtime), reason);
+                unsent.prepend(log.take(&plan.method));
+                Err(CallError::Protocol(unsent))
             }
         }
     }
@@ -308,7 +316,7 @@ impl UnicastCallDriver {
         self.hedge = None;
         self.starts_next = self.failover.hedge(&runtime.retries);
         if self.starts_next {
-            measures::hedged(&runtime.name);
+            measures::count(measures::HEDGES, &runtime.name);
         }
         self.starts_next
     }
@@ -327,7 +335,7 @@ impl UnicastCallDriver {
             // Only the handler reads the input.
             error.attempt.executed = Executed::Yes;
         }
-        let is_waiting = self.is_running();
+        let is_waiting = self.running.is_some() || self.hedged.is_some();
         if !is_waiting || error.term.deadline() > self.plan.term.deadline() {
             // The deadline that the handler extended, and the extensions that it used, apply to the
             // next attempt.
@@ -348,9 +356,9 @@ impl UnicastCallDriver {
         let remaining = plan.remaining();
         let step = failover.after_failure(failed, is_waiting, remaining, &runtime.retries, rng);
         if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
-            measures::retried(&runtime.name);
+            measures::count(measures::RETRIES, &runtime.name);
         }
-        match step {
+        let next = match step {
             Some(RetryDecision::GiveUp) => {
                 if failover.lacks_budget() {
                     self.log.set_lacks_budget();
@@ -368,19 +376,18 @@ impl UnicastCallDriver {
                 }
                 return Some(self.end(error));
             }
-            None => {}
+            None => None,
             Some(RetryDecision::TryNext) if failed.lost && !is_waiting => {
-                self.log.push(error.attempt);
-                return Some(UnicastCallNextStep::Confirm);
+                Some(UnicastCallNextStep::Confirm)
             }
-            Some(RetryDecision::TryNext) => self.starts_next = true,
-            Some(RetryDecision::StartOver { after }) => {
-                self.log.push(error.attempt);
-                return Some(UnicastCallNextStep::Search(Some(after)));
+            Some(RetryDecision::TryNext) => {
+                self.starts_next = true;
+                None
             }
-        }
+            Some(RetryDecision::StartOver { after }) => Some(UnicastCallNextStep::StartOver(after)),
+        };
         self.log.push(error.attempt);
-        None
+        next
     }
 
     /// Finds the other candidates, once the service of this process has refused the call. An

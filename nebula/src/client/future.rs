@@ -12,9 +12,7 @@ use tokio::task::coop::poll_proceed;
 use crate::client::attempt::in_place::run_in_place;
 use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, ExplicitCallTarget, UnsentCall};
-use crate::client::driver::{
-    UnicastCallDriver, UnicastCallDriverFuture, UnicastCallNextStep, UnicastCallStart,
-};
+use crate::client::driver::{UnicastCallDriver, UnicastCallDriverFuture, UnicastCallNextStep};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::plan::{CallTimingAndHeaders, ResolvedOptions};
@@ -167,8 +165,8 @@ impl<'a> UnicastCallState<'a> {
                         driver.note_failure(&ended);
                         break ended;
                     }
-                    UnicastCallNextStep::Search(after) => {
-                        self.prepare(|driver| driver.search(after, None))
+                    UnicastCallNextStep::StartOver(after) => {
+                        self.prepare(|driver| driver.search(Some(after), None))
                     }
                     UnicastCallNextStep::Confirm => self.prepare(UnicastCallDriver::confirm),
                 },
@@ -243,12 +241,12 @@ fn begin<'a>(
         LocalOrClusterRoute::Cluster { runtime, local } => {
             let mut plan = ResolvedOptions::new(spec, start, spec.types(payload));
             plan.local = local;
-            match UnicastCallDriver::begin(runtime, plan, spec.take_pick()) {
-                Ok(UnicastCallStart::Ready(driver)) => {
-                    ControlFlow::Continue(UnicastCallState::Driven(driver))
-                }
-                Ok(UnicastCallStart::Searching(search)) => {
-                    ControlFlow::Continue(UnicastCallState::Searching(search))
+            let (mut driver, mut pick) =
+                (UnicastCallDriver::new(Some(Arc::clone(runtime)), plan), spec.take_pick());
+            match driver.adopt_known(&mut pick) {
+                Ok(true) => ControlFlow::Continue(UnicastCallState::Driven(driver)),
+                Ok(false) => {
+                    ControlFlow::Continue(UnicastCallState::Searching(driver.search(None, pick)))
                 }
                 Err(error) => ControlFlow::Break(Err(error)),
             }

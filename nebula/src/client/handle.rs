@@ -42,18 +42,16 @@ impl<S: Service> Handle<S> {
 
     /// Creates a handle that calls `service` in this process.
     pub fn local<Form>(service: impl IntoService<S, Form>) -> Self {
-        Self::of(NodeOrLocalService::Alone(ServedService::new(service.erase())), None)
+        let place = NodeOrLocalService::Alone(ServedService::new(service.erase()));
+        Self::sharing(SharedHandleData::new(S::INFO, place, None))
     }
 
     fn through(runtime: &Arc<CallingNodeState>, info: &'static ServiceInfo) -> Self {
         let renamed = (info.service_name() != S::INFO.service_name()).then_some(info);
         runtime.topology.check_client(info);
         runtime.contracts.add_client_contract(info);
-        let local = runtime.slot(info.service_name());
-        Self::of(NodeOrLocalService::Node { runtime: Arc::clone(runtime), local }, renamed)
-    }
-
-    fn of(place: NodeOrLocalService, renamed: Option<&'static ServiceInfo>) -> Self {
+        let local = runtime.slots.slot(info.service_name());
+        let place = NodeOrLocalService::Node { runtime: Arc::clone(runtime), local };
         Self::sharing(SharedHandleData::new(S::INFO, place, renamed))
     }
 

@@ -10,13 +10,9 @@ use crate::service::method::{Error, Method, Value};
 /// A call that asks a second node when the first is slow, and has not been made yet: see
 /// [`Call::hedge`](crate::Call::hedge).
 #[must_use = "a call does nothing until it is awaited"]
-pub struct Hedged<'a, M: Method>(UnsentCall<'a, M>);
+pub struct Hedged<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 
 impl<'a, M: Method> Hedged<'a, M> {
-    pub(crate) fn new(call: UnsentCall<'a, M>) -> Self {
-        Self(call)
-    }
-
     /// See [`Call::timeout`](crate::Call::timeout).
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.0.spec.options = self.0.spec.options.timeout(timeout);
@@ -26,7 +22,7 @@ impl<'a, M: Method> Hedged<'a, M> {
     /// See [`Call::reply`](crate::Call::reply). It returns the node that replied, first or second, and its reply
     /// headers.
     pub fn reply(self) -> CallWithMetadata<'a, M> {
-        CallWithMetadata::new(self.0)
+        CallWithMetadata(self.0)
     }
 }
 

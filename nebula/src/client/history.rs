@@ -22,7 +22,7 @@ pub(crate) struct LearnedMethodDataTable(Mutex<SortedMap<u64, Arc<LearnedMethodD
 
 impl LearnedMethodDataTable {
     /// Returns the history of this method.
-    pub(crate) fn of(&self, method: u64) -> Arc<LearnedMethodData> {
+    pub(crate) fn get(&self, method: u64) -> Arc<LearnedMethodData> {
         Arc::clone(self.0.lock().entry(method).or_default())
     }
 }
@@ -52,15 +52,11 @@ impl LearnedMethodData {
         node: &NodeId,
         types: MethodTypesFingerprint,
     ) -> Option<NegotiatedEncoding> {
-        match self.has_encodings.load(Relaxed) {
-            false => None,
-            true => self.find_encoding(incarnation(mesh, node), (*node, key_of(types))),
+        if !self.has_encodings.load(Relaxed) {
+            return None;
         }
-    }
-
-    fn find_encoding(&self, incarnation: u64, caller: EncodingKey) -> Option<NegotiatedEncoding> {
-        let known = self.encodings.lock().get(&caller).copied();
-        known.filter(|(then, _)| *then == incarnation).map(|(_, encoding)| encoding)
+        let (then, encoding) = *self.encodings.lock().get(&(*node, key_of(types)))?;
+        (then == incarnation(mesh, node)).then_some(encoding)
     }
 
     /// Stores the encoding that a node takes.

@@ -12,7 +12,7 @@ use crate::cluster::{Selector, Topology};
 use crate::service::method::Method;
 use crate::service::types::MethodTypesFingerprint;
 
-impl<M: Method, ResolvedTargetFilter> Call<'_, M, ResolvedTargetFilter> {
+impl<M: Method, Targets> Call<'_, M, Targets> {
     /// Explains which known nodes can be asked, and what excludes each of the others, as far as
     /// this node knows now. It is the explanation in
     /// [`NoProvider`](crate::call::CallError::NoProvider) when no node can be asked. It sends
@@ -106,7 +106,7 @@ impl CallSpec<'_> {
         );
         plan.local = self.method.find_in(local).map(|(served, _)| served.keep());
         // The query is for typed calls, even if the call is made by name.
-        plan.key = self.method.contract().map(|(_, method)| method.key());
+        plan.key = self.method.key();
         let declared = runtime.declared();
         let topology = declared.as_deref().map(|own| &*own.topology);
         Some(answer(ProviderQuery { runtime, plan: &plan }, topology))

@@ -3,20 +3,17 @@
 
 use crate::client::error::attempt::Outcome;
 
-/// Counts another attempt of a call made on this node, after one has failed.
-#[inline]
-pub(crate) fn retried(node: &str) {
-    #[cfg(feature = "metrics")]
-    metrics::counter!("nebula_retries_total", "node" => node.to_owned()).increment(1);
-    let _ = node;
-}
+/// Further attempts of calls made on this node, after one has failed.
+pub(crate) const RETRIES: &str = "nebula_retries_total";
+/// Hedged attempts of calls made on this node, beside a slow one.
+pub(crate) const HEDGES: &str = "nebula_hedges_total";
 
-/// Counts a hedged attempt of a call made on this node, beside a slow one.
+/// Adds one to a counter of this node.
 #[inline]
-pub(crate) fn hedged(node: &str) {
+pub(crate) fn count(counter: &'static str, node: &str) {
     #[cfg(feature = "metrics")]
-    metrics::counter!("nebula_hedges_total", "node" => node.to_owned()).increment(1);
-    let _ = node;
+    metrics::counter!(counter, "node" => node.to_owned()).increment(1);
+    let _ = (counter, node);
 }
 
 /// Counts an attempt made on this node that ended without a reply of its method.

@@ -1,10 +1,10 @@
 //! The method of a call.
 
+use std::any::TypeId;
 use std::sync::Arc;
 
 use crate::client::error::attempt::Outcome;
 use crate::service::info::{MethodInfo, ServiceInfo};
-use crate::service::method::ClientTypeDescriptor;
 use crate::service::served::ServedService;
 use crate::service::slot::{ServedServiceRef, ServiceSlot};
 use crate::util::fnv::method_id;
@@ -16,6 +16,14 @@ pub(crate) enum CalledMethod {
     Typed(&'static ClientTypeDescriptor, &'static MethodInfo),
     /// A method that is called by name.
     Named(Arc<NamedMethod>),
+}
+
+/// The client of a method, for code that does not depend on the type of the method.
+#[derive(Debug)]
+pub(crate) struct ClientTypeDescriptor {
+    pub(crate) service: &'static ServiceInfo,
+    /// The type of the generated client. It distinguishes two contracts with the same name.
+    pub(crate) client: TypeId,
 }
 
 /// A method by its wire names.
@@ -34,12 +42,8 @@ impl CalledMethod {
     /// Creates the method with these wire names, with its contract if this process has it.
     pub(crate) fn named(service: &str, name: &str, contract: Option<ServiceAndMethodInfo>) -> Self {
         let id = method_id(service, name);
-        Self::Named(Arc::new(NamedMethod {
-            service: service.into(),
-            name: name.into(),
-            id,
-            contract,
-        }))
+        let method = NamedMethod { service: service.into(), name: name.into(), id, contract };
+        Self::Named(Arc::new(method))
     }
 
     /// The wire names of its service and of the method.
@@ -63,6 +67,11 @@ impl CalledMethod {
             Self::Typed(descriptor, info) => Some((descriptor.service, info)),
             Self::Named(method) => method.contract,
         }
+    }
+
+    /// The key of the method in its contract, if the caller knows that.
+    pub(crate) fn key(&self) -> Option<[u8; 8]> {
+        self.contract().map(|(_, method)| method.key())
     }
 
     /// The contract of the generated client that makes the call.

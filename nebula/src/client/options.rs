@@ -179,6 +179,11 @@ impl Options {
         self.extra.as_deref().map(|extra| &extra.headers)
     }
 
+    /// The value of this header in these options of a call, or else in those of its client.
+    pub(crate) fn header_or<'o>(&'o self, client: &'o Self, key: &str) -> Option<&'o str> {
+        [self, client].into_iter().find_map(|options| options.headers()?.headers.get(key))
+    }
+
     pub(crate) fn set_header(&mut self, key: &str, value: &str) {
         self.extra().headers.insert(key, value);
     }
@@ -193,7 +198,7 @@ impl Options {
 
     /// Sets the span of the call. It is sent in the headers unless they name another one.
     pub(crate) fn set_span(&mut self, span: TraceContext) {
-        self.extra().headers.set_span(span);
+        self.extra().headers.span = Some(span);
     }
 
     /// Lets the call have a span below the one in its header `traceparent`.

@@ -19,7 +19,6 @@ use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::client::reply::metadata::ReplyMetadataSink;
 use crate::client::runtime::CallingNodeState;
-use crate::client::shared::NodeOrLocalService;
 use crate::cluster::{Policy, Selector, VersionRequirement};
 use crate::context::{Context, InheritedCallState};
 use crate::service::info::{MethodInfo, ProviderWaitLimit};
@@ -106,12 +105,8 @@ impl ResolvedOptions {
                 .cloned()
                 .map_or(ResolvedTargetFilter::AnyNode, ResolvedTargetFilter::Selector),
         };
-        let topology = match (&targets, &shared.place) {
-            (ResolvedTargetFilter::Selector(_), NodeOrLocalService::Node { runtime, .. }) => {
-                runtime.declared()
-            }
-            _ => None,
-        };
+        let has_selector = matches!(targets, ResolvedTargetFilter::Selector(_));
+        let topology = shared.place.node().filter(|_| has_selector).and_then(|own| own.declared());
         let info = method.contract().map(|(_, info)| info);
         Self {
             method: method.clone(),
@@ -198,16 +193,14 @@ impl ResolvedOptions {
         let keys = || providers.clone().filter(|one| one.node == *node).map(|one| one.key);
         let served = own.filter(|own| keys().any(|key| key == *own));
         let served = served.or_else(|| keys().find(|key| self.takes(*key)));
-        let known = || self.method.contract().map(|(_, method)| method.key());
-        served.or(own).or_else(known).unwrap_or_default()
+        served.or(own).or_else(|| self.method.key()).unwrap_or_default()
     }
 
     /// Decides whether a method that is called by name may run on several of these nodes: they must
     /// all serve the method as it is known here. Then only that shape is requested.
     pub(crate) fn settle_key(&mut self, runtime: &CallingNodeState, nodes: &[NodeRef]) {
         if self.key.is_none() {
-            let known = self.method.contract().filter(|_| self.idempotent);
-            let known = known.map(|(_, method)| method.key());
+            let known = self.method.key().filter(|_| self.idempotent);
             let serves = |node: &NodeRef| Some(self.key_on(runtime, &node.id)) == known;
             self.key = known.filter(|_| nodes.iter().all(serves));
             self.idempotent = self.key.is_some();
@@ -280,7 +273,8 @@ impl CallTimingAndHeaders {
 #[cold]
 #[inline(never)]
 fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), CallError>) {
-    let (headers, fault) = headers::merge(&spec.shared.options, &spec.options, trace);
+    let (headers, fault) =
+        headers::merge(spec.shared.options.headers(), spec.options.headers(), trace);
     let unsent = |outcome| {
         AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)
     };

@@ -27,7 +27,7 @@ use crate::context::Caller;
 use crate::diagnostics::FailedCallLog;
 use crate::service::contracts::ContractRegistry;
 use crate::service::served::ServedService;
-use crate::service::slot::{ServiceSlot, ServiceSlotMap};
+use crate::service::slot::ServiceSlotMap;
 use crate::service::topology_cell::{TopologyCell, TopologyWithHash};
 
 /// The state of a node that its calls share: the mesh, the known nodes, and the limits.
@@ -102,11 +102,6 @@ impl CallingNodeState {
     /// The current topology of the node. Load it once where it is used twice, since it may change.
     pub(crate) fn declared(&self) -> Option<Arc<TopologyWithHash>> {
         self.topology.load()
-    }
-
-    /// The slot of the service with this wire name on this node. It may be empty.
-    pub(crate) fn slot(&self, service: &str) -> Arc<ServiceSlot> {
-        self.slots.slot(service)
     }
 
     /// The service of this node that has the method, whether or not it takes calls now.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::client::defaults::MethodDefaults;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
-use crate::client::runtime::{CallingNodeState, NodeCallDefaults};
+use crate::client::runtime::CallingNodeState;
 use crate::context::Context;
 use crate::service::info::ServiceInfo;
 use crate::service::served::ServedService;
@@ -35,11 +35,11 @@ pub(crate) enum NodeOrLocalService {
 }
 
 impl NodeOrLocalService {
-    /// The defaults of the node, for options that are not set elsewhere.
-    pub(crate) fn defaults(&self) -> NodeCallDefaults {
+    /// The node, if there is one.
+    pub(crate) fn node(&self) -> Option<&Arc<CallingNodeState>> {
         match self {
-            Self::Alone(_) => NodeCallDefaults::default(),
-            Self::Node { runtime, .. } => runtime.defaults,
+            Self::Alone(_) => None,
+            Self::Node { runtime, .. } => Some(runtime),
         }
     }
 }

@@ -12,10 +12,9 @@ use crate::client::call_spec::CallSpec;
 use crate::client::error::CallError;
 use crate::client::intercept::{InterceptedCall, Outgoing, any_interceptor};
 use crate::client::options::Options;
-use crate::client::shared::NodeOrLocalService;
-use crate::context::Context;
+use crate::client::shared::SharedHandleData;
 use crate::service::payload::ArgsAndReply;
-use crate::trace::{TraceContext, propagation, random, wanted};
+use crate::trace::{TraceContext, new_span, propagation, wanted};
 
 const TARGET: &str = "nebula::client";
 const NAME: &str = "nebula.call";
@@ -46,69 +45,16 @@ impl CallObservers {
     ) -> Option<Self> {
         let CallSpec { shared, method, options, .. } = call;
         let (names, client_options) = (method.names(), &shared.options);
-        let mut intercepted = match &shared.place {
-            NodeOrLocalService::Alone(_) => None,
-            NodeOrLocalService::Node { runtime, .. } => {
-                let outgoing =
-                    Outgoing { names, kind, options, client_options, args: payload.args() };
-                runtime.interceptors.intercept(outgoing)
-            }
+        let intercepted = shared.place.node().and_then(|runtime| {
+            let outgoing = Outgoing { names, kind, options, client_options, args: payload.args() };
+            runtime.interceptors.intercept(outgoing)
+        });
+        let span = match span_enabled!(target: TARGET, Level::DEBUG) {
+            true => begin_span(kind, names, options, shared),
+            false => Span::none(),
         };
-        let headers = [&*options, client_options].into_iter().flat_map(Options::headers);
-        let traceparent = headers.filter_map(|headers| headers.get(propagation::PARENT)).next();
-        let (span, own) = match traceparent {
-            Some(client) if options.continues_trace() => Self::below(kind, names, client),
-            _ => Self::begin(kind, names, traceparent, shared.within.as_ref()),
-        };
-        match own {
-            Some(own) if options.continues_trace() => {
-                options.set_header(propagation::PARENT, &own.to_string());
-            }
-            Some(own) => options.set_span(own),
-            None => {}
-        }
-        if let Some(intercepted) = &mut intercepted {
-            intercepted.set_metadata(options.ask_metadata());
-        }
         let is_wanted = !span.is_none() || intercepted.is_some();
         is_wanted.then_some(Self { span, intercepted, attempts: 0, outcome: None })
-    }
-
-    /// Creates a span below that of a client outside of the cluster.
-    fn below(kind: &str, names: (&str, &str), client: &str) -> (Span, Option<TraceContext>) {
-        let client: Option<TraceContext> = client.parse().ok();
-        if !span_enabled!(target: TARGET, Level::DEBUG) {
-            return (Span::none(), None);
-        }
-        let own = client.map_or_else(|| TraceContext::root(random), |client| client.child(random));
-        (span(kind, names, Some(own), client), Some(own))
-    }
-
-    /// Creates a span with the id from the header `traceparent`, or else with a new id, below the
-    /// current span. Without a subscriber there is none.
-    fn begin(
-        kind: &str,
-        names: (&str, &str),
-        traceparent: Option<&str>,
-        within: Option<&Context>,
-    ) -> (Span, Option<TraceContext>) {
-        if !span_enabled!(target: TARGET, Level::DEBUG) {
-            return (Span::none(), None);
-        }
-        match traceparent {
-            Some(traceparent) => (span(kind, names, traceparent.parse().ok(), None), None),
-            None => {
-                let outer = match within {
-                    Some(within) => within.trace(),
-                    None => TraceContext::current(),
-                };
-                let own = match &outer {
-                    Some(outer) => outer.child(random),
-                    None => TraceContext::root(random),
-                };
-                (span(kind, names, Some(own), outer), Some(own))
-            }
-        }
     }
 
     /// Polls the call inside its span.
@@ -231,6 +177,29 @@ pub(crate) fn outcome_of_error<E>(error: &CallError<E>) -> &'static str {
         CallError::Panicked { .. } => "panicked",
         CallError::Protocol(_) => "protocol",
     }
+}
+
+/// Creates the span of a call, and names it in the options. It has the id from the header
+/// `traceparent`, unless that is of a client outside of the cluster, or else a new one below the
+/// current span.
+fn begin_span(
+    kind: &str,
+    names: (&str, &str),
+    options: &mut Options,
+    shared: &SharedHandleData,
+) -> Span {
+    let parent = match (options.header_or(&shared.options, propagation::PARENT), &shared.within) {
+        (Some(client), _) if options.continues_trace() => client.parse().ok(),
+        (Some(own), _) => return span(kind, names, own.parse().ok(), None),
+        (None, Some(within)) => within.trace(),
+        (None, None) => TraceContext::current(),
+    };
+    let own = new_span(parent);
+    match options.continues_trace() {
+        true => options.set_header(propagation::PARENT, &own.to_string()),
+        false => options.set_span(own),
+    }
+    span(kind, names, Some(own), parent)
 }
 
 fn span(

@@ -13,13 +13,7 @@ use crate::service::method::{Error, Method, Value};
 /// A call to one node that returns its reply with the node and the headers, which has not been made
 /// yet: see [`Call::reply`](crate::Call::reply).
 #[must_use = "a call does nothing until it is awaited"]
-pub struct CallWithMetadata<'a, M: Method>(UnsentCall<'a, M>);
-
-impl<'a, M: Method> CallWithMetadata<'a, M> {
-    pub(crate) fn new(call: UnsentCall<'a, M>) -> Self {
-        Self(call)
-    }
-}
+pub struct CallWithMetadata<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 
 impl<'a, M: Method> IntoFuture for CallWithMetadata<'a, M> {
     type Output = Result<FullReply<Value<M>>, CallError<Error<M>>>;

@@ -1,7 +1,5 @@
 //! The marker traits that generated code implements: one type per method, and one per service.
 
-use std::any::TypeId;
-
 use super::args::Args;
 use super::info::{MethodInfo, ServiceInfo};
 use super::shape::ShapeOf;
@@ -50,21 +48,3 @@ pub type Value<M> = <<M as Method>::Shape as ShapeOf<<M as Method>::Reply>>::Val
 
 /// The error type of the method `M`; `Infallible` if it returns no `Result`.
 pub type Error<M> = <<M as Method>::Shape as ShapeOf<<M as Method>::Reply>>::Error;
-
-/// The client of a method, for code that does not depend on the type of the method.
-#[derive(Debug)]
-pub(crate) struct ClientTypeDescriptor {
-    pub(crate) service: &'static ServiceInfo,
-    /// The type of the generated client. It distinguishes two contracts with the same name.
-    pub(crate) client: TypeId,
-}
-
-/// Gives each method its [`ClientTypeDescriptor`].
-pub(crate) trait Described: Method {
-    const DESCRIPTOR: &'static ClientTypeDescriptor = &ClientTypeDescriptor {
-        service: <Self::Api as Service>::INFO,
-        client: TypeId::of::<Self::Api>(),
-    };
-}
-
-impl<M: Method> Described for M {}

@@ -9,7 +9,7 @@ use tracing::{Level, Span, debug_span, span_enabled};
 use super::failure::Failure;
 use super::served::ServedService;
 use crate::context::Context;
-use crate::trace::{TraceContext, propagation, random, wanted};
+use crate::trace::{new_span, propagation, wanted};
 
 const TARGET: &str = "nebula::server";
 const NAME: &str = "nebula.serve";
@@ -41,10 +41,7 @@ impl ServerSpan {
             return None;
         }
         let parent = propagation::named(cx.headers());
-        let own = match &parent {
-            Some(parent) => parent.child(random),
-            None => TraceContext::root(random),
-        };
+        let own = new_span(parent);
         let span = debug_span!(
             target: TARGET,
             NAME,

@@ -21,6 +21,11 @@ pub(crate) fn wanted() -> bool {
     LevelFilter::current() >= LevelFilter::DEBUG
 }
 
+/// Returns new ids for a span below `parent`, or for the root of a new trace.
+pub(crate) fn new_span(parent: Option<TraceContext>) -> TraceContext {
+    parent.map_or_else(|| TraceContext::root(random), |parent| parent.child(random))
+}
+
 /// A random number for trace and span ids, which are not secret.
 pub(crate) fn random() -> u64 {
     use rand::Rng as _;

@@ -7,7 +7,9 @@ use crate::service::payload::ArgsAndReply;
 
 #[derive(Clone, Default)]
 pub(crate) struct EncodedArgsCache {
-    kept: Option<(CallCodec, Bytes)>,
+    /// A copy for later attempts, also for one in this process if an earlier handler has taken the
+    /// arguments of the payload.
+    pub(crate) kept: Option<(CallCodec, Bytes)>,
     /// The reason why they cannot be encoded.
     fault: Option<String>,
 }
@@ -57,17 +59,6 @@ impl EncodedArgsCache {
             return codec.write_args(&*values);
         }
         codec.write_args(payload)
-    }
-
-    /// Whether there is a copy, so that the payload is not needed.
-    pub(crate) fn are_kept(&self) -> bool {
-        self.kept.is_some()
-    }
-
-    /// The encoded arguments for a handler in this process, if an earlier handler has taken those
-    /// of the payload.
-    pub(crate) fn taken(&self) -> Option<(CallCodec, Bytes)> {
-        self.kept.clone()
     }
 }
 

@@ -12,7 +12,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
-use crate::client::strategy::retry::FailedAttemptRetryInfo as RetryInfo;
+use crate::client::strategy::retry::FailedAttemptRetryInfo;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 use crate::service::signature_key::SignatureKey;
@@ -24,7 +24,7 @@ pub(crate) struct FailedAttempt {
     /// The time that is left to the call for another attempt.
     pub(crate) term: DeadlineBudget,
     /// What the retry rule needs to know. `None` if the call ends even if other nodes are left.
-    pub(crate) retry: Option<RetryInfo>,
+    pub(crate) retry: Option<FailedAttemptRetryInfo>,
     error: MakeError,
 }
 
@@ -71,20 +71,28 @@ fn consequences(
     failure: Failure,
     executed: Executed,
     asked: &AttemptDetails,
-) -> (Outcome, Option<RetryInfo>, MakeError) {
+) -> (Outcome, Option<FailedAttemptRetryInfo>, MakeError) {
     use CallError::{Cancelled, Deadline, Denied, Disconnected, Protocol};
     use Failure::Rpc;
 
     let waits = asked.waits;
     // If the method may run again, the call goes on: with another node, or also with this one.
-    let other_node =
-        RetryInfo { executed, again: false, busy: None, refused: false, waits, lost: false };
-    let any_node = RetryInfo { again: true, ..other_node };
+    let other_node = FailedAttemptRetryInfo {
+        executed,
+        again: false,
+        busy: None,
+        refused: false,
+        waits,
+        lost: false,
+    };
+    let any_node = FailedAttemptRetryInfo { again: true, ..other_node };
     // What the service of this process has decided holds for the call.
     let unless_here = |retry| (asked.path != Path::Local).then_some(retry);
-    let (if_remote, refused) =
-        (unless_here(other_node), unless_here(RetryInfo { refused: true, ..other_node }));
-    let busy = |after| Some(RetryInfo { busy: Some(after), ..other_node });
+    let (if_remote, refused) = (
+        unless_here(other_node),
+        unless_here(FailedAttemptRetryInfo { refused: true, ..other_node }),
+    );
+    let busy = |after| Some(FailedAttemptRetryInfo { busy: Some(after), ..other_node });
     let incompatible = |theirs| {
         let (ours, theirs) =
             (SignatureKey::from_bytes(asked.key), SignatureKey::from_bytes(theirs));
@@ -101,26 +109,27 @@ fn consequences(
             (Outcome::Unreachable(parted.to_string().into()), Some(any_node), with(Disconnected))
         }
         Rpc(lost @ (RpcError::Disconnected | RpcError::Silent)) => {
-            let retry = RetryInfo { lost: executed != Executed::No, ..any_node };
+            let retry = FailedAttemptRetryInfo { lost: executed != Executed::No, ..any_node };
             (Outcome::Reset(lost.to_string().into()), Some(retry), with(Disconnected))
         }
         // Like a call whose node died. The node does nothing for it any more, so a call that waits
         // for a provider goes on waiting.
         Rpc(RpcError::Aborted) => {
-            let retry = RetryInfo { executed: Executed::Unknown, refused: waits, ..any_node };
+            let retry =
+                FailedAttemptRetryInfo { executed: Executed::Unknown, refused: waits, ..any_node };
             (Outcome::Stopped, Some(retry), with(Disconnected))
         }
 
         Rpc(RpcError::UnknownMethod) => {
-            let retry = RetryInfo { refused: true, ..any_node };
+            let retry = FailedAttemptRetryInfo { refused: true, ..any_node };
             (Outcome::NotServed, Some(retry), no_provider("no longer serves it"))
         }
         Rpc(RpcError::Draining) => {
-            let retry = RetryInfo { refused: true, ..any_node };
+            let retry = FailedAttemptRetryInfo { refused: true, ..any_node };
             (Outcome::Draining, Some(retry), no_provider("takes no calls now"))
         }
         Failure::Refused { refusal: Refusal::Unavailable(reason), executed: false } => {
-            let retry = RetryInfo { again: waits, refused: true, ..other_node };
+            let retry = FailedAttemptRetryInfo { again: waits, refused: true, ..other_node };
             (Outcome::Draining, Some(retry), no_provider(&reason))
         }
         Failure::Refused { refusal: Refusal::Denied(status), executed: false } => {
@@ -143,7 +152,7 @@ fn consequences(
         // As after a run, no attempt follows, and a hedged one may still reply.
         Failure::Late(..) => (
             Outcome::TimedOut,
-            Some(RetryInfo { executed: Executed::Yes, ..other_node }),
+            Some(FailedAttemptRetryInfo { executed: Executed::Yes, ..other_node }),
             with(Deadline),
         ),
         Rpc(RpcError::Overran) => (Outcome::Overran, if_remote, with(Deadline)),
@@ -180,7 +189,7 @@ fn consequences(
         }
         // The method finished, and its reply is lost like that of a node which died.
         Failure::Undecodable(why) => {
-            let retry = RetryInfo { executed: Executed::Unknown, ..other_node };
+            let retry = FailedAttemptRetryInfo { executed: Executed::Unknown, ..other_node };
             (Outcome::Malformed(why.into()), unless_here(retry), with(Protocol))
         }
         Rpc(other) => (Outcome::Reset(other.to_string().into()), if_remote, with(Disconnected)),
@@ -228,9 +237,9 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::client::error::attempt_log::tests::attempt as made;
+    use crate::client::method::ClientTypeDescriptor;
     use crate::client::reply::tests::node;
     use crate::service::info::{MethodInfo, ServiceInfo};
-    use crate::service::method::ClientTypeDescriptor;
 
     /// An attempt on this node that has failed so.
     pub(crate) fn failed_on(node: NodeRef, failure: RpcError) -> Box<FailedAttempt> {

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::AttemptResult;
 use super::failed::{AttemptDetails, FailedAttempt};
-use super::local_handler::{DeadlineWatch, Handler, LocalEnd, OwnedArgsAndReply};
+use super::local_handler::{DeadlineWatch, Handler, LocalEnd};
 use super::local_streams::LocalStreams;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::error::attempt::Path;
@@ -33,7 +33,7 @@ use crate::client::streams::source::{OpenedStream, StreamOrigin};
 use crate::context::Context;
 use crate::service::codec::{CallCodec, STREAM_HEADER};
 use crate::service::failure::Failure;
-use crate::service::payload::ArgsAndReply;
+use crate::service::payload::{ArgsAndReply, TypedArgsAndReply};
 use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, decode};
 use crate::service::served::ServedService;
@@ -51,8 +51,9 @@ pub(crate) struct LocalAttempt {
     /// None for a client without a node.
     runtime: Option<Arc<CallingNodeState>>,
     served: Arc<ServedService>,
-    began: Instant,
-    control: CallControl,
+    pub(super) began: Instant,
+    /// The deadline and the cancellation of the call.
+    pub(crate) control: CallControl,
     run: BoxFuture<'static, LocalEnd>,
 }
 
@@ -60,7 +61,8 @@ impl LocalAttempt {
     /// Creates an attempt on this service, which takes the values of the payload. Nothing runs
     /// before the first poll.
     pub(crate) fn new(
-        (runtime, served): (Option<Arc<CallingNodeState>>, Arc<ServedService>),
+        runtime: Option<Arc<CallingNodeState>>,
+        served: Arc<ServedService>,
         plan: &ResolvedOptions,
         began: Instant,
         mut start: LocalStart,
@@ -86,7 +88,7 @@ impl LocalAttempt {
             (LocalStart::Running(..), None) => Err(RpcError::UnknownMethod.into()),
             (LocalStart::Failed(failure), _) => Err(failure),
             (LocalStart::New(args), _) => {
-                let call = NewCall::new((runtime.clone(), Arc::clone(&served)), plan);
+                let call = NewCall::new(runtime.clone(), Arc::clone(&served), plan);
                 call.take_values(args, payload).map(|values| call.run(values, deadline).boxed())
             }
         };
@@ -97,15 +99,6 @@ impl LocalAttempt {
     /// The node that runs it.
     pub(super) fn node(&self) -> NodeRef {
         NodeRef::own(self.runtime.as_deref())
-    }
-
-    pub(super) fn began(&self) -> Instant {
-        self.began
-    }
-
-    /// The deadline and the cancellation of the call.
-    pub(crate) fn control(&self) -> &CallControl {
-        &self.control
     }
 
     pub(super) fn poll(
@@ -140,7 +133,7 @@ impl LocalAttempt {
     /// Moves the reply into the payload: as it is, or as JSON for a call by name.
     fn store_reply(
         &self,
-        mut values: OwnedArgsAndReply,
+        mut values: Box<dyn TypedArgsAndReply>,
         plan: &ResolvedOptions,
         payload: &mut dyn ArgsAndReply,
     ) -> Result<(), Box<Failure>> {
@@ -181,7 +174,7 @@ impl LocalAttempt {
             path: Path::Local,
             elapsed: self.began.elapsed(),
             term: plan.term,
-            key: plan.method.contract().map_or([0; 8], |(_, method)| method.key()),
+            key: plan.method.key().unwrap_or_default(),
             waits: plan.waits(),
             executed: None,
         };
@@ -208,7 +201,8 @@ struct NewCall {
 
 impl NewCall {
     fn new(
-        (runtime, served): (Option<Arc<CallingNodeState>>, Arc<ServedService>),
+        runtime: Option<Arc<CallingNodeState>>,
+        served: Arc<ServedService>,
         plan: &ResolvedOptions,
     ) -> Self {
         let mut headers = plan.headers.clone();
@@ -225,7 +219,7 @@ impl NewCall {
         &self,
         encoded: Option<(CallCodec, Bytes)>,
         payload: &mut dyn ArgsAndReply,
-    ) -> Result<OwnedArgsAndReply, Box<Failure>> {
+    ) -> Result<Box<dyn TypedArgsAndReply>, Box<Failure>> {
         if self.served.is_closed() {
             return Err(RpcError::Draining.into());
         }
@@ -247,7 +241,11 @@ impl NewCall {
         decode(&self.served, self.position, codec, &args)
     }
 
-    async fn run(mut self, values: OwnedArgsAndReply, deadline: DeadlineWatch) -> LocalEnd {
+    async fn run(
+        mut self,
+        values: Box<dyn TypedArgsAndReply>,
+        deadline: DeadlineWatch,
+    ) -> LocalEnd {
         let _permit = match self.admit(&deadline).await {
             Ok(permit) => permit,
             Err(failure) => return LocalEnd::Failed(Some(values), failure),

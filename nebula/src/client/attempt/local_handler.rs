@@ -25,15 +25,13 @@ use crate::service::running::RunningCall;
 /// Shorter calls do not watch whether their node stops: all of them would contend for one lock.
 const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
 
-pub(super) type OwnedArgsAndReply = Box<dyn TypedArgsAndReply>;
-
 /// How an attempt ends.
 pub(super) enum LocalEnd {
-    Replied(OwnedArgsAndReply, Headers),
+    Replied(Box<dyn TypedArgsAndReply>, Headers),
     /// The handler has begun to send items, and goes on while they are read.
     Opened(Box<OpenedItems>, Headers),
     /// The values are gone if the handler was dropped.
-    Failed(Option<OwnedArgsAndReply>, Box<Failure>),
+    Failed(Option<Box<dyn TypedArgsAndReply>>, Box<Failure>),
 }
 
 /// Watches the deadline of a call, its caller and its node, which may end it before its handler.
@@ -92,7 +90,7 @@ impl DeadlineWatch {
 /// A handler with its values. It is dropped before its permit.
 pub(super) struct Handler {
     pub(super) call: Box<RunningCall>,
-    pub(super) values: OwnedArgsAndReply,
+    pub(super) values: Box<dyn TypedArgsAndReply>,
     pub(super) _permit: Permit,
 }
 

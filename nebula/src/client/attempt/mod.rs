@@ -64,9 +64,9 @@ impl RunningAttempt {
                 // Arguments that cannot be encoded fail only an attempt on another node.
                 let _ = args.encode(payload, NegotiatedEncoding::first(plan.types).codec(), true);
             }
-            let (served, start) = (Arc::clone(served), LocalStart::New(args.taken()));
+            let (served, start) = (Arc::clone(served), LocalStart::New(args.kept.clone()));
             let attempt =
-                LocalAttempt::new((runtime.cloned(), served), plan, options.began, start, payload);
+                LocalAttempt::new(runtime.cloned(), served, plan, options.began, start, payload);
             return Ok(Self::Local(attempt));
         }
         let Some(runtime) = runtime else { return Err("there is no node to send them".to_owned()) };
@@ -78,15 +78,15 @@ impl RunningAttempt {
     pub(crate) fn node(&self) -> NodeRef {
         match self {
             Self::Local(attempt) => attempt.node(),
-            Self::Remote(attempt) => attempt.node().clone(),
+            Self::Remote(attempt) => attempt.request.target.clone(),
         }
     }
 
     /// Returns the log entry of this attempt if it is cancelled now.
     pub(crate) fn given_up(&self) -> Attempt {
         let (path, began) = match self {
-            Self::Local(attempt) => (Path::Local, attempt.began()),
-            Self::Remote(attempt) => (attempt.path(), attempt.began()),
+            Self::Local(attempt) => (Path::Local, attempt.began),
+            Self::Remote(attempt) => (attempt.path(), attempt.began),
         };
         let how = (Phase::Run, Outcome::Cancelled, Executed::Unknown);
         Attempt::ended(&self.node(), path, began.elapsed(), how)

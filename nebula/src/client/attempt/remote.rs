@@ -35,8 +35,8 @@ use crate::service::payload::ArgsAndReply;
 use crate::service::types::NO_KEY;
 
 pub(crate) struct RemoteAttempt {
-    request: RemoteRequest,
-    began: Instant,
+    pub(super) request: RemoteRequest,
+    pub(super) began: Instant,
     /// The number of times that the request was sent again in another encoding.
     repeats: u8,
     /// The arguments, if those of the payload may be gone.
@@ -114,14 +114,6 @@ impl RemoteAttempt {
             cancellation: plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned())),
             is_over: false,
         })
-    }
-
-    pub(super) fn node(&self) -> &NodeRef {
-        &self.request.target
-    }
-
-    pub(super) fn began(&self) -> Instant {
-        self.began
     }
 
     pub(super) fn poll(
@@ -230,13 +222,9 @@ impl RemoteAttempt {
     }
 
     fn keep_encoding(&self, plan: &ResolvedOptions) {
+        let RemoteRequest { runtime, target, encoding, .. } = &self.request;
         if let Some(history) = &self.history {
-            history.set_encoding(
-                &self.request.runtime.mesh,
-                self.request.target.id,
-                plan.types,
-                self.request.encoding,
-            );
+            history.set_encoding(&runtime.mesh, target.id, plan.types, *encoding);
         }
     }
 

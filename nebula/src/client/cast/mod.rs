@@ -17,7 +17,7 @@ use tokio::task::coop::consume_budget;
 use self::counts::CastCountGuard;
 use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, UnsentCall};
-use crate::client::driver::{UnicastCallDriver, UnicastCallStart};
+use crate::client::driver::UnicastCallDriver;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
@@ -32,13 +32,7 @@ use crate::service::payload::{ArgsAndReply, CallValues};
 
 /// A one-way call of the method `M`: see [`Call::cast`](crate::Call::cast).
 #[must_use = "a call does nothing until it is awaited"]
-pub struct Cast<'a, M: Method>(UnsentCall<'a, M>);
-
-impl<'a, M: Method> Cast<'a, M> {
-    pub(crate) fn new(call: UnsentCall<'a, M>) -> Self {
-        Self(call)
-    }
-}
+pub struct Cast<'a, M: Method>(pub(super) UnsentCall<'a, M>);
 
 impl<'a, M: Method> IntoFuture for Cast<'a, M> {
     type Output = Result<(), CallError>;
@@ -61,8 +55,8 @@ fn cast(
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
         consume_budget().await;
-        let method = spec.method.clone();
-        let (call, runtime) = match span_of(&mut spec, &mut *payload, "cast") {
+
+        let call = match span_of(&mut spec, &mut *payload, "cast") {
             None => begin(&mut spec, &mut *payload).await?,
             Some(mut span) => {
                 let begun = span.enter(begin(&mut spec, &mut *payload)).await;
@@ -70,53 +64,43 @@ fn cast(
                     span.ends(outcome(&begun));
                 }
                 // The span moves to the task together with the call.
-                let (call, runtime) = begun?;
-                (UnicastCallState::Observed(Box::new((call, span))), runtime)
+                UnicastCallState::Observed(Box::new((begun?, span)))
             }
         };
-        send(call, payload, method, runtime).await
+        send(call, payload, spec.method.clone(), spec.node()).await
     }
     .boxed()
 }
-
-/// A call that has begun, and the runtime of its node if there is one.
-type BegunCallAndRuntime = (UnicastCallState<'static>, Option<Arc<CallingNodeState>>);
 
 /// Finds the candidates of the call. The end of a handler that makes it does not cancel it, and its
 /// reply headers are dropped.
 async fn begin(
     spec: &mut CallSpec<'_>,
     payload: &mut dyn ArgsAndReply,
-) -> Result<BegunCallAndRuntime, CallError> {
+) -> Result<UnicastCallState<'static>, CallError> {
     let (start, may_begin) = CallTimingAndHeaders::of(spec);
     may_begin.inspect_err(|error| spec.note_failure(error))?;
-    let plan = ResolvedOptions {
-        cancellation: None,
-        metadata: None,
-        ..ResolvedOptions::new(spec, start, spec.types(payload))
-    };
-    let (driver, runtime) = match LocalOrClusterRoute::of(spec) {
-        LocalOrClusterRoute::Local { runtime, served, .. } => (
-            UnicastCallDriver::local(
-                plan,
-                served.keep(),
-                runtime.cloned(),
-                LocalStart::New(None),
-                payload,
-            ),
-            runtime,
+    let mut plan = ResolvedOptions::new(spec, start, spec.types(payload));
+    (plan.cancellation, plan.metadata) = (None, None);
+    let driver = match LocalOrClusterRoute::of(spec) {
+        LocalOrClusterRoute::Local { served, .. } => UnicastCallDriver::local(
+            plan,
+            served.keep(),
+            spec.node(),
+            LocalStart::New(None),
+            payload,
         ),
-        LocalOrClusterRoute::Cluster { runtime, local } => {
-            let plan = ResolvedOptions { local, ..plan };
-            let begun = UnicastCallDriver::begin(runtime, plan, spec.take_pick());
-            let driver = match begun.inspect_err(|error| spec.note_failure(error))? {
-                UnicastCallStart::Ready(driver) => driver,
-                UnicastCallStart::Searching(search) => search.await?,
-            };
-            (driver, Some(runtime))
+        LocalOrClusterRoute::Cluster { local, .. } => {
+            plan.local = local;
+            let (mut driver, mut pick) =
+                (UnicastCallDriver::new(spec.node(), plan), spec.take_pick());
+            match driver.adopt_known(&mut pick).inspect_err(|error| spec.note_failure(error))? {
+                true => driver,
+                false => driver.search(None, pick).await?,
+            }
         }
     };
-    Ok((UnicastCallState::Driven(driver), runtime.cloned()))
+    Ok(UnicastCallState::Driven(driver))
 }
 
 /// Spawns a task that makes the call, and waits until the call has begun or failed to begin.

@@ -103,12 +103,6 @@ impl AttemptLog {
         *self = earlier;
     }
 
-    /// Like `prepend`, but returns the log.
-    pub(crate) fn after(mut self, earlier: Self) -> Self {
-        self.prepend(earlier);
-        self
-    }
-
     /// Whether the last attempt has this outcome.
     pub(crate) fn ends_with(&self, outcome: &Outcome) -> bool {
         self.attempts().last().is_some_and(|attempt| attempt.outcome == *outcome)

@@ -169,7 +169,7 @@ impl FanoutCall {
             results.push(match RunningAttempt::start(runtime, plan, node, values, options) {
                 Ok(attempt) => {
                     if let RunningAttempt::Local(attempt) = &attempt {
-                        deadline = AttemptDeadline::Local(attempt.control().clone());
+                        deadline = AttemptDeadline::Local(attempt.control.clone());
                     }
                     ask(index, attempt, payload.empty(), Arc::clone(plan)).boxed()
                 }

@@ -119,14 +119,8 @@ impl NodeInterceptorChain {
             call.options.refuse(refused);
         }
         let (names, kind) = ((call.names.0.into(), call.names.1.into()), call.kind);
-        Some(Box::new(InterceptedCall {
-            interceptors: self.clone(),
-            passed,
-            names,
-            kind,
-            began,
-            metadata: None,
-        }))
+        let (interceptors, metadata) = (self.clone(), call.options.ask_metadata());
+        Some(Box::new(InterceptedCall { interceptors, passed, names, kind, began, metadata }))
     }
 
     /// Returns the number of interceptors that let a call through, and the refusal of the next one.
@@ -161,20 +155,15 @@ pub(crate) struct InterceptedCall {
     kind: &'static str,
     began: Instant,
     /// The node and headers of its reply, if it goes to one node.
-    metadata: Option<ReplyMetadataSink>,
+    metadata: ReplyMetadataSink,
 }
 
 impl InterceptedCall {
-    /// Sets where the reply headers will be stored.
-    pub(crate) fn set_metadata(&mut self, metadata: ReplyMetadataSink) {
-        self.metadata = Some(metadata);
-    }
-
     /// Runs the interceptors that let the call through on its end, the last one first.
     pub(crate) fn ends(&self, outcome: &str) {
         let Self { names, kind, metadata, .. } = self;
         let (names, elapsed) = ((&*names.0, &*names.1), self.began.elapsed());
-        let made = FinishedCall { names, kind, outcome, elapsed, metadata: metadata.as_ref() };
+        let made = FinishedCall { names, kind, outcome, elapsed, metadata: Some(metadata) };
         for interceptor in self.interceptors.0.iter().take(self.passed).rev() {
             let shown = catch_unwind(AssertUnwindSafe(|| interceptor.after(&made)));
             if let Err(panic) = shown {

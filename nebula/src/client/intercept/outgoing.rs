@@ -32,8 +32,7 @@ impl Outgoing<'_> {
     /// The header of this key on the call, or on its client. The trace that the call belongs to is
     /// not included yet.
     pub fn header(&self, key: &str) -> Option<&str> {
-        let sources = [&*self.options, self.client_options].into_iter();
-        sources.filter_map(Options::headers).find_map(|headers| headers.get(key))
+        self.options.header_or(self.client_options, key)
     }
 
     /// Sets a header of the call and replaces an existing one with this key, like

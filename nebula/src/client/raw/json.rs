@@ -17,8 +17,10 @@ use crate::service::wire::{Malformed, Unencodable, Wire, decode, encode_json};
 pub(super) struct JsonPayload<V: Wire> {
     args: Option<V>,
     reply: Option<Result<V, V>>,
-    stream: Option<OpenedStream>,
-    description: Option<ServiceDescription>,
+    /// The stream that the method has opened, if it has.
+    pub(super) stream: Option<OpenedStream>,
+    /// The description of the service, if the node has sent it.
+    pub(super) description: Option<ServiceDescription>,
     /// The arguments are nested too deeply for the usual recursive drop.
     is_deep: Cell<bool>,
 }
@@ -40,16 +42,6 @@ impl<V: Wire> JsonPayload<V> {
             description: None,
             is_deep: Cell::new(false),
         }
-    }
-
-    /// Takes the stream that the method has opened, if it has.
-    pub(super) fn take_stream(&mut self) -> Option<OpenedStream> {
-        self.stream.take()
-    }
-
-    /// Takes the description of the service, if the node has sent it.
-    pub(super) fn take_description(&mut self) -> Option<ServiceDescription> {
-        self.description.take()
     }
 
     /// Returns the value that the method returned, or its own error.

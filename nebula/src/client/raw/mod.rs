@@ -74,7 +74,7 @@ impl<'a> RawCall<'a> {
         self.args = Value::from(DESCRIBE);
         let without = self.unsent("the node has replied without a description");
         let (mut payload, _) = self.make(RawRequest::Describe).await?;
-        payload.take_description().ok_or(without)
+        payload.description.take().ok_or(without)
     }
 }
 
@@ -156,11 +156,8 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// Returns the errors of the call. They have no headers.
     pub async fn reply(self) -> Result<FullReply<V>, CallError<V>> {
         let began = Instant::now();
-        let (payload, metadata) = self
-            .checked(RawRequest::Call)?
-            .make(RawRequest::Call)
-            .await
-            .map_err(CallError::widen)?;
+        self.check(RawRequest::Call)?;
+        let (payload, metadata) = self.make(RawRequest::Call).await.map_err(CallError::widen)?;
         let value = payload.into_reply()?;
         Ok(metadata.reply(value, began.elapsed()))
     }
@@ -181,19 +178,16 @@ impl<'a, V: Wire> RawCall<'a, V> {
     ///
     /// Returns the errors of the call. If the method returns a single value, it is the only item.
     pub async fn stream(self) -> Result<Streaming<V, V>, CallError<V>> {
-        let (mut payload, _) = self
-            .checked(RawRequest::Stream)?
-            .make(RawRequest::Stream)
-            .await
-            .map_err(CallError::widen)?;
-        match payload.take_stream() {
+        self.check(RawRequest::Stream)?;
+        let (mut payload, _) = self.make(RawRequest::Stream).await.map_err(CallError::widen)?;
+        match payload.stream.take() {
             Some(stream) => Ok(Streaming::open_json(stream)),
-            None => Ok(Streaming::of(payload.into_reply()?)),
+            None => Ok(Streaming::once(payload.into_reply()?)),
         }
     }
 
     /// Checks whether the arguments and the method can be called by name.
-    fn checked(self, request: RawRequest) -> Result<Self, CallError<V>> {
+    fn check(&self, request: RawRequest) -> Result<(), CallError<V>> {
         if !self.is_complete {
             let advice = "write the arguments as a JSON array of one value for each, as in \
                           `json!([1])`, or with their names, as in `json!({\"id\": 1})`";
@@ -203,7 +197,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
         let reads_stream = request == RawRequest::Stream;
         match known.and_then(|known| known.refuses_call_by_name(reads_stream)) {
             Some(reason) => Err(self.unsent(reason).widen()),
-            None => Ok(self),
+            None => Ok(()),
         }
     }
 

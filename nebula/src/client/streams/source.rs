@@ -60,7 +60,7 @@ impl StreamOrigin {
             path: self.path,
             elapsed: self.began.elapsed(),
             term: DeadlineBudget::fixed(Instant::now()),
-            key: self.method.contract().map_or([0; 8], |(_, method)| method.key()),
+            key: self.method.key().unwrap_or_default(),
             waits: false,
             executed: Some(Executed::Yes),
         };

@@ -89,7 +89,7 @@ impl<V: Wire> Streaming<V, V> {
     }
 
     /// A stream of one item.
-    pub(crate) fn of(item: V) -> Self {
+    pub(crate) fn once(item: V) -> Self {
         Self { items: Some(Box::pin(futures_util::stream::iter([Ok(item)]))) }
     }
 }
