@@ -221,7 +221,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
-        All::new(self.unsent())
+        All(self.unsent())
     }
 
     /// Sends the call to every target and returns the first success.

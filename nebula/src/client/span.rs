@@ -87,12 +87,6 @@ impl CallObservers {
     pub(crate) fn ends(&mut self, outcome: &'static str) {
         self.outcome = Some(outcome);
     }
-
-    /// Polls `made` to its end inside the span.
-    pub(crate) async fn enter<T>(&mut self, made: impl Future<Output = T>) -> T {
-        let mut made = pin!(made);
-        poll_fn(|task| self.poll(|| made.as_mut().poll(task))).await
-    }
 }
 
 impl Drop for CallObservers {
@@ -122,16 +116,14 @@ pub(crate) fn span_of(
     if is_observed() { CallObservers::new(call, payload, kind) } else { None }
 }
 
-/// Polls `made` to its end inside the span, if there is one, and records the outcome.
-pub(crate) async fn observed<T>(
-    span: Option<CallObservers>,
+/// Polls `made` to its end, inside the span if there is one.
+pub(crate) async fn within<T>(
+    span: Option<&mut CallObservers>,
     made: impl Future<Output = T>,
-    outcome: fn(&T) -> &'static str,
 ) -> T {
-    let Some(mut span) = span else { return made.await };
-    let ended = span.enter(made).await;
-    span.ends(outcome(&ended));
-    ended
+    let Some(span) = span else { return made.await };
+    let mut made = pin!(made);
+    poll_fn(|task| span.poll(|| made.as_mut().poll(task))).await
 }
 
 /// Records that the call that is polled now makes an attempt on a node of this name.

@@ -14,7 +14,8 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{Entry, NodeRef};
-use crate::client::strategy::fanout::{FanoutDecision, FanoutMachine};
+use crate::client::strategy::fanout::{FanoutDecision, FanoutMachine, TargetResult};
+use macula::rpc::Headers;
 use macula::rpc::RpcError;
 
 /// The strategy of a call, and the responses that it received.
@@ -55,18 +56,20 @@ impl Machine {
         elapsed: Duration,
     ) -> Option<FanoutDecision> {
         let came = came.into_iter().map(|(server, response)| match response {
-            Response::Value(value) => (server, Ok(value), elapsed.into()),
-            Response::Error => (server, Err(CallError::App(())), elapsed.into()),
+            Response::Value(value) => (server, Ok(value), elapsed),
+            Response::Error => (server, Err(CallError::App(())), elapsed),
             Response::Failure(failure) => {
                 let log = AttemptLog::from(attempt(&failure, server));
                 let error = match failure {
                     RpcError::Deadline { .. } => CallError::Deadline(log),
                     _ => CallError::Disconnected(log),
                 };
-                (server, Err(error), elapsed.into())
+                (server, Err(error), elapsed)
             }
         });
-        let counted = |(server, result, elapsed)| (server, result, elapsed, true);
+        let counted = |(index, result, elapsed)| {
+            (TargetResult { index, result, elapsed, headers: Headers::new() }, true)
+        };
         self.rule.on_replies(came.map(counted))
     }
 

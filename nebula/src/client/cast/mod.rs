@@ -26,7 +26,7 @@ use crate::client::method::CalledMethod;
 use crate::client::outside::spawn;
 use crate::client::plan::{CallTimingAndHeaders, ResolvedOptions};
 use crate::client::runtime::CallingNodeState;
-use crate::client::span::{outcome, span_of};
+use crate::client::span::{outcome, span_of, within};
 use crate::service::method::Method;
 use crate::service::payload::{ArgsAndReply, CallValues};
 
@@ -56,16 +56,15 @@ fn cast(
     async move {
         consume_budget().await;
 
-        let call = match span_of(&mut spec, &mut *payload, "cast") {
-            None => begin(&mut spec, &mut *payload).await?,
-            Some(mut span) => {
-                let begun = span.enter(begin(&mut spec, &mut *payload)).await;
-                if begun.is_err() {
-                    span.ends(outcome(&begun));
-                }
-                // The span moves to the task together with the call.
-                UnicastCallState::Observed(Box::new((begun?, span)))
-            }
+        let mut span = span_of(&mut spec, &mut *payload, "cast");
+        let begun = within(span.as_mut(), begin(&mut spec, &mut *payload)).await;
+        if let (Err(_), Some(span)) = (&begun, &mut span) {
+            span.ends(outcome(&begun));
+        }
+        let call = match span {
+            None => begun?,
+            // The span moves to the task together with the call.
+            Some(span) => UnicastCallState::Observed(Box::new((begun?, span))),
         };
         send(call, payload, spec.method.clone(), spec.node()).await
     }

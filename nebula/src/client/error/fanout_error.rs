@@ -12,8 +12,7 @@ use macula::text::Safe;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::fanout::disagreement;
-use crate::client::reply::replies::{Replies, RequiredAndActualSuccesses};
+use crate::client::reply::replies::Replies;
 use crate::client::reply::{Entry, NodeRef};
 use crate::cluster::TopologyHash;
 use crate::error::Error;
@@ -74,20 +73,18 @@ impl<T, E: fmt::Display> fmt::Display for QuorumError<T, E> {
                 )
             }
             Self::NoTarget(why) => why.fmt(f),
-            Self::TopologyMismatch { ours, theirs } => disagreement::write(*ours, theirs, f),
+            Self::TopologyMismatch { ours, theirs } => write_mismatch(*ours, theirs, f),
             Self::NotReached(replies) => {
-                match replies.tally() {
-                    Some(RequiredAndActualSuccesses { required, .. }) => {
-                        write!(f, "a quorum of {required} was not reached: ")?
-                    }
+                match replies.tally {
+                    Some(tally) => write!(f, "a quorum of {} was not reached: ", tally.required)?,
                     None => f.write_str("the quorum was not reached: ")?,
                 }
                 write_outcome(replies, f)
             }
             Self::Deadline(replies) => {
-                match replies.tally() {
-                    Some(RequiredAndActualSuccesses { required, .. }) => {
-                        write!(f, "the deadline passed before a quorum of {required}: ")?
+                match replies.tally {
+                    Some(tally) => {
+                        write!(f, "the deadline passed before a quorum of {}: ", tally.required)?
                     }
                     None => f.write_str("the deadline passed before the quorum: ")?,
                 }
@@ -112,10 +109,10 @@ impl<T, E: fmt::Debug> fmt::Debug for QuorumError<T, E> {
                 .field("theirs", theirs)
                 .finish(),
             Self::NotReached(replies) => {
-                f.debug_tuple("NotReached").field(&RepliesWithoutValues(replies)).finish()
+                f.debug_tuple("NotReached").field(&without_values(replies)).finish()
             }
             Self::Deadline(replies) => {
-                f.debug_tuple("Deadline").field(&RepliesWithoutValues(replies)).finish()
+                f.debug_tuple("Deadline").field(&without_values(replies)).finish()
             }
         }
     }
@@ -156,7 +153,7 @@ impl<T, E: fmt::Debug> fmt::Debug for FirstError<T, E> {
         match self {
             Self::NoTarget(why) => f.debug_tuple("NoTarget").field(why).finish(),
             Self::NoSuccess(replies) => {
-                f.debug_tuple("NoSuccess").field(&RepliesWithoutValues(replies)).finish()
+                f.debug_tuple("NoSuccess").field(&without_values(replies)).finish()
             }
         }
     }
@@ -170,17 +167,45 @@ impl<T, E: fmt::Display> From<FirstError<T, E>> for Error {
     }
 }
 
-/// Replies shown without their values.
-struct RepliesWithoutValues<'a, T, E>(&'a Replies<T, E>);
-
-impl<T, E: fmt::Debug> fmt::Debug for RepliesWithoutValues<'_, T, E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut map = f.debug_map();
-        for entry in self.0 {
-            map.entry(&&*entry.node.name, &entry.result.as_ref().map(|_| ()));
-        }
-        map.finish()
+/// Writes why a majority was refused: one sentence with a node for each topology, and with `{:#}` a
+/// line for each node.
+pub(crate) fn write_mismatch(
+    ours: Option<TopologyHash>,
+    theirs: &[(NodeRef, TopologyHash)],
+    f: &mut fmt::Formatter<'_>,
+) -> fmt::Result {
+    f.write_str("a majority was refused before any call: ")?;
+    match ours {
+        Some(ours) => write!(f, "this node counts by the topology {ours}, and ")?,
+        None => f.write_str("the targeted nodes count by different topologies, ")?,
     }
+    let mut named: Vec<&(NodeRef, TopologyHash)> = Vec::new();
+    for other in theirs {
+        if named.len() < MAX_NAMED && named.iter().all(|(_, hash)| *hash != other.1) {
+            named.push(other);
+        }
+    }
+    for (index, (node, hash)) in named.iter().enumerate() {
+        let comma = if index == 0 { "" } else { ", " };
+        write!(f, "{comma}{node} by {hash}")?;
+    }
+    if let more @ 1.. = theirs.len().saturating_sub(named.len()) {
+        let nodes = if more == 1 { "node" } else { "nodes" };
+        write!(f, " ({more} more {nodes})")?;
+    }
+    f.write_str("; give all nodes the same one, when they start or by `Node::reload_topology`")?;
+    if f.alternate() {
+        for (node, hash) in theirs {
+            write!(f, "\n  {node}: {hash}")?;
+        }
+    }
+    Ok(())
+}
+
+/// Shows replies without their values.
+fn without_values<T, E: fmt::Debug>(replies: &Replies<T, E>) -> impl fmt::Debug {
+    let results = || replies.iter().map(|one| (&*one.node.name, one.result.as_ref().map(|_| ())));
+    fmt::from_fn(move |f| f.debug_map().entries(results()).finish())
 }
 
 /// Writes `1 of 3 nodes succeeded; db@h2 (overloaded), db@h3 (no answer in time)`, and with `{:#}`
@@ -190,12 +215,12 @@ fn write_outcome<T, E: fmt::Display>(
     f: &mut fmt::Formatter<'_>,
 ) -> fmt::Result {
     let answered = || replies.ok().count();
-    let succeeded = replies.tally().map_or_else(answered, |tally| tally.successes);
+    let succeeded = replies.tally.map_or_else(answered, |tally| tally.successes);
     write!(f, "{succeeded} of {} nodes succeeded", replies.len())?;
     let failed = replies.failures().count();
     for (index, (node, error)) in replies.failures().take(MAX_NAMED).enumerate() {
         let mark = if index == 0 { "; " } else { ", " };
-        write!(f, "{mark}{node} ({})", BriefCallError(error))?;
+        write!(f, "{mark}{node} ({})", brief(error))?;
     }
     if let more @ 1.. = failed.saturating_sub(MAX_NAMED) {
         write!(f, " and {more} more")?;
@@ -214,7 +239,7 @@ fn write_lines<T, E: fmt::Display>(
         match result {
             Ok(_) => write!(f, "\n  {node} after {elapsed:.1?}: answered")?,
             Err(error) => {
-                write!(f, "\n  {node} after {elapsed:.1?}: {}", BriefCallError(error))?;
+                write!(f, "\n  {node} after {elapsed:.1?}: {}", brief(error))?;
                 for attempt in error.attempts() {
                     write!(f, "\n    {attempt}")?;
                 }
@@ -224,12 +249,10 @@ fn write_lines<T, E: fmt::Display>(
     Ok(())
 }
 
-/// An error in a few words, for a list.
-struct BriefCallError<'a, E>(&'a CallError<E>);
-
-impl<E: fmt::Display> fmt::Display for BriefCallError<'_, E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.0 {
+/// Shows an error in a few words, for a list.
+fn brief<E: fmt::Display>(error: &CallError<E>) -> impl fmt::Display {
+    fmt::from_fn(move |f| {
+        f.write_str(match error {
             CallError::App(error) => return write!(f, "{error}"),
             CallError::Panicked { message, .. } => {
                 return write!(f, "panicked: {}", Safe(message));
@@ -250,7 +273,7 @@ impl<E: fmt::Display> fmt::Display for BriefCallError<'_, E> {
                 _ => "answer not understood",
             },
         })
-    }
+    })
 }
 
 #[cfg(test)]
@@ -261,6 +284,7 @@ mod tests {
     use crate::client::error::attempt::Executed;
     use crate::client::error::attempt_log::AttemptLog;
     use crate::client::error::attempt_log::tests::attempt;
+    use crate::client::reply::replies::RequiredAndActualSuccesses;
     use crate::client::reply::tests::node;
 
     struct NotDebug;

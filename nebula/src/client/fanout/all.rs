@@ -1,16 +1,16 @@
 use std::fmt;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, Stream, StreamExt};
 
-use super::{FanoutCall, Machine};
-use crate::client::call_spec::{CallSpec, UnsentCall};
+use super::{FanoutCall, MachineOf, fan_out};
+use crate::client::call_spec::UnsentCall;
 use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::NoTarget;
 use crate::client::outside::in_runtime;
 use crate::client::reply::Entry;
 use crate::client::reply::replies::Replies;
-use crate::client::span::{CallObservers, observed, span_of, success};
+use crate::client::span::{CallObservers, span_of, within};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::CallValues;
@@ -20,13 +20,9 @@ use crate::service::payload::CallValues;
 /// Awaiting it returns one entry per node, in a stable order; nodes that had not replied by their
 /// deadline are `Deadline`. [`stream`](Self::stream) returns the entries as they arrive.
 #[must_use = "a call does nothing until it is awaited"]
-pub struct All<'a, M: Method>(UnsentCall<'a, M>);
+pub struct All<'a, M: Method>(pub(crate) UnsentCall<'a, M>);
 
 impl<'a, M: Method> All<'a, M> {
-    pub(crate) fn new(call: UnsentCall<'a, M>) -> Self {
-        Self(call)
-    }
-
     /// Returns the entries in the order of their arrival, and at their deadline those of the silent
     /// nodes. Nothing is sent before the first poll; without any target the stream ends at once.
     pub fn stream(
@@ -37,18 +33,22 @@ impl<'a, M: Method> All<'a, M> {
         let started = async move {
             let mut values = CallValues::<M>::new(args, input);
             let mut span = span_of(&mut spec, &mut values, "all");
-            let started = within(span.as_mut(), start(spec, values)).await;
-            if let (Err(_), Some(span)) = (&started, &mut span) {
-                span.ends(success(&started));
+            let call =
+                within(span.as_mut(), FanoutCall::begin(spec, Box::new(values), false)).await;
+            let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone());
+            if let (Err(_), Some(span)) = (&machine, &mut span) {
+                span.ends("failed");
             }
-            Some((started.ok()?, span.map(|span| (span, SuccessAndFailureFlags::default()))))
-        };
-        stream::once(in_runtime(node, started))
-            .flat_map(|started| match started {
-                Some(running) => stream::unfold(Some(running), step::<M>).flatten().boxed(),
-                None => stream::empty().boxed(),
+            Some(StreamedAll::<M> {
+                machine: machine.ok()?,
+                call,
+                span,
+                tally: SuccessAndFailureFlags::default(),
             })
-            .boxed()
+        };
+        let steps =
+            stream::once(in_runtime(node, started)).flat_map(|all| stream::unfold(all, step::<M>));
+        steps.flat_map(stream::iter).boxed()
     }
 }
 
@@ -57,23 +57,13 @@ impl<'a, M: Method> IntoFuture for All<'a, M> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let UnsentCall { mut spec, args, input } = self.0;
-        let node = spec.node();
-        let made = async move {
-            let mut values = CallValues::<M>::new(args, input);
-            let span = span_of(&mut spec, &mut values, "all");
-            observed(span, make(spec, values), outcome).await
-        };
-        in_runtime(node, made).boxed()
+        fan_out(self.0, "all", outcome, |call| async move {
+            let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone())?;
+            Ok(call
+                .run::<M, _>(machine, None, |all, elapsed, log| all.into_replies(elapsed, log))
+                .await)
+        })
     }
-}
-
-async fn make<M: Method>(
-    spec: CallSpec<'_>,
-    values: CallValues<M>,
-) -> Result<Replies<Value<M>, Error<M>>, NoTarget> {
-    let (machine, call) = start(spec, values).await?;
-    Ok(call.run::<M, _>(machine, None, |all, elapsed, log| all.into_replies(elapsed, log)).await)
 }
 
 impl<M: Method> fmt::Debug for All<'_, M> {
@@ -84,9 +74,9 @@ impl<M: Method> fmt::Debug for All<'_, M> {
 
 fn outcome<T, E>(replies: &Result<Replies<T, E>, NoTarget>) -> &'static str {
     let Ok(replies) = replies else { return "failed" };
-    let mut summary = SuccessAndFailureFlags::default();
-    summary.take(replies.iter());
-    summary.outcome()
+    let mut tally = SuccessAndFailureFlags::default();
+    tally.take(replies.iter());
+    tally.outcome()
 }
 
 /// Whether nodes succeeded, and whether nodes failed.
@@ -116,49 +106,34 @@ impl SuccessAndFailureFlags {
     }
 }
 
-type RunningAllCall<M> = (Machine<M>, FanoutCall);
-/// A running call with its span.
-type AllCallWithSpan<M> = (RunningAllCall<M>, Option<(CallObservers, SuccessAndFailureFlags)>);
-type ReplyEntryStream<M> = stream::Iter<std::vec::IntoIter<Entry<Value<M>, Error<M>>>>;
-
-async fn start<M: Method>(
-    spec: CallSpec<'_>,
-    values: CallValues<M>,
-) -> Result<RunningAllCall<M>, NoTarget> {
-    let call = FanoutCall::begin(spec, Box::new(values), false).await;
-    Ok((FanoutMachine::all(call.targets.clone(), || call.why.clone())?, call))
+/// A call to every target whose entries are read as they arrive.
+struct StreamedAll<M: Method> {
+    machine: MachineOf<M>,
+    call: FanoutCall,
+    span: Option<CallObservers>,
+    tally: SuccessAndFailureFlags,
 }
 
-/// Waits for the next results, and returns the entries that are known then.
+/// Waits for the next results. Returns the entries that are known then, and the call if it goes on.
 async fn step<M: Method>(
-    running: Option<AllCallWithSpan<M>>,
-) -> Option<(ReplyEntryStream<M>, Option<AllCallWithSpan<M>>)> {
-    let ((mut machine, mut call), mut span) = running?;
-    let (node, mut any) = (call.runtime.clone(), None);
-    let next = in_runtime(node, call.step::<M>(&mut machine, &mut any));
-    let goes_on = within(span.as_mut().map(|(span, _)| span), next).await;
-    let mut entries: Vec<_> = machine.drain().collect();
-    if let Some((_, summary)) = &mut span {
-        summary.take(&entries);
-    }
+    all: Option<StreamedAll<M>>,
+) -> Option<(Vec<Entry<Value<M>, Error<M>>>, Option<StreamedAll<M>>)> {
+    let (mut all, mut any) = (all?, None);
+    let next = in_runtime(all.call.runtime.clone(), all.call.step::<M>(&mut all.machine, &mut any));
+    let goes_on = within(all.span.as_mut(), next).await;
+    let mut entries: Vec<_> = all.machine.drain().collect();
     if goes_on {
-        return Some((stream::iter(entries), Some(((machine, call), span))));
+        all.tally.take(&entries);
+        return Some((entries, Some(all)));
     }
-    let elapsed = call.started.elapsed();
-    let rest = machine.into_replies(elapsed, |_, node| call.silent(node, Outcome::Cancelled));
-    if let Some((span, summary)) = &mut span {
-        summary.take(&rest);
-        span.ends(summary.outcome());
+    let StreamedAll { machine, call, span, mut tally } = all;
+    let silent = |_, node: &_| call.silent(node, Outcome::Cancelled);
+    entries.extend(machine.into_replies(call.started.elapsed(), silent));
+    tally.take(&entries);
+    if let Some(mut span) = span {
+        span.ends(tally.outcome());
     }
-    entries.extend(rest);
-    Some((stream::iter(entries), None))
-}
-
-async fn within<T>(span: Option<&mut CallObservers>, made: impl Future<Output = T>) -> T {
-    match span {
-        None => made.await,
-        Some(span) => span.enter(made).await,
-    }
+    Some((entries, None))
 }
 
 #[cfg(test)]
@@ -178,9 +153,9 @@ mod tests {
             elapsed: Duration::ZERO,
         };
         let of = |came: &[bool]| {
-            let mut summary = SuccessAndFailureFlags::default();
-            came.iter().for_each(|ok| summary.take(&[entry(*ok)]));
-            summary.outcome()
+            let mut tally = SuccessAndFailureFlags::default();
+            came.iter().for_each(|ok| tally.take(&[entry(*ok)]));
+            tally.outcome()
         };
         assert_eq!((of(&[true, true]), of(&[false, false])), ("ok", "failed"));
         assert_eq!(of(&[]), "failed");

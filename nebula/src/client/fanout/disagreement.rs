@@ -7,13 +7,10 @@ use std::fmt;
 use macula::directory::View;
 use macula::identity::NodeId;
 
-use crate::client::error::fanout_error::QuorumError;
+use crate::client::error::fanout_error::{QuorumError, write_mismatch};
 use crate::client::reply::NodeRef;
 use crate::cluster::TopologyHash;
 use crate::cluster::conflict::hash_of;
-
-/// The number of topologies that a sentence names beside this node's.
-const MAX_NAMED: usize = 3;
 
 /// The different topologies by which the voters count.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -32,10 +29,13 @@ impl VoterTopologyMismatch {
         view: &View,
     ) -> Option<Self> {
         let others = targets.iter().filter(|target| target.id != *itself);
-        Self::of(ours, others.filter_map(|node| Some((node.clone(), hash_of(view, &node.id)?))))
+        Self::compare(
+            ours,
+            others.filter_map(|node| Some((node.clone(), hash_of(view, &node.id)?))),
+        )
     }
 
-    fn of(
+    fn compare(
         ours: Option<TopologyHash>,
         others: impl Iterator<Item = (NodeRef, TopologyHash)>,
     ) -> Option<Self> {
@@ -59,42 +59,8 @@ impl<T, E> From<VoterTopologyMismatch> for QuorumError<T, E> {
 
 impl fmt::Display for VoterTopologyMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write(self.ours, &self.theirs, f)
+        write_mismatch(self.ours, &self.theirs, f)
     }
-}
-
-/// Writes one sentence with a node for each topology, and with `{:#}` a line for each node.
-pub(crate) fn write(
-    ours: Option<TopologyHash>,
-    theirs: &[(NodeRef, TopologyHash)],
-    f: &mut fmt::Formatter<'_>,
-) -> fmt::Result {
-    f.write_str("a majority was refused before any call: ")?;
-    match ours {
-        Some(ours) => write!(f, "this node counts by the topology {ours}, and ")?,
-        None => f.write_str("the targeted nodes count by different topologies, ")?,
-    }
-    let mut named: Vec<&(NodeRef, TopologyHash)> = Vec::new();
-    for other in theirs {
-        if named.len() < MAX_NAMED && named.iter().all(|(_, hash)| *hash != other.1) {
-            named.push(other);
-        }
-    }
-    for (index, (node, hash)) in named.iter().enumerate() {
-        let comma = if index == 0 { "" } else { ", " };
-        write!(f, "{comma}{node} by {hash}")?;
-    }
-    if let more @ 1.. = theirs.len().saturating_sub(named.len()) {
-        let nodes = if more == 1 { "node" } else { "nodes" };
-        write!(f, " ({more} more {nodes})")?;
-    }
-    f.write_str("; give all nodes the same one, when they start or by `Node::reload_topology`")?;
-    if f.alternate() {
-        for (node, hash) in theirs {
-            write!(f, "\n  {node}: {hash}")?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -102,10 +68,10 @@ mod tests {
     use super::*;
     use crate::client::reply::tests::node;
 
-    fn of(ours: Option<u8>, theirs: &[u8]) -> Option<VoterTopologyMismatch> {
+    fn compare(ours: Option<u8>, theirs: &[u8]) -> Option<VoterTopologyMismatch> {
         let hash = |byte| TopologyHash::from_bytes([byte; 8]);
         let others = theirs.iter().zip(1..).map(|(byte, number)| (node(number), hash(*byte)));
-        VoterTopologyMismatch::of(ours.map(hash), others)
+        VoterTopologyMismatch::compare(ours.map(hash), others)
     }
 
     #[test]

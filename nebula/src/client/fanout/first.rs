@@ -1,16 +1,14 @@
 use std::fmt;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::BoxFuture;
 
-use super::{FanoutCall, SuccessPredicate};
-use crate::client::call_spec::{CallSpec, UnsentCall};
+use super::{SuccessPredicate, fan_out};
+use crate::client::call_spec::UnsentCall;
 use crate::client::error::fanout_error::FirstError;
-use crate::client::outside::in_runtime;
 use crate::client::reply::Reply;
-use crate::client::span::{observed, span_of, success};
+use crate::client::span::success;
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::service::method::{Error, Method, Value};
-use crate::service::payload::CallValues;
 
 /// A call to every target that returns the first success, which has not been made yet.
 #[must_use = "a call does nothing until it is awaited"]
@@ -36,25 +34,15 @@ impl<'a, M: Method> IntoFuture for First<'a, M> {
     type Output = Result<Reply<Value<M>>, FirstError<Value<M>, Error<M>>>;
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
-    fn into_future(mut self) -> Self::IntoFuture {
-        let node = self.call.spec.node();
-        let made = async move {
-            let mut values = CallValues::<M>::new(self.call.args, self.call.input);
-            let span = span_of(&mut self.call.spec, &mut values, "first");
-            observed(span, make(self.call.spec, values, self.success), success).await
-        };
-        in_runtime(node, made).boxed()
+    fn into_future(self) -> Self::IntoFuture {
+        fan_out(self.call, "first", success, move |call| async move {
+            let machine = FanoutMachine::first(call.targets.clone(), || call.why.clone())?;
+            call.run::<M, _>(machine, self.success, |first, elapsed, log| {
+                first.into_first(elapsed, log)
+            })
+            .await
+        })
     }
-}
-
-async fn make<M: Method>(
-    spec: CallSpec<'_>,
-    values: CallValues<M>,
-    success: Option<SuccessPredicate<'_, M>>,
-) -> Result<Reply<Value<M>>, FirstError<Value<M>, Error<M>>> {
-    let call = FanoutCall::begin(spec, Box::new(values), false).await;
-    let machine = FanoutMachine::first(call.targets.clone(), || call.why.clone())?;
-    call.run::<M, _>(machine, success, |first, elapsed, log| first.into_first(elapsed, log)).await
 }
 
 impl<M: Method> fmt::Debug for First<'_, M> {

@@ -22,21 +22,24 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt};
 use macula::rpc::Headers;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
+use crate::client::call_spec::UnsentCall;
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::fanout::deadlines::OpenAttemptDeadlines;
 use crate::client::fanout::disagreement::VoterTopologyMismatch;
-use crate::client::outside::spawn;
-use crate::client::reply::{NodeRef, ReplyTimeAndHeaders};
+use crate::client::outside::{in_runtime, spawn};
+use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
-use crate::client::strategy::fanout::{FanoutMachine, Vote};
+use crate::client::span::{span_of, within};
+use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::{CallValues, TypedArgsAndReply};
@@ -48,14 +51,8 @@ pub(crate) type SuccessPredicate<'a, M> = Box<dyn Fn(&Value<M>) -> bool + Send +
 /// The index of a target, and the result of the attempt on it: its reply and the reply headers.
 type IndexedTargetResult = (usize, Result<(Box<dyn TypedArgsAndReply>, Headers), CallError>);
 
-/// Like `IndexedTargetResult`, with the time of its arrival.
-type TimedTargetResult =
-    (usize, Result<Box<dyn TypedArgsAndReply>, CallError>, ReplyTimeAndHeaders);
-
-type Machine<M> = FanoutMachine<Value<M>, Error<M>>;
-
-/// Returns the attempts on a target that has not replied.
-type SilentLog<'a> = &'a dyn Fn(usize, &NodeRef) -> AttemptLog;
+/// The state machine of a call of the method `M`.
+type MachineOf<M> = FanoutMachine<Value<M>, Error<M>>;
 
 /// The attempts of one call to several nodes, independent of its types.
 pub(crate) struct FanoutCall {
@@ -83,12 +80,33 @@ pub(crate) struct FanoutCall {
     results: BoxStream<'static, IndexedTargetResult>,
 }
 
+/// Makes a call of this `kind` inside its span: finds the targets, and lets `run` ask them.
+fn fan_out<'a, M: Method, T: 'a, F: Future<Output = T> + Send + 'a>(
+    UnsentCall { mut spec, args, input }: UnsentCall<'a, M>,
+    kind: &'static str,
+    outcome: fn(&T) -> &'static str,
+    run: impl FnOnce(FanoutCall) -> F + Send + 'a,
+) -> BoxFuture<'a, T> {
+    let node = spec.node();
+    let made = async move {
+        let mut values = CallValues::<M>::new(args, input);
+        let mut span = span_of(&mut spec, &mut values, kind);
+        let begun = FanoutCall::begin(spec, Box::new(values), kind == "quorum");
+        let ended = within(span.as_mut(), async move { run(begun.await).await }).await;
+        if let Some(span) = &mut span {
+            span.ends(outcome(&ended));
+        }
+        ended
+    };
+    in_runtime(node, made).boxed()
+}
+
 impl FanoutCall {
     /// Passes the next results to the machine. Returns whether the call goes on.
     // The predicate need not be `Sync`, so it is borrowed mutably over the await.
     async fn step<M: Method>(
         &mut self,
-        machine: &mut Machine<M>,
+        machine: &mut MachineOf<M>,
         success: &mut Option<SuccessPredicate<'_, M>>,
     ) -> bool {
         let Some(arrived) = self.next().await else {
@@ -101,9 +119,9 @@ impl FanoutCall {
     /// Runs the call to its end, and returns what `result` makes of the machine.
     async fn run<M: Method, T>(
         mut self,
-        mut machine: Machine<M>,
+        mut machine: MachineOf<M>,
         mut success: Option<SuccessPredicate<'_, M>>,
-        result: impl FnOnce(Machine<M>, Duration, SilentLog<'_>) -> T,
+        result: impl FnOnce(MachineOf<M>, Duration, &dyn Fn(usize, &NodeRef) -> AttemptLog) -> T,
     ) -> T {
         while self.step::<M>(&mut machine, &mut success).await {}
         let silent = |_, node: &NodeRef| self.silent(node, Outcome::Cancelled);
@@ -115,7 +133,7 @@ impl FanoutCall {
     /// Waits for the next moment at which results arrive, and returns them: one reply, or at a
     /// deadline the results of all attempts that it ends, since the decision must not depend on
     /// their order. `None` when no more can arrive.
-    async fn next(&mut self) -> Option<Vec<TimedTargetResult>> {
+    async fn next(&mut self) -> Option<Vec<TargetResult<Box<dyn TypedArgsAndReply>>>> {
         let mut arrived = Vec::new();
         while arrived.is_empty() {
             let ended = match self.deadlines.next() {
@@ -141,7 +159,7 @@ impl FanoutCall {
 
     /// Takes all results that have arrived by now, and ends the attempts whose deadlines have
     /// passed.
-    async fn expire(&mut self, arrived: &mut Vec<TimedTargetResult>) {
+    async fn expire(&mut self, arrived: &mut Vec<TargetResult<Box<dyn TypedArgsAndReply>>>) {
         let mut ready = async || {
             let results = &mut self.results;
             unconstrained(poll_fn(|task| Poll::Ready(results.poll_next_unpin(task)))).await
@@ -156,14 +174,14 @@ impl FanoutCall {
         for index in self.deadlines.take_expired(Instant::now()) {
             let Some(target) = self.targets.get(index) else { continue };
             let error = CallError::Deadline(self.silent(target, Outcome::TimedOut));
-            arrived.push((index, Err(error), self.started.elapsed().into()));
+            self.accept((index, Err(error)), arrived);
         }
     }
 
     fn accept(
         &mut self,
         (index, result): IndexedTargetResult,
-        arrived: &mut Vec<TimedTargetResult>,
+        arrived: &mut Vec<TargetResult<Box<dyn TypedArgsAndReply>>>,
     ) {
         self.deadlines.close(index);
         let elapsed = self.started.elapsed();
@@ -171,7 +189,7 @@ impl FanoutCall {
             Ok((payload, headers)) => (Ok(payload), headers),
             Err(error) => (Err(error), Headers::new()),
         };
-        arrived.push((index, result, ReplyTimeAndHeaders { elapsed, headers }));
+        arrived.push(TargetResult { index, result, elapsed, headers });
     }
 
     /// Returns the log of the attempt on a target that had not replied before this outcome.
@@ -203,19 +221,19 @@ impl FanoutCall {
 
 /// Converts the results into typed replies, each with whether it counts as a success.
 fn votes<M: Method>(
-    arrived: Vec<TimedTargetResult>,
+    arrived: Vec<TargetResult<Box<dyn TypedArgsAndReply>>>,
     success: Option<&SuccessPredicate<'_, M>>,
-) -> impl Iterator<Item = Vote<Value<M>, Error<M>>> {
-    arrived.into_iter().map(move |(index, result, metadata)| {
-        let answer = result.map_err(CallError::widen).and_then(|payload| {
+) -> impl Iterator<Item = (TargetResult<Value<M>, Error<M>>, bool)> {
+    arrived.into_iter().map(move |TargetResult { index, result, elapsed, headers }| {
+        let result = result.map_err(CallError::widen).and_then(|payload| {
             let payload: Box<dyn Any> = payload;
             match payload.downcast::<CallValues<M>>() {
                 Ok(mut values) => values.answer(Ok(())),
                 Err(_) => Err(CallError::Disconnected(AttemptLog::default())),
             }
         });
-        let counts = counts::<M>(success, &answer);
-        (index, answer, metadata, counts)
+        let counts = counts::<M>(success, &result);
+        (TargetResult { index, result, elapsed, headers }, counts)
     })
 }
 

@@ -1,18 +1,15 @@
 use std::fmt;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::BoxFuture;
 
-use super::{FanoutCall, SuccessPredicate, VoterTopologyMismatch};
-use crate::client::call_spec::{CallSpec, UnsentCall};
-use crate::client::error::candidate_report::CandidateReport;
+use super::{FanoutCall, SuccessPredicate, VoterTopologyMismatch, fan_out};
+use crate::client::call_spec::UnsentCall;
 use crate::client::error::fanout_error::QuorumError;
-use crate::client::outside::in_runtime;
 use crate::client::reply::votes::Votes;
-use crate::client::span::{observed, span_of, success};
+use crate::client::span::success;
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
 use crate::service::method::{Error, Method, Value};
-use crate::service::payload::CallValues;
 
 /// A call to every target that needs enough successes, which has not been made yet.
 #[must_use = "a call does nothing until it is awaited"]
@@ -39,57 +36,31 @@ impl<'a, M: Method> IntoFuture for Quorum<'a, M> {
     type Output = Result<Votes<Value<M>, Error<M>>, QuorumError<Value<M>, Error<M>>>;
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
-    fn into_future(mut self) -> Self::IntoFuture {
-        let node = self.call.spec.node();
-        let made = async move {
-            let mut values = CallValues::<M>::new(self.call.args, self.call.input);
-            let span = span_of(&mut self.call.spec, &mut values, "quorum");
-            let made = make(self.call.spec, values, self.threshold, self.success);
-            observed(span, made, success).await
-        };
-        in_runtime(node, made).boxed()
+    fn into_future(self) -> Self::IntoFuture {
+        fan_out(self.call, "quorum", success, move |mut call| async move {
+            if call.why.is_final() {
+                return Err(QuorumError::NoTarget(call.why));
+            }
+            let required = call.required(&*self.threshold)?;
+            let machine = FanoutMachine::quorum(call.targets.clone(), required)?;
+            call.run::<M, _>(machine, self.success, |all, elapsed, log| {
+                all.into_votes(elapsed, log)
+            })
+            .await
+        })
     }
-}
-
-async fn make<M: Method>(
-    spec: CallSpec<'_>,
-    values: CallValues<M>,
-    threshold: Box<dyn Required + Send>,
-    success: Option<SuccessPredicate<'_, M>>,
-) -> Result<Votes<Value<M>, Error<M>>, QuorumError<Value<M>, Error<M>>> {
-    let method = spec.method.clone();
-    let mut call = FanoutCall::begin(spec, Box::new(values), true).await;
-    let required = match call.required(&*threshold, method.names()) {
-        Ok(required) => required,
-        Err(QuorumRefusal::NoTarget(why)) => return Err(QuorumError::NoTarget(why)),
-        Err(QuorumRefusal::Disagreement(disagreement)) => return Err(disagreement.into()),
-    };
-    let machine = FanoutMachine::quorum(call.targets.clone(), required)?;
-    call.run::<M, _>(machine, success, |quorum, elapsed, log| quorum.into_votes(elapsed, log)).await
-}
-
-/// The reason why a quorum is refused before any call.
-enum QuorumRefusal {
-    NoTarget(CandidateReport),
-    Disagreement(VoterTopologyMismatch),
 }
 
 impl FanoutCall {
     /// Returns the number of successes that are needed. Removes all targets if that number cannot
     /// be determined.
-    fn required(
-        &mut self,
-        threshold: &dyn Required,
-        (service, method): (&str, &str),
-    ) -> Result<usize, QuorumRefusal> {
-        if self.why.is_final() {
-            return Err(QuorumRefusal::NoTarget(self.why.clone()));
-        }
+    fn required(&mut self, threshold: &dyn Required) -> Result<usize, VoterTopologyMismatch> {
+        let (service, method) = (self.why.service(), self.why.method());
         if threshold.counts_configured()
             && let Some(disagreement) = self.disagreement.take()
         {
             tracing::info!(service, method, "{disagreement}");
-            return Err(QuorumRefusal::Disagreement(disagreement));
+            return Err(disagreement);
         }
         let required = threshold.required(self.configured, self.targets.len());
         if threshold.counts_configured() && !self.is_certain {

@@ -76,7 +76,7 @@ async fn straggler_ends(stragglers: Stragglers, slow: Duration) -> bool {
     let deadline = Instant::now() + Duration::from_secs(5);
     let mut call = FanoutCall { stragglers, ..call([deadline; 2], results) };
     let arrived: Vec<_> = votes::<Next>(call.next().await.unwrap(), None).collect();
-    assert!(matches!(arrived[..], [(0, Ok(0), ..)]));
+    assert!(matches!(arrived[..], [(TargetResult { index: 0, result: Ok(0), .. }, _)]));
     call.decided();
     tokio::time::sleep(Duration::from_secs(10)).await;
     ended.load(SeqCst)
@@ -91,9 +91,9 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
 }
 
 /// Returns the indices of the attempts that ended by their deadline.
-fn late(came: &[TimedTargetResult]) -> Vec<usize> {
-    let late = came.iter().filter(|came| matches!(came.1, Err(CallError::Deadline(_))));
-    late.map(|came| came.0).collect()
+fn late(came: &[TargetResult<Box<dyn TypedArgsAndReply>>]) -> Vec<usize> {
+    let late = came.iter().filter(|came| matches!(came.result, Err(CallError::Deadline(_))));
+    late.map(|came| came.index).collect()
 }
 
 #[tokio::test(start_paused = true)]

@@ -82,23 +82,8 @@ impl ReplyHeadersByNode {
         }
     }
 
-    pub(crate) fn of(&self, node: NodeId) -> Option<&Headers> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Headers> {
         self.0.iter().find(|(known, _)| *known == node).map(|(_, headers)| headers)
-    }
-}
-
-/// The time and the headers of a reply.
-#[derive(Clone, Debug)]
-pub(crate) struct ReplyTimeAndHeaders {
-    /// The time from the start of the whole call to the reply.
-    pub(crate) elapsed: Duration,
-    /// The headers that were sent with it.
-    pub(crate) headers: Headers,
-}
-
-impl From<Duration> for ReplyTimeAndHeaders {
-    fn from(elapsed: Duration) -> Self {
-        Self { elapsed, headers: Headers::new() }
     }
 }
 
@@ -137,6 +122,6 @@ pub(crate) mod tests {
         let mut sent = ReplyHeadersByNode::default();
         sent.put(node(1).id, Headers::new());
         sent.put(node(2).id, headers.clone());
-        assert_eq!((sent.of(node(1).id), sent.of(node(2).id)), (None, Some(&headers)));
+        assert_eq!((sent.get(node(1).id), sent.get(node(2).id)), (None, Some(&headers)));
     }
 }

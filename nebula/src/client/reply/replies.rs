@@ -17,8 +17,8 @@ use crate::client::reply::{Entry, NodeRef, ReplyHeadersByNode};
 #[must_use = "each node's failure is in here"]
 pub struct Replies<T, E = Infallible> {
     entries: Vec<Entry<T, E>>,
-    tally: Option<RequiredAndActualSuccesses>,
-    reply_headers: ReplyHeadersByNode,
+    pub(crate) tally: Option<RequiredAndActualSuccesses>,
+    pub(crate) reply_headers: ReplyHeadersByNode,
 }
 
 /// The required number of successes, and the actual one.
@@ -34,15 +34,6 @@ impl<T, E> Replies<T, E> {
         tally: Option<RequiredAndActualSuccesses>,
     ) -> Self {
         Self { entries, tally, reply_headers: ReplyHeadersByNode::default() }
-    }
-
-    /// Adds the reply headers.
-    pub(crate) fn with(self, reply_headers: ReplyHeadersByNode) -> Self {
-        Self { reply_headers, ..self }
-    }
-
-    pub(crate) fn tally(&self) -> Option<RequiredAndActualSuccesses> {
-        self.tally
     }
 
     /// The number of nodes that were asked.
@@ -74,7 +65,7 @@ impl<T, E> Replies<T, E> {
     /// own error ([`CallError::App`]); `None` if it sent none. The node sets them, so they are only
     /// as reliable as the node, and bounded as [`Headers`] are.
     pub fn headers(&self, node: NodeId) -> Option<&Headers> {
-        self.reply_headers.of(node)
+        self.reply_headers.get(node)
     }
 
     /// Whether every node succeeded.

@@ -15,22 +15,13 @@ use crate::client::reply::{Entry, Reply, ReplyHeadersByNode};
 /// returns the successes first, then the rest.
 #[derive(Clone, Debug)]
 pub struct Votes<T, E = Infallible> {
-    successes: Vec<Reply<T>>,
-    failures: Vec<Entry<T, E>>,
-    required: usize,
-    reply_headers: ReplyHeadersByNode,
+    pub(crate) successes: Vec<Reply<T>>,
+    pub(crate) failures: Vec<Entry<T, E>>,
+    pub(crate) required: usize,
+    pub(crate) reply_headers: ReplyHeadersByNode,
 }
 
 impl<T, E> Votes<T, E> {
-    pub(crate) fn new(
-        successes: Vec<Reply<T>>,
-        failures: Vec<Entry<T, E>>,
-        required: usize,
-        reply_headers: ReplyHeadersByNode,
-    ) -> Self {
-        Self { successes, failures, required, reply_headers }
-    }
-
     /// The replies that count, in the order of their arrival; never empty.
     pub fn successes(&self) -> &[Reply<T>] {
         &self.successes
@@ -46,7 +37,7 @@ impl<T, E> Votes<T, E> {
     /// none. The node sets them, so they are only as reliable as the node, and bounded as
     /// [`Headers`] are.
     pub fn headers(&self, node: NodeId) -> Option<&Headers> {
-        self.reply_headers.of(node)
+        self.reply_headers.get(node)
     }
 
     /// The number of successes that were needed.

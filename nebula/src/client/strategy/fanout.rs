@@ -8,7 +8,10 @@
 //! moment together, and stops at the first [`FanoutDecision`]. An attempt whose deadline has passed
 //! is a result like any other, and only the clock of the driver decides when that is.
 
+use std::convert::Infallible;
 use std::time::Duration;
+
+use macula::rpc::Headers;
 
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
@@ -16,7 +19,7 @@ use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::replies::{Replies, RequiredAndActualSuccesses};
 use crate::client::reply::votes::Votes;
-use crate::client::reply::{Entry, NodeRef, Reply, ReplyHeadersByNode, ReplyTimeAndHeaders};
+use crate::client::reply::{Entry, NodeRef, Reply, ReplyHeadersByNode};
 
 /// The result of a call that no later reply can change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -27,8 +30,15 @@ pub(crate) enum FanoutDecision {
     CannotReach,
 }
 
-/// The index of a target, its result, when it came, and whether the caller accepts its value.
-pub(crate) type Vote<T, E> = (usize, Result<T, CallError<E>>, ReplyTimeAndHeaders, bool);
+/// The result of the attempt on one target, as it arrives.
+pub(crate) struct TargetResult<T, E = Infallible> {
+    /// The index of the target.
+    pub(crate) index: usize,
+    pub(crate) result: Result<T, CallError<E>>,
+    /// The time from the start of the whole call.
+    pub(crate) elapsed: Duration,
+    pub(crate) headers: Headers,
+}
 
 /// The state of `.all()`, `.first()` or `.quorum(..)`.
 #[derive(Debug)]
@@ -97,17 +107,18 @@ impl<T, E> FanoutMachine<T, E> {
         }
     }
 
-    /// Takes the results of one moment. Enough successes decide at once, failures together. Later
-    /// results of the same target, and all after the decision or the deadline, are ignored.
+    /// Takes the results of one moment, each with whether the caller accepts its value. Enough
+    /// successes decide at once, failures together. Later results of the same target, and all after
+    /// the decision or the deadline, are ignored.
     pub(crate) fn on_replies(
         &mut self,
-        results: impl IntoIterator<Item = Vote<T, E>>,
+        results: impl IntoIterator<Item = (TargetResult<T, E>, bool)>,
     ) -> Option<FanoutDecision> {
         if self.decision.is_some() || self.is_late {
             return None;
         }
-        let is_reached = results.into_iter().any(|vote| {
-            self.accept(vote);
+        let is_reached = results.into_iter().any(|(arrived, success)| {
+            self.accept(arrived, success);
             self.required.map_or(self.open == 0, |required| self.successes.len() >= required)
         });
         let can_reach = self.successes.len() + self.open >= self.required.unwrap_or(0);
@@ -118,7 +129,8 @@ impl<T, E> FanoutMachine<T, E> {
         self.decision
     }
 
-    fn accept(&mut self, (index, result, metadata, success): Vote<T, E>) {
+    fn accept(&mut self, arrived: TargetResult<T, E>, success: bool) {
+        let TargetResult { index, result, elapsed, headers } = arrived;
         let (Some(answered), Some(node)) = (self.answered.get_mut(index), self.targets.get(index))
         else {
             return;
@@ -126,7 +138,7 @@ impl<T, E> FanoutMachine<T, E> {
         if std::mem::replace(answered, true) {
             return;
         }
-        let (node, ReplyTimeAndHeaders { elapsed, headers }) = (node.clone(), metadata);
+        let node = node.clone();
         self.reply_headers.put(node.id, headers);
         match result {
             Ok(value) if success && self.required.is_some() => {
@@ -170,7 +182,9 @@ impl<T, E> FanoutMachine<T, E> {
         }
         entries.sort_by_key(|(index, _)| *index);
         let entries = entries.into_iter().map(|(_, entry)| entry).collect();
-        Replies::new(entries, tally).with(self.reply_headers)
+        let mut replies = Replies::new(entries, tally);
+        replies.reply_headers = self.reply_headers;
+        replies
     }
 
     /// Returns the success of `first`, or else [the entries](Self::into_replies).
@@ -195,8 +209,8 @@ impl<T, E> FanoutMachine<T, E> {
         let required = self.required.unwrap_or(0);
         if self.decision == Some(FanoutDecision::Reached) {
             let successes = self.successes.into_iter().map(|(_, reply)| reply).collect();
-            let others = self.others.into_iter().map(|(_, entry)| entry).collect();
-            return Ok(Votes::new(successes, others, required, self.reply_headers));
+            let failures = self.others.into_iter().map(|(_, entry)| entry).collect();
+            return Ok(Votes { successes, failures, required, reply_headers: self.reply_headers });
         }
         // A node that noticed the deadline before this node did counts as late, not as failed.
         let results = self.others.iter().map(|(_, entry)| &entry.result);

@@ -16,7 +16,10 @@ impl<T, E> FanoutMachine<T, E> {
         elapsed: Duration,
         success: bool,
     ) -> Option<FanoutDecision> {
-        self.on_replies([(index, result, elapsed.into(), success)])
+        self.on_replies([(
+            TargetResult { index, result, elapsed, headers: Headers::new() },
+            success,
+        )])
     }
 }
 
