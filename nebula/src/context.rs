@@ -184,14 +184,9 @@ impl Context {
         self.lease().cancelled().clone()
     }
 
-    /// The deadline and the cancellation of the call.
-    pub(crate) fn control(&self) -> CallControl {
-        self.lease()
-    }
-
     /// The lease of the call, or a new one with the original deadline if this thread has no access
     /// to it.
-    fn lease(&self) -> CallControl {
+    pub(crate) fn lease(&self) -> CallControl {
         match self.shared_lease() {
             Some(lease) => lease.clone(),
             None => CallControl::new(DeadlineBudget::fixed(self.term.deadline())),
@@ -354,11 +349,8 @@ impl HandlerScope {
     /// reply headers.
     #[inline]
     pub(crate) fn end(&self) -> Headers {
-        self.lease().map_or_else(Headers::new, CallControl::end)
-    }
-
-    fn lease(&self) -> Option<&CallControl> {
-        self.0.as_ref()?.lease.as_ref()
+        let lease = self.0.as_ref().and_then(|state| state.lease.as_ref());
+        lease.map_or_else(Headers::new, CallControl::end)
     }
 
     /// Runs `poll` inside the scope and catches its panic. Restores the previous scope afterwards.
@@ -387,12 +379,6 @@ impl HandlerScope {
             Some(ambient) => ambient.given_up = true,
             None => {}
         }
-    }
-}
-
-impl fmt::Debug for HandlerScope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Scope")
     }
 }
 

@@ -34,15 +34,10 @@ impl Error {
 
     /// An error with the short and the long text of another one.
     pub(crate) fn of(error: &impl fmt::Display) -> Self {
-        Self(Box::new(ErrorInner {
-            sentence: error.to_string(),
-            full: format!("{error:#}"),
-            source: None,
-        }))
+        let (sentence, full) = (error.to_string(), format!("{error:#}"));
+        Self(Box::new(ErrorInner { sentence, full, source: None }))
     }
-}
 
-impl Error {
     /// Sets the I/O error that is returned as the source.
     pub(crate) fn caused_by(mut self, source: io::Error) -> Self {
         self.0.source = Some(source);

@@ -3,7 +3,7 @@
 
 use macula::rpc::{CallControl, Headers};
 
-use super::{Context, ThreadLocalCallState, with_ambient};
+use super::{Context, with_ambient};
 use crate::reply_header_error::ReplyHeaderError;
 
 impl Context {
@@ -45,7 +45,9 @@ impl Context {
     pub fn reply_headers(&self) -> Headers {
         match self.lease.get() {
             Some(lease) => lease.reply_headers(),
-            None => with_ambient(|ambient| ambient.reply_headers()).unwrap_or_default(),
+            None => with_ambient(|ambient| Some(ambient.lease.as_ref()?.reply_headers()))
+                .flatten()
+                .unwrap_or_default(),
         }
     }
 }
@@ -76,12 +78,6 @@ impl Drop for HandlerReplyHeadersGuard<'_> {
                 with_ambient(|ambient| ambient.lease.as_ref().map(CallControl::give_up_body));
             }
         }
-    }
-}
-
-impl ThreadLocalCallState {
-    fn reply_headers(&self) -> Headers {
-        self.lease.as_ref().map_or_else(Headers::new, CallControl::reply_headers)
     }
 }
 

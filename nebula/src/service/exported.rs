@@ -8,13 +8,12 @@ use std::task::{self, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::rpc::{self, CallControl, DeadlineBudget, Handled, Headers, Incoming};
+use macula::rpc::{self, CallControl, DeadlineBudget, Handled, HandlerError, Headers, Incoming};
 use tokio::time::Instant;
 
 use super::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use super::description::{DESCRIBE, ServiceDescription};
 use super::info::ServiceInfo;
-use super::input::{DispatchResult, Input};
 use super::payload::TypedArgsAndReply;
 use super::reply_samples::{self, SAMPLES};
 use super::running::{FirstPollWithoutReply, RunningCall, decode, poll_in_place};
@@ -23,7 +22,7 @@ use super::shorter_args::complete_args;
 use super::slot::{ServedServiceRef, ServiceSlot};
 use super::span::ServerSpan;
 use super::streams::output::HandlerOutput;
-use super::streams::serve::{StreamedReply, StreamingCall};
+use super::streams::serve::StreamingCall;
 use super::streams::stop::StopRule;
 use super::types::{MethodTypesFingerprint, NO_KEY, OTHER_TYPES, TYPES_HEADER, key_text};
 use super::values::Format;
@@ -103,9 +102,45 @@ pub(crate) fn export(
 }
 
 impl ExportedServiceHandler {
+    /// Starts a call that has passed the limits of the method.
+    #[inline]
+    fn try_start(&self, mut call: Incoming, key: [u8; 8]) -> Result<Handled, HandlerError> {
+        // The service may have been closed or replaced after this call was admitted.
+        let served = self.open().ok_or(HandlerError::Draining)?;
+        match call.headers.get(HEADER) {
+            Some(SAMPLES) => return Ok(Handled::Done(self.reply_samples(call.method))),
+            Some(DESCRIBE) => return Ok(Handled::Done(description(&served))),
+            _ => {}
+        }
+        let form = self.form(&mut call, key)?;
+        let position = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
+        let method = served.info().at(position);
+        let streams = method.filter(|method| method.has_streams());
+        if let Some(method) = streams.filter(|_| form.codec().is_json())
+            && let Some(reason) = method.refuses_call_by_name(call.headers.remove(STREAM_HEADER))
+        {
+            return Err(HandlerError::Malformed(reason.to_owned()));
+        }
+        let streams = streams.map(|method| (call.lease.clone(), method.idle_timeout()));
+        let caller = self.callers.get(call.caller.node);
+        let term = DeadlineBudget::fixed(call.lease.deadline());
+        let cx = Context::new(Some(caller), term, Some(call.lease), call.headers);
+        // If the types are the same, the arguments are complete.
+        let body = match method.filter(|_| form != CallEncoding::SameTypes) {
+            Some(method) => complete_args(method, key, form.codec(), call.body)
+                .map_err(|error| HandlerError::Malformed(error.to_string()))?,
+            None => call.body,
+        };
+        let call = DecodedInboundCall::decode(served.keep(), position, cx, form, &body)?;
+        Ok(match streams {
+            None => call.start(),
+            Some((control, idle)) => call.start_streaming(control, idle),
+        })
+    }
+
     /// Returns the current service, if it accepts calls.
     fn open(&self) -> Option<ServedServiceRef<'_>> {
-        self.slot.open().filter(|served| served.has_gates(&self.gates))
+        self.slot.open().filter(|served| Arc::ptr_eq(served.gates(), &self.gates))
     }
 
     /// Returns the key of the types of a method, by its position in the exported list.
@@ -121,22 +156,19 @@ impl ExportedServiceHandler {
     /// Returns an empty container for the values of a method.
     fn values(&self, method: usize) -> Option<Box<dyn TypedArgsAndReply>> {
         let (served, position) = (self.open()?, *self.indices.get(method)?);
-        match served.dispatch().dispatch(position, &mut Input::make_values()).0 {
-            DispatchResult::Values(values) => Some(values),
-            _ => None,
-        }
+        served.dispatch().empty_values(position).ok()
     }
 
     /// Returns samples of the replies of a method.
-    fn reply_samples(&self, method: usize) -> Result<rpc::Answer, rpc::HandlerError> {
+    fn reply_samples(&self, method: usize) -> Result<rpc::Answer, HandlerError> {
         let samples = self.samples.get(method).zip(self.values(method));
-        let (samples, values) = samples.ok_or(rpc::HandlerError::Draining)?;
+        let (samples, values) = samples.ok_or(HandlerError::Draining)?;
         let find = || reply_samples::write(values.reply_samples());
         Ok(samples.get_or_init(find).clone().into())
     }
 
     /// Determines the encoding of a call that was made with this key.
-    fn form(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, rpc::HandlerError> {
+    fn form(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
         let by_position = |own: Option<[u8; 8]>| match own == Some(key) {
             true => CallEncoding::SameTypes,
             false => CallEncoding::OldRelease,
@@ -152,7 +184,7 @@ impl ExportedServiceHandler {
         let own = self.types_key(call.method);
         let Some(theirs) = call.headers.get(TYPES_HEADER) else { return Ok(by_position(own)) };
         if own.map(key_text).as_deref() != Some(theirs) {
-            return Err(rpc::HandlerError::Malformed(OTHER_TYPES.to_owned()));
+            return Err(HandlerError::Malformed(OTHER_TYPES.to_owned()));
         }
         call.headers.remove(TYPES_HEADER);
         Ok(CallEncoding::SameTypes)
@@ -160,15 +192,18 @@ impl ExportedServiceHandler {
 }
 
 /// The reply to a request for the description of a service.
-fn description(served: &ServedService) -> Result<rpc::Answer, rpc::HandlerError> {
+fn description(served: &ServedService) -> Result<rpc::Answer, HandlerError> {
     let description = ServiceDescription::of(served.info(), served.version());
     let mut body = Vec::new();
     let written = encode_value(&description, Format::Cbor, &mut body);
-    written.map_err(|error| rpc::HandlerError::Unwritable(error.to_string()))?;
-    let mut headers = Headers::new();
-    let marked = headers.insert(HEADER, CBOR);
-    marked.map_err(|full| rpc::HandlerError::Unwritable(full.to_string()))?;
-    Ok(rpc::Answer { body: body.into(), headers })
+    written.map_err(|error| HandlerError::Unwritable(error.to_string()))?;
+    named_answer(body.into(), Headers::new())
+}
+
+/// Returns a reply whose body is encoded with names, and whose headers say so.
+fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, HandlerError> {
+    headers.insert(HEADER, CBOR).map_err(|full| HandlerError::Unwritable(full.to_string()))?;
+    Ok(rpc::Answer { body, headers })
 }
 
 /// The encoding of a call.
@@ -208,7 +243,7 @@ impl DecodedInboundCall {
         mut cx: Context,
         form: CallEncoding,
         args: &Bytes,
-    ) -> Result<Self, rpc::HandlerError> {
+    ) -> Result<Self, HandlerError> {
         match decode(&served, position, form.codec(), args) {
             Ok(values) => Ok(Self { served, position, cx, form, values }),
             Err(error) => {
@@ -250,8 +285,8 @@ impl DecodedInboundCall {
         let mut call = StreamingCall { control, call, values, items, idle, stop };
         let mut running: rpc::HandlerFuture = Box::pin(async move {
             match call.run().await? {
-                StreamedReply::Value(headers) => encode(form, &*call.values, headers),
-                StreamedReply::Items => Ok(Bytes::new().into()),
+                Some(headers) => encode(form, &*call.values, headers),
+                None => Ok(Bytes::new().into()),
             }
         });
         // A short stream that is ready needs no task.
@@ -280,19 +315,14 @@ fn answer(
 fn encode(
     form: CallEncoding,
     values: &dyn TypedArgsAndReply,
-    mut headers: Headers,
-) -> Result<rpc::Answer, rpc::HandlerError> {
-    let (written, body) =
-        form.codec().write_reply(values).map_err(rpc::HandlerError::Unwritable)?;
-    if written != form.codec() {
-        if form == CallEncoding::OldRelease {
-            return Err(rpc::HandlerError::Unwritable(ONLY_WITH_NAMES.to_owned()));
-        }
-        headers
-            .insert(HEADER, CBOR)
-            .map_err(|full| rpc::HandlerError::Unwritable(full.to_string()))?;
+    headers: Headers,
+) -> Result<rpc::Answer, HandlerError> {
+    let (written, body) = form.codec().write_reply(values).map_err(HandlerError::Unwritable)?;
+    match form {
+        _ if written == form.codec() => Ok(rpc::Answer { body, headers }),
+        CallEncoding::OldRelease => Err(HandlerError::Unwritable(ONLY_WITH_NAMES.to_owned())),
+        _ => named_answer(body, headers),
     }
-    Ok(rpc::Answer { body, headers })
 }
 
 const ONLY_WITH_NAMES: &str = "it leaves out fields, by an attribute such as `skip_serializing_if`, and the \
@@ -312,13 +342,12 @@ impl rpc::Handler for ExportedServiceHandler {
     }
 
     fn start(&self, mut call: Incoming, key: [u8; 8]) -> Handled {
-        if call.headers.is_empty() || !call.headers.remove(RUN_TIME_HEADER) {
-            return self.start_untimed(call, key);
-        }
-        let began = Instant::now();
-        let mut handled = self.start_untimed(call, key);
+        let is_timed = !call.headers.is_empty() && call.headers.remove(RUN_TIME_HEADER);
+        let began = is_timed.then(Instant::now);
+        let mut handled =
+            self.try_start(call, key).unwrap_or_else(|error| Handled::Done(Err(error)));
         // A method that waits for something gives no time: it does not occupy its thread.
-        if let Handled::Done(Ok(answer)) = &mut handled {
+        if let (Some(began), Handled::Done(Ok(answer))) = (began, &mut handled) {
             let micros = began.elapsed().as_micros().to_string();
             // A reply whose headers are full has no time.
             answer.headers.insert_optional(RUN_TIME_HEADER, &micros);
@@ -331,62 +360,8 @@ impl rpc::Handler for ExportedServiceHandler {
         Some(self.types_key(method).unwrap_or(NO_KEY))
     }
 
-    fn refuses(&self, _: usize) -> Option<rpc::HandlerError> {
-        self.open().is_none().then_some(rpc::HandlerError::Draining)
-    }
-}
-
-impl ExportedServiceHandler {
-    /// Starts a call that has passed the limits of the method.
-    fn start_untimed(&self, mut call: Incoming, key: [u8; 8]) -> Handled {
-        let Some(served) = self.open() else {
-            // The service was closed or replaced after this call was admitted.
-            return Handled::Done(Err(rpc::HandlerError::Draining));
-        };
-        if call.headers.get(HEADER) == Some(SAMPLES) {
-            return Handled::Done(self.reply_samples(call.method));
-        }
-        if call.headers.get(HEADER) == Some(DESCRIBE) {
-            return Handled::Done(description(&served));
-        }
-        let form = match self.form(&mut call, key) {
-            Ok(form) => form,
-            Err(fault) => return Handled::Done(Err(fault)),
-        };
-        let position = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
-        let streams = served.info().at(position).filter(|method| method.has_streams());
-        if let (Some(method), CallEncoding::Other(codec)) = (streams, form)
-            && codec.is_json()
-        {
-            let reads_stream = call.headers.remove(STREAM_HEADER);
-            if let Some(reason) = method.refuses_call_by_name(reads_stream) {
-                return Handled::Done(Err(rpc::HandlerError::Malformed(reason.to_owned())));
-            }
-        }
-        let streams = streams.map(|method| (call.lease.clone(), method.idle_timeout()));
-        let caller = self.callers.get(call.caller.node);
-        let term = DeadlineBudget::fixed(call.lease.deadline());
-        let cx = Context::new(Some(caller), term, Some(call.lease), call.headers);
-        let body = match served.info().at(position) {
-            // If the types are the same, the arguments are complete.
-            Some(method) if form != CallEncoding::SameTypes => {
-                complete_args(method, key, form.codec(), call.body)
-            }
-            _ => Ok(call.body),
-        };
-        let body = match body {
-            Ok(body) => body,
-            Err(error) => {
-                return Handled::Done(Err(rpc::HandlerError::Malformed(error.to_string())));
-            }
-        };
-        match DecodedInboundCall::decode(served.keep(), position, cx, form, &body) {
-            Ok(call) => match streams {
-                None => call.start(),
-                Some((lease, idle)) => call.start_streaming(lease, idle),
-            },
-            Err(fault) => Handled::Done(Err(fault)),
-        }
+    fn refuses(&self, _: usize) -> Option<HandlerError> {
+        self.open().is_none().then_some(HandlerError::Draining)
     }
 }
 

@@ -14,11 +14,9 @@ use macula::rpc::{CallControl, Headers, RpcError};
 use super::codec::CallCodec;
 use super::failure::Failure;
 use super::handler::ErasedHandlerFuture;
-use super::input::{DispatchResult, Input};
 use super::payload::TypedArgsAndReply;
 use super::plugin::end::AfterHooksGuard;
 use super::plugin::run::begin_with_plugins;
-use super::serve::not_started;
 use super::served::ServedService;
 use super::span::ServerSpan;
 use crate::context::{Context, HandlerScope};
@@ -130,13 +128,9 @@ pub(crate) fn decode(
     codec: CallCodec,
     args: &Bytes,
 ) -> Result<Box<dyn TypedArgsAndReply>, Box<Failure>> {
-    match served.dispatch().dispatch(position, &mut Input::make_values()).0 {
-        DispatchResult::Values(mut values) => {
-            codec.read_args(args, &mut *values).map_err(RpcError::Malformed)?;
-            Ok(values)
-        }
-        other => Err(not_started(&other)),
-    }
+    let mut values = served.dispatch().empty_values(position)?;
+    codec.read_args(args, &mut *values).map_err(RpcError::Malformed)?;
+    Ok(values)
 }
 
 /// A call with everything that it needs to run. Dropping it before its end cancels it.

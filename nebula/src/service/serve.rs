@@ -181,10 +181,22 @@ impl dyn Dispatch {
             other => Err(not_started(&other)),
         }
     }
+
+    /// Returns an empty container for the values of the method with this index.
+    #[inline]
+    pub(crate) fn empty_values(
+        &self,
+        method: u16,
+    ) -> Result<Box<dyn TypedArgsAndReply>, Box<Failure>> {
+        match self.dispatch(method, &mut Input::make_values()).0 {
+            DispatchResult::Values(values) => Ok(values),
+            other => Err(not_started(&other)),
+        }
+    }
 }
 
 #[cold]
-pub(super) fn not_started(dispatched: &DispatchResult) -> Box<Failure> {
+fn not_started(dispatched: &DispatchResult) -> Box<Failure> {
     match dispatched {
         DispatchResult::Gone => RpcError::Draining.into(),
         _ => RpcError::UnknownMethod.into(),
@@ -202,44 +214,19 @@ fn erase<S: 'static, T>(service: Arc<T>) -> Arc<dyn Dispatch>
 where
     Provider<T>: Provides<S>,
 {
-    Arc::new(ErasedService::<S, Provider<T>> {
-        provider: Arc::new(Provider(service)),
-        service: PhantomData,
-    })
+    let owner = Arc::new(Provider(service));
+    let provider = Arc::downgrade(&owner);
+    Arc::new(ErasedService::<S, _> { provider, _owner: Some(owner), service: PhantomData })
 }
 
 struct ErasedService<S, P> {
-    provider: Arc<P>,
-    service: PhantomData<fn() -> S>,
-}
-
-struct WeakErasedService<S, P> {
     provider: Weak<P>,
+    /// Keeps the implementation alive, unless this value is [lent](Dispatch::lent).
+    _owner: Option<Arc<P>>,
     service: PhantomData<fn() -> S>,
 }
 
 impl<S: 'static, P: Provides<S>> Dispatch for ErasedService<S, P> {
-    fn info(&self) -> &'static ServiceInfo {
-        P::info()
-    }
-
-    fn contract(&self) -> TypeId {
-        TypeId::of::<S>()
-    }
-
-    fn dispatch(&self, method: u16, input: &mut Input<'_>) -> Started {
-        Arc::clone(&self.provider).dispatch(method, input)
-    }
-
-    fn lent(&self) -> Arc<dyn Dispatch> {
-        Arc::new(WeakErasedService::<S, P> {
-            provider: Arc::downgrade(&self.provider),
-            service: PhantomData,
-        })
-    }
-}
-
-impl<S: 'static, P: Provides<S>> Dispatch for WeakErasedService<S, P> {
     fn info(&self) -> &'static ServiceInfo {
         P::info()
     }
@@ -256,6 +243,6 @@ impl<S: 'static, P: Provides<S>> Dispatch for WeakErasedService<S, P> {
     }
 
     fn lent(&self) -> Arc<dyn Dispatch> {
-        Arc::new(Self { provider: Weak::clone(&self.provider), service: PhantomData })
+        Arc::new(Self { provider: Weak::clone(&self.provider), _owner: None, service: PhantomData })
     }
 }

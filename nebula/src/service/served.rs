@@ -82,12 +82,7 @@ impl ServedService {
 
     /// Whether both values are the same service, even if their plugins differ.
     pub(crate) fn is_same_service(&self, other: &Self) -> bool {
-        self.has_gates(&other.gates)
-    }
-
-    /// Whether these gates belong to this service.
-    pub(crate) fn has_gates(&self, gates: &Arc<PluginIndependentState>) -> bool {
-        Arc::ptr_eq(&self.gates, gates)
+        Arc::ptr_eq(&self.gates, &other.gates)
     }
 
     /// The type-erased implementation.
@@ -193,7 +188,8 @@ impl ServedService {
 
     /// The number of queued calls.
     pub(crate) fn queued(&self) -> usize {
-        self.gates.queued()
+        let others = self.gates.others.iter().map(|gate| gate.queued());
+        others.fold(self.gates.shared.queued(), usize::saturating_add)
     }
 
     /// The number of running and queued calls. Each is counted once, although a call behind a
@@ -248,11 +244,6 @@ impl PluginIndependentState {
         let owner = Mutex::new(Some(service));
         let (closing, version, grace) = (Notify::new(), OnceLock::new(), OnceLock::new());
         Self { shared, own: own.into(), others, closed, closing, owner, version, grace }
-    }
-
-    fn queued(&self) -> usize {
-        let others = self.others.iter().map(|gate| gate.queued());
-        others.fold(self.shared.queued(), usize::saturating_add)
     }
 }
 

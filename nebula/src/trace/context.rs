@@ -11,8 +11,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::HexDisplay;
-
 /// Characters of a header of version 00.
 const LENGTH: usize = 55;
 const SAMPLED: u8 = 1;
@@ -74,12 +72,12 @@ impl TraceContext {
 
     /// The id of the trace as 32 hexadecimal digits.
     pub fn trace_hex(&self) -> impl fmt::Display {
-        HexDisplay(&self.trace)
+        in_hex(&self.trace)
     }
 
     /// The id of the span as 16 hexadecimal digits.
     pub fn span_hex(&self) -> impl fmt::Display {
-        HexDisplay(&self.span)
+        in_hex(&self.span)
     }
 }
 
@@ -123,6 +121,11 @@ fn read(text: &[u8]) -> Option<TraceContext> {
     let (trace, span) = (hex(known.get(3..35)?)?, hex(known.get(36..52)?)?);
     let read = TraceContext::from_ids(trace, span, false)?;
     Some(TraceContext { flags: flags & FLAGS, ..read })
+}
+
+/// Shows bytes as hexadecimal digits.
+fn in_hex(bytes: &[u8]) -> impl fmt::Display {
+    fmt::from_fn(move |f| bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}")))
 }
 
 /// Decodes `2 * N` hexadecimal digits in lower case.

@@ -11,8 +11,6 @@ mod state;
 
 pub use context::{BadTraceContext, TraceContext};
 
-use std::fmt;
-
 use tracing::level_filters::LevelFilter;
 
 /// Whether a subscriber may record spans. This is one atomic load while there is none.
@@ -30,13 +28,4 @@ pub(crate) fn new_span(parent: Option<TraceContext>) -> TraceContext {
 pub(crate) fn random() -> u64 {
     use rand::Rng as _;
     rand::rng().next_u64()
-}
-
-/// Bytes as hexadecimal digits.
-struct HexDisplay<'b>(&'b [u8]);
-
-impl fmt::Display for HexDisplay<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
 }

@@ -3,6 +3,7 @@
 use std::future::{poll_fn, ready};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -28,7 +29,8 @@ use crate::service::streams::stop::StopRule;
 pub(super) struct LocalStreams {
     /// Resolves when the handler begins to send items.
     opened: oneshot::Receiver<Box<dyn EncodeItems>>,
-    output: HandlerOutput,
+    /// The number of items that it has sent.
+    sent: Arc<AtomicU64>,
     stop: StopRule,
     upload: Option<UploadLimits>,
 }
@@ -62,12 +64,12 @@ impl LocalStreams {
         cx: &mut CallContext,
         input: Option<Arc<dyn InputSlot>>,
     ) -> Self {
-        let (output, opened) = HandlerOutput::for_caller(cx);
+        let (sent, opened) = HandlerOutput::for_caller(cx);
         let stop = StopRule::new(served, position, input.clone());
         let StreamOptions { idle, reply_timeout } = options;
         let limits =
             |input| UploadLimits { input, idle: IdleTimer::new(idle), reply_timeout, reply: None };
-        Self { opened, output, stop, upload: input.map(limits) }
+        Self { opened, sent, stop, upload: input.map(limits) }
     }
 
     /// Runs the handler until it ends or begins to send items.
@@ -76,7 +78,7 @@ impl LocalStreams {
         mut handler: BoxFuture<'static, LocalEnd>,
         control: CallControl,
     ) -> LocalEnd {
-        let Self { opened, output, mut stop, mut upload } = self;
+        let Self { opened, sent, mut stop, mut upload } = self;
         // The handler may send its items and end with the last of the task's budget.
         let mut opened = unconstrained(opened).fuse();
         let begun = poll_fn(|task| {
@@ -102,7 +104,9 @@ impl LocalStreams {
         let call = poll_fn(move |task| match poll_handler(&mut handler, &stop, task) {
             Poll::Ready(LocalEnd::Failed(_, failure)) => Poll::Ready(Err(failure)),
             Poll::Ready(_) => Poll::Ready(Ok(())),
-            Poll::Pending => stop.poll(Some(output.sent()), task).map(|reason| Err(reason.into())),
+            Poll::Pending => {
+                stop.poll(Some(sent.load(Relaxed)), task).map(|reason| Err(reason.into()))
+            }
         });
         let items = OpenedItems::Here { items, call: call.boxed() };
         LocalEnd::Opened(Box::new(items), control.reply_headers())

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, MaybeDone};
 use futures_util::{FutureExt, Stream};
 use macula::rpc::{DeadlineBudget, ReplyItems, RpcError};
 use tokio::time::Instant;
@@ -84,11 +84,9 @@ pub(super) trait ItemFormat: 'static {
     fn read(item: &Bytes, codec: CallCodec) -> ReadItem<Self>;
 }
 
-/// An item, or the method's own error in its place.
-pub(super) type ItemResult<F> = Result<<F as ItemFormat>::Value, <F as ItemFormat>::Error>;
-
-/// An item, or the reason why it cannot be read.
-pub(super) type ReadItem<F> = Result<ItemResult<F>, String>;
+/// An item or the method's own error in its place, or else the reason why it cannot be read.
+pub(super) type ReadItem<F> =
+    Result<Result<<F as ItemFormat>::Value, <F as ItemFormat>::Error>, String>;
 
 /// The items of a stream, read in the format `F`.
 pub(super) struct ReadItems<F: ItemFormat> {
@@ -98,15 +96,16 @@ pub(super) struct ReadItems<F: ItemFormat> {
 }
 
 enum ItemSource<F: ItemFormat> {
-    Here { items: F::Here, handler: HandlerState },
-    Remote { items: Box<ReplyItems>, codec: CallCodec },
+    /// The handler may have ended before its last items are read.
+    Here {
+        items: F::Here,
+        handler: MaybeDone<LocalHandler>,
+    },
+    Remote {
+        items: Box<ReplyItems>,
+        codec: CallCodec,
+    },
     Over,
-}
-
-/// A handler in this process, whose last items may not be read yet.
-enum HandlerState {
-    Running(LocalHandler),
-    Ended(Result<(), Box<Failure>>),
 }
 
 impl<F: ItemFormat> ReadItems<F> {
@@ -115,7 +114,7 @@ impl<F: ItemFormat> ReadItems<F> {
         let source = match items {
             OpenedItems::Remote { items, codec } => ItemSource::Remote { items, codec },
             OpenedItems::Here { items, call } => match F::here(items) {
-                Some(items) => ItemSource::Here { items, handler: HandlerState::Running(call) },
+                Some(items) => ItemSource::Here { items, handler: MaybeDone::Future(call) },
                 None => ItemSource::Over,
             },
         };
@@ -125,44 +124,32 @@ impl<F: ItemFormat> ReadItems<F> {
     fn poll_item(
         &mut self,
         task: &mut Context<'_>,
-    ) -> Poll<Option<Result<ItemResult<F>, CallError>>> {
-        let Self { source, origin, .. } = self;
-        let item = match source {
-            ItemSource::Over => None,
-            ItemSource::Remote { items, codec } => match ready!(items.poll_next(task)) {
-                Ok(item) => item.map(|item| F::read(&item, *codec)),
-                Err(failure) => {
-                    return Poll::Ready(Some(Err(origin.failed(Failure::Rpc(failure)))));
-                }
-            },
-            ItemSource::Here { items, handler } => {
-                let _entered = enter(origin.runtime.as_deref());
-                match ready!(poll_handler::<F>(items, handler, task)) {
-                    Ok(item) => item,
-                    Err(error) => {
-                        return Poll::Ready(Some(Err(origin.failed(*error))));
-                    }
-                }
+    ) -> Poll<Result<Option<ReadItem<F>>, Box<Failure>>> {
+        match &mut self.source {
+            ItemSource::Over => Poll::Ready(Ok(None)),
+            ItemSource::Remote { items, codec } => {
+                let item = ready!(items.poll_next(task))?;
+                Poll::Ready(Ok(item.map(|item| F::read(&item, *codec))))
             }
-        };
-        Poll::Ready(
-            item.map(|item| item.map_err(|reason| origin.failed(Failure::Undecodable(reason)))),
-        )
+            ItemSource::Here { items, handler } => {
+                let _entered = enter(self.origin.runtime.as_deref());
+                poll_handler::<F>(items, handler, task)
+            }
+        }
     }
 
     /// Resolves when no item has come for too long.
-    fn poll_idle(&mut self, task: &mut Context<'_>) -> Poll<CallError> {
+    fn poll_idle(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
         let _entered = enter(self.origin.runtime.as_deref());
         // Each item resets the timer.
-        ready!(self.idle.poll(0, task));
-        Poll::Ready(self.origin.failed(Failure::Rpc(RpcError::Idle)))
+        self.idle.poll(0, task).map(|()| RpcError::Idle.into())
     }
 }
 
 /// The next item of a handler in this process. The handler goes on only while its items are read.
 fn poll_handler<F: ItemFormat>(
     items: &mut F::Here,
-    handler: &mut HandlerState,
+    handler: &mut MaybeDone<LocalHandler>,
     task: &mut Context<'_>,
 ) -> Poll<Result<Option<ReadItem<F>>, Box<Failure>>> {
     loop {
@@ -170,21 +157,16 @@ fn poll_handler<F: ItemFormat>(
         if let Poll::Ready(Some(item)) = item {
             return Poll::Ready(Ok(Some(item)));
         }
-        match handler {
+        if let MaybeDone::Done(ended) = handler {
             // The items before the end come first. They may still wait if the task is to yield.
-            HandlerState::Ended(ended) => {
-                ready!(item);
-                return Poll::Ready(std::mem::replace(ended, Ok(())).map(|()| None));
-            }
-            HandlerState::Running(running) => match running.poll_unpin(task) {
-                Poll::Ready(ended) => *handler = HandlerState::Ended(ended),
-                Poll::Pending => {
-                    return match F::poll_here(items, task) {
-                        Poll::Ready(Some(item)) => Poll::Ready(Ok(Some(item))),
-                        _ => Poll::Pending,
-                    };
-                }
-            },
+            ready!(item);
+            return Poll::Ready(std::mem::replace(ended, Ok(())).map(|()| None));
+        }
+        if handler.poll_unpin(task).is_pending() {
+            return match F::poll_here(items, task) {
+                Poll::Ready(Some(item)) => Poll::Ready(Ok(Some(item))),
+                _ => Poll::Pending,
+            };
         }
     }
 }
@@ -195,17 +177,18 @@ impl<F: ItemFormat> Stream for ReadItems<F> {
     fn poll_next(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let item = match self.poll_item(task) {
             Poll::Ready(item) => item,
-            Poll::Pending => Some(Err(ready!(self.poll_idle(task)))),
+            Poll::Pending => Err(ready!(self.poll_idle(task))),
         };
         self.idle.reset();
-        if !matches!(item, Some(Ok(_))) {
-            // The handler is dropped, if it still runs.
-            self.source = ItemSource::Over;
-        }
-        Poll::Ready(item.map(|item| match item {
-            Ok(item) => item.map_err(CallError::App),
-            Err(error) => Err(error.widen()),
-        }))
+        let error = match item {
+            Ok(Some(Ok(item))) => return Poll::Ready(Some(item.map_err(CallError::App))),
+            Ok(Some(Err(reason))) => Some(self.origin.failed(Failure::Undecodable(reason))),
+            Ok(None) => None,
+            Err(failure) => Some(self.origin.failed(*failure)),
+        };
+        // The handler is dropped, if it still runs.
+        self.source = ItemSource::Over;
+        Poll::Ready(error.map(|error| Err(error.widen())))
     }
 }
 

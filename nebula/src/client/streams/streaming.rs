@@ -3,6 +3,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 
 #[cfg(feature = "json")]
@@ -55,10 +56,8 @@ use crate::service::wire::Wire;
 /// ```
 #[must_use = "a stream does nothing unless it is read"]
 pub struct Streaming<T, E = Infallible> {
-    items: Option<ItemStream<T, E>>,
+    items: Option<BoxStream<'static, Result<T, CallError<E>>>>,
 }
-
-type ItemStream<T, E> = Pin<Box<dyn Stream<Item = Result<T, CallError<E>>> + Send>>;
 
 impl<T, E> Streaming<T, E> {
     /// The next item; `None` after the last one, and after an error that is not the method's own.

@@ -125,16 +125,11 @@ fn poll_send(
     loop {
         // Neither the stream of the caller nor the connection may have a reason to wait.
         ready!(poll_proceed(task)).made_progress();
-        while !buffer.is_full() {
-            match items.poll_encode(codec, buffer, task) {
-                Poll::Ready(Some(Ok(()))) => continue,
-                Poll::Ready(Some(Err(reason))) => {
-                    return Poll::Ready(Err(UploadError::Source(reason)));
-                }
-                Poll::Ready(None) => return Poll::Ready(Ok(())),
-                Poll::Pending => {}
-            }
-            break;
+        while !buffer.is_full()
+            && let Poll::Ready(encoded) = items.poll_encode(codec, buffer, task)
+        {
+            let Some(encoded) = encoded else { return Poll::Ready(Ok(())) };
+            encoded.map_err(UploadError::Source)?;
         }
         let is_full = buffer.is_full();
         ready!(writer.poll_flush(buffer, task)).map_err(|_| UploadError::Stopped)?;

@@ -1,8 +1,6 @@
 use std::any::TypeId;
 use std::time::Duration;
 
-use macula::rpc::HandlerError;
-
 use super::*;
 use crate::service::args::Args;
 use crate::service::info::MethodInfo;

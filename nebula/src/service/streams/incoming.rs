@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, Stream, StreamExt};
@@ -158,10 +157,10 @@ impl<T: Send + 'static> Incoming<T> {
         if let Some(same) = same.downcast_mut::<Option<Self>>().and_then(Option::take) {
             return same;
         }
-        Self::of(futures_util::stream::iter(stream).flatten().map(InputItem::into_item))
+        Self::from_results(futures_util::stream::iter(stream).flatten().map(InputItem::into_item))
     }
 
-    fn of(items: impl Stream<Item = Result<T, String>> + Send + 'static) -> Self {
+    fn from_results(items: impl Stream<Item = Result<T, String>> + Send + 'static) -> Self {
         Self {
             items: Some(Box::pin(items)),
             calls: Vec::new(),
@@ -299,18 +298,14 @@ impl<T: Wire> Incoming<T> {
     pub(super) fn from_reader(mut reader: ItemReader, codec: CallCodec) -> Self {
         let items = futures_util::stream::poll_fn(move |task| {
             Poll::Ready(match ready!(reader.poll_next(task)) {
-                Ok(item) => item.map(|item| read(&item, codec)),
+                Ok(item) => item.map(|item| read_item::<Shape<false>, T>(&item, codec)),
                 // The caller is gone or has failed, so the call is about to be cancelled.
                 Err(ItemsError::Lost) => return Poll::Pending,
                 Err(error) => Some(Err(error.to_string())),
             })
         });
-        Self::of(items)
+        Self::from_results(items)
     }
-}
-
-fn read<T: Wire>(item: &Bytes, codec: CallCodec) -> Result<T, String> {
-    read_item::<Shape<false>, T>(item, codec)
 }
 
 impl<T: Send + 'static> Stream for Incoming<T> {

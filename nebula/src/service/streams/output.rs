@@ -53,12 +53,9 @@ impl<S: ShapeOf<R>, R: Send + 'static> EncodeItems for HandlerItems<S, R> {
 }
 
 /// The place in the context of a call where its handler puts its items.
-#[derive(Clone)]
-pub(crate) struct HandlerOutput(Arc<HandlerOutputState>);
-
-struct HandlerOutputState {
+pub(crate) struct HandlerOutput {
     reader: OutputReader,
-    sent: AtomicU64,
+    sent: Arc<AtomicU64>,
 }
 
 enum OutputReader {
@@ -80,8 +77,11 @@ pub(crate) struct EncodedItems {
 }
 
 impl HandlerOutput {
-    /// Adds the place to the context of a call in this process, and returns it with its other end.
-    pub(crate) fn for_caller(cx: &mut Context) -> (Self, oneshot::Receiver<Box<dyn EncodeItems>>) {
+    /// Adds the place to the context of a call in this process, and returns the number of items
+    /// that were sent, with the other end.
+    pub(crate) fn for_caller(
+        cx: &mut Context,
+    ) -> (Arc<AtomicU64>, oneshot::Receiver<Box<dyn EncodeItems>>) {
         let (sender, receiver) = oneshot::channel();
         (Self::add_to(cx, OutputReader::Caller(Mutex::new(Some(sender)))), receiver)
     }
@@ -94,15 +94,15 @@ impl HandlerOutput {
         items
     }
 
-    fn add_to(cx: &mut Context, reader: OutputReader) -> Self {
-        let output = Self(Arc::new(HandlerOutputState { reader, sent: AtomicU64::new(0) }));
-        cx.leave(output.clone());
-        output
+    fn add_to(cx: &mut Context, reader: OutputReader) -> Arc<AtomicU64> {
+        let sent = Arc::default();
+        cx.leave(Self { reader, sent: Arc::clone(&sent) });
+        sent
     }
 
     /// The number of items that the handler has sent.
     pub(crate) fn sent(&self) -> u64 {
-        self.0.sent.load(Relaxed)
+        self.sent.load(Relaxed)
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
     cx: &Context,
     stream: impl Stream<Item = R>,
 ) {
-    let Some(HandlerOutput(output)) = cx.extension::<HandlerOutput>().cloned() else { return };
+    let Some(output) = cx.extension::<HandlerOutput>() else { return };
     // From now on, the caller may take any time to read.
     cx.control().lift_deadline();
     match &output.reader {

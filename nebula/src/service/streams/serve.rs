@@ -17,14 +17,6 @@ use crate::service::running::RunningCall;
 /// After so many full buffers, other tasks of the thread have their turn.
 const BUFFERS_PER_TURN: usize = 8;
 
-/// How a call ends.
-pub(crate) enum StreamedReply {
-    /// The method has replied with a value.
-    Value(Headers),
-    /// All items were sent.
-    Items,
-}
-
 /// A running call with the place where its handler puts items.
 pub(crate) struct StreamingCall {
     pub(crate) control: CallControl,
@@ -37,8 +29,9 @@ pub(crate) struct StreamingCall {
 }
 
 impl StreamingCall {
-    /// Runs the handler, and sends its items as they come.
-    pub(crate) async fn run(&mut self) -> Result<StreamedReply, HandlerError> {
+    /// Runs the handler, and sends its items as they come. Returns the reply headers if the method
+    /// has replied with a value instead.
+    pub(crate) async fn run(&mut self) -> Result<Option<Headers>, HandlerError> {
         let begun = poll_fn(|task| {
             let polled = self.poll(task);
             let has_begun = self.items.lock().has_begun;
@@ -50,12 +43,12 @@ impl StreamingCall {
         });
         let polled = match begun.await {
             Ok(polled) => polled,
-            Err(ended) => return ended.map(StreamedReply::Value),
+            Err(ended) => return ended.map(Some),
         };
         let mut writer = self.control.reply_items().map_err(unread)?;
         self.send(&mut writer, polled).await?;
         writer.finish().await.map_err(unread)?;
-        Ok(StreamedReply::Items)
+        Ok(None)
     }
 
     fn poll(&mut self, task: &mut Task<'_>) -> Poll<Result<Headers, HandlerError>> {
