@@ -5,9 +5,9 @@
 //! cancellation are in a thread-local cell, and a call that starts on this thread reads them. The
 //! cell does not follow a spawned task; there, a client made with `within(cx)` passes them on.
 //!
-//! A call within one process has no lease until one is requested. A lease holds a deadline that can
-//! move and a cancellation token. Most handlers need neither: when the caller drops the call, the
-//! future of the handler is dropped.
+//! A call within one process has no [`CallControl`] until one is requested. It holds a deadline
+//! that can move and a cancellation token. Most handlers need neither: when the caller drops the
+//! call, the future of the handler is dropped.
 
 mod caller;
 mod extras;
@@ -40,8 +40,8 @@ pub struct Context {
     caller: Option<Arc<Caller>>,
     /// The deadline and the limits of its extensions when the call began.
     term: DeadlineBudget,
-    lease: OnceLock<CallControl>,
-    /// Whether this is a clone that was made on a thread that does not run the handler. Its lease
+    control: OnceLock<CallControl>,
+    /// Whether this is a clone that was made on a thread that does not run the handler. Its control
     /// is its own and has no effect on the call.
     off_thread: bool,
     /// Whether a plugin may drop the handler and reply in its place while the call goes on.
@@ -57,21 +57,21 @@ impl Context {
     /// extension, and the handler is not dropped at the deadline.
     pub fn detached(timeout: Duration) -> Self {
         let term = CallTimeLimits::new(timeout, EXTENSIONS_DEFAULT).term(Instant::now(), None);
-        // It has no scope that could make the lease later.
+        // It has no scope that could make the control later.
         Self::new(None, term, Some(CallControl::new(term)), Headers::new())
     }
 
-    /// The context of a call with the headers of its request. Without a lease, the scope in which
+    /// The context of a call with the headers of its request. Without a control, the scope in which
     /// the handler is polled makes one when it is first needed.
     #[inline]
     pub(crate) fn new(
         caller: Option<Arc<Caller>>,
         term: DeadlineBudget,
-        lease: Option<CallControl>,
+        control: Option<CallControl>,
         headers: Headers,
     ) -> Self {
-        let lease = lease.map_or_else(OnceLock::new, OnceLock::from);
-        Self { caller, term, lease, off_thread: false, expendable: false, headers, extras: None }
+        let control = control.map_or_else(OnceLock::new, OnceLock::from);
+        Self { caller, term, control, off_thread: false, expendable: false, headers, extras: None }
     }
 
     /// The header that the caller sent under this key ([`Call::header`](crate::Call::header)),
@@ -134,13 +134,13 @@ impl Context {
 
     /// The current deadline, including [extensions](Self::extend).
     pub fn deadline(&self) -> Instant {
-        self.lease.get().map_or(self.term.deadline(), CallControl::deadline)
+        self.control.get().map_or(self.term.deadline(), CallControl::deadline)
     }
 
     /// Whether the handler has begun to read its stream or to send one, so that the call has no
     /// deadline any more.
     pub fn is_streaming(&self) -> bool {
-        self.lease.get().is_some_and(CallControl::has_no_deadline)
+        self.control.get().is_some_and(CallControl::has_no_deadline)
     }
 
     /// Extends the call: moves the deadline later by `more`, or by as much of it as the limits
@@ -159,8 +159,8 @@ impl Context {
     ///
     /// [`ExtendError`] says why the deadline did not move. No extension was used up then.
     pub fn extend(&self, more: Duration) -> Result<Duration, ExtendError> {
-        match self.shared_lease() {
-            Some(lease) if !self.off_thread => Ok(lease.extend(more)?),
+        match self.shared_control() {
+            Some(control) if !self.off_thread => Ok(control.extend(more)?),
             _ => Err(ExtendError::Elsewhere),
         }
     }
@@ -171,52 +171,52 @@ impl Context {
     /// outlives it: a task that holds a clone of the context. A handler that returns normally does
     /// not count as cancelled. Requires the time driver of the runtime.
     pub async fn cancelled(&self) {
-        let lease = self.lease();
+        let control = self.control();
         tokio::select! {
             biased;
-            () = lease.cancelled().cancelled() => {}
-            () = lease.expired() => {}
+            () = control.cancelled().cancelled() => {}
+            () = control.expired() => {}
         }
     }
 
     /// The token that is cancelled with the call, made on demand.
     pub(crate) fn token(&self) -> CancellationToken {
-        self.lease().cancelled().clone()
+        self.control().cancelled().clone()
     }
 
-    /// The lease of the call, or a new one with the original deadline if this thread has no access
+    /// The control of the call, or a new one with the original deadline if this thread has no access
     /// to it.
-    pub(crate) fn lease(&self) -> CallControl {
-        match self.shared_lease() {
-            Some(lease) => lease.clone(),
+    pub(crate) fn control(&self) -> CallControl {
+        match self.shared_control() {
+            Some(control) => control.clone(),
             None => CallControl::new(DeadlineBudget::fixed(self.term.deadline())),
         }
     }
 
-    /// The lease that the context shares with the scope of the handler. `None` on a thread that
-    /// does not run the handler, unless the lease was made before.
-    fn shared_lease(&self) -> Option<&CallControl> {
-        if self.lease.get().is_none() {
-            let lease = with_ambient(|ambient| ambient.lease().clone())?;
-            // If another thread has set it first, that lease is used.
-            let _ = self.lease.set(lease);
+    /// The control that the context shares with the scope of the handler. `None` on a thread that
+    /// does not run the handler, unless the control was made before.
+    fn shared_control(&self) -> Option<&CallControl> {
+        if self.control.get().is_none() {
+            let control = with_ambient(|ambient| ambient.control().clone())?;
+            // If another thread has set it first, that control is used.
+            let _ = self.control.set(control);
         }
-        self.lease.get()
+        self.control.get()
     }
 
     /// Another context of the same call, for plugin hooks that are polled on the thread of the
-    /// handler. Unlike `clone`, it makes no lease: both contexts take the one of the scope when
+    /// handler. Unlike `clone`, it makes no control: both contexts take the one of the scope when
     /// they need it.
     pub(crate) fn local_clone(&self) -> Self {
         let &Self { term, off_thread, expendable, .. } = self;
-        let (caller, lease) = (self.caller.clone(), self.lease.clone());
+        let (caller, control) = (self.caller.clone(), self.control.clone());
         let (headers, extras) = (self.headers.clone(), self.extras.clone());
-        Self { caller, term, lease, off_thread, expendable, headers, extras }
+        Self { caller, term, control, off_thread, expendable, headers, extras }
     }
 
     /// The state that calls made inside the handler inherit.
     pub(crate) fn scope(&self) -> HandlerScope {
-        HandlerScope::new(self.term, self.lease.get().cloned(), self.handed())
+        HandlerScope::new(self.term, self.control.get().cloned(), self.handed())
     }
 }
 
@@ -225,7 +225,7 @@ impl TraceContext {
     /// [`Context::trace`]. `None` outside of handlers, in tasks that they have spawned, and in calls
     /// without a trace.
     pub fn current() -> Option<Self> {
-        InheritedCallState::now().and_then(|outer| propagation::named(&outer.handed))
+        OuterCall::now().and_then(|outer| propagation::named(&outer.handed))
     }
 }
 
@@ -236,12 +236,12 @@ impl Clone for Context {
     /// borrowed the context (as with `std::thread::scope`), it has the original deadline only, is
     /// not cancelled with the call, and cannot extend it.
     fn clone(&self) -> Self {
-        // The clone may leave this thread, where the lease could no longer be made.
-        let off_thread = self.off_thread || self.shared_lease().is_none();
-        let lease = OnceLock::from(self.lease());
+        // The clone may leave this thread, where the control could no longer be made.
+        let off_thread = self.off_thread || self.shared_control().is_none();
+        let control = OnceLock::from(self.control());
         let &Self { term, expendable, .. } = self;
         let (headers, extras) = (self.headers.clone(), self.extras.clone());
-        Self { caller: self.caller.clone(), term, lease, off_thread, expendable, headers, extras }
+        Self { caller: self.caller.clone(), term, control, off_thread, expendable, headers, extras }
     }
 }
 
@@ -255,10 +255,10 @@ impl fmt::Debug for Context {
 }
 
 /// The content of the thread-local cell while a handler is polled.
-struct ThreadLocalCallState {
+struct AmbientCall {
     term: DeadlineBudget,
-    lease: Option<CallControl>,
-    /// Whether the handler was dropped before it had a lease. A lease that is made later, by
+    control: Option<CallControl>,
+    /// Whether the handler was dropped before it had a control. A control that is made later, by
     /// destructors or hooks, is cancelled from the start.
     given_up: bool,
     /// The trace headers that calls inherit.
@@ -266,30 +266,30 @@ struct ThreadLocalCallState {
     service: Option<&'static ServiceInfo>,
 }
 
-impl ThreadLocalCallState {
-    fn lease(&mut self) -> &CallControl {
-        self.lease.get_or_insert_with(|| {
-            let lease = CallControl::new(self.term);
+impl AmbientCall {
+    fn control(&mut self) -> &CallControl {
+        self.control.get_or_insert_with(|| {
+            let control = CallControl::new(self.term);
             if self.given_up {
-                lease.cancel();
+                control.cancel();
             }
-            lease
+            control
         })
     }
 
     fn deadline(&self) -> Instant {
-        self.lease.as_ref().map_or(self.term.deadline(), CallControl::deadline)
+        self.control.as_ref().map_or(self.term.deadline(), CallControl::deadline)
     }
 }
 
 thread_local! {
-    static AMBIENT: RefCell<Option<ThreadLocalCallState>> = const { RefCell::new(None) };
+    static AMBIENT: RefCell<Option<AmbientCall>> = const { RefCell::new(None) };
 }
 
 /// Accesses the state of the handler that is polled on this thread; `None` outside of handlers.
 // Inlined because benchmarks count the instructions of starting a call.
 #[inline(always)]
-fn with_ambient<R>(look: impl FnOnce(&mut ThreadLocalCallState) -> R) -> Option<R> {
+fn with_ambient<R>(look: impl FnOnce(&mut AmbientCall) -> R) -> Option<R> {
     AMBIENT.try_with(|cell| cell.borrow_mut().as_mut().map(look)).ok().flatten()
 }
 
@@ -300,7 +300,7 @@ pub(crate) fn current_service() -> Option<&'static str> {
 
 /// The state that a call inherits if it starts on this thread now.
 #[derive(Clone, Debug)]
-pub(crate) struct InheritedCallState {
+pub(crate) struct OuterCall {
     /// The latest deadline of the call.
     pub(crate) deadline: Instant,
     /// Whether the outer call was cancelled already.
@@ -309,27 +309,27 @@ pub(crate) struct InheritedCallState {
     pub(crate) handed: Headers,
 }
 
-impl InheritedCallState {
+impl OuterCall {
     /// Reads the state of this thread; `None` outside of handlers.
     #[inline]
     pub(crate) fn now() -> Option<Self> {
         with_ambient(|ambient| Self {
             deadline: ambient.deadline(),
             cancelled: ambient.given_up
-                || ambient.lease.as_ref().is_some_and(CallControl::is_cancelled),
+                || ambient.control.as_ref().is_some_and(CallControl::is_cancelled),
             handed: ambient.handed.clone(),
         })
     }
 }
 
 /// The state that the calls of one handler inherit. It is entered for each poll of the handler.
-pub(crate) struct HandlerScope(Option<ThreadLocalCallState>);
+pub(crate) struct HandlerScope(Option<AmbientCall>);
 
 impl HandlerScope {
     /// The scope of the handler of a call. Calls made inside it inherit these trace headers.
     #[inline]
-    pub(crate) fn new(term: DeadlineBudget, lease: Option<CallControl>, handed: Headers) -> Self {
-        Self(Some(ThreadLocalCallState { term, lease, given_up: false, handed, service: None }))
+    pub(crate) fn new(term: DeadlineBudget, control: Option<CallControl>, handed: Headers) -> Self {
+        Self(Some(AmbientCall { term, control, given_up: false, handed, service: None }))
     }
 
     /// Sets the service that the handler belongs to.
@@ -340,17 +340,17 @@ impl HandlerScope {
         }
     }
 
-    /// The lease of the call, which is made if there is none. `None` while the scope is entered.
+    /// The control of the call, which is made if there is none. `None` while the scope is entered.
     pub(crate) fn control(&mut self) -> Option<CallControl> {
-        Some(self.0.as_mut()?.lease().clone())
+        Some(self.0.as_mut()?.control().clone())
     }
 
     /// Ends the call after the handler has returned: it can no longer be extended. Returns the
     /// reply headers.
     #[inline]
     pub(crate) fn end(&self) -> Headers {
-        let lease = self.0.as_ref().and_then(|state| state.lease.as_ref());
-        lease.map_or_else(Headers::new, CallControl::end)
+        let control = self.0.as_ref().and_then(|state| state.control.as_ref());
+        control.map_or_else(Headers::new, CallControl::end)
     }
 
     /// Runs `poll` inside the scope and catches its panic. Restores the previous scope afterwards.
@@ -371,11 +371,11 @@ impl HandlerScope {
         let _ = AMBIENT.try_with(|cell| std::mem::swap(&mut *cell.borrow_mut(), &mut self.0));
     }
 
-    /// Cancels the call after the handler was dropped: cancels its lease, or marks one that is
+    /// Cancels the call after the handler was dropped: cancels its control, or marks one that is
     /// requested later, during the drop, as cancelled.
     pub(crate) fn cancel(&mut self) {
         match &mut self.0 {
-            Some(ThreadLocalCallState { lease: Some(lease), .. }) => lease.cancel(),
+            Some(AmbientCall { control: Some(control), .. }) => control.cancel(),
             Some(ambient) => ambient.given_up = true,
             None => {}
         }
@@ -389,7 +389,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn deadline() -> Option<Instant> {
-        InheritedCallState::now().map(|inherited| inherited.deadline)
+        OuterCall::now().map(|inherited| inherited.deadline)
     }
 
     #[test]
@@ -434,7 +434,7 @@ mod tests {
         let cx = Context::new(None, term, None, Headers::new());
         let mut scope = cx.scope();
         scope.cancel();
-        assert!(scope.enter(|| InheritedCallState::now().unwrap().cancelled).unwrap());
+        assert!(scope.enter(|| OuterCall::now().unwrap().cancelled).unwrap());
         let clone = scope.enter(|| cx.clone()).unwrap();
         assert!(clone.token().is_cancelled() && cx.token().is_cancelled());
         assert_eq!(clone.extend(SECOND), Err(ExtendError::Over));

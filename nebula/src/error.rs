@@ -16,9 +16,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// attempts that were made. To handle errors by kind, match the original error:
 /// [`CallError`](crate::call::CallError) and the other errors of calls all convert into this one
 /// with `?`, and keep the text of a method's own error.
-pub struct Error(Box<ErrorInner>);
+pub struct Error(Box<ErrorTexts>);
 
-struct ErrorInner {
+struct ErrorTexts {
     sentence: String,
     /// The sentence, followed by the log of attempts.
     full: String,
@@ -29,13 +29,13 @@ impl Error {
     /// An error with this text alone.
     pub fn msg(sentence: impl Into<String>) -> Self {
         let sentence = sentence.into();
-        Self(Box::new(ErrorInner { full: sentence.clone(), sentence, source: None }))
+        Self(Box::new(ErrorTexts { full: sentence.clone(), sentence, source: None }))
     }
 
     /// An error with the short and the long text of another one.
     pub(crate) fn of(error: &impl fmt::Display) -> Self {
         let (sentence, full) = (error.to_string(), format!("{error:#}"));
-        Self(Box::new(ErrorInner { sentence, full, source: None }))
+        Self(Box::new(ErrorTexts { sentence, full, source: None }))
     }
 
     /// Sets the I/O error that is returned as the source.

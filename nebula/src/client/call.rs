@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use macula::identity::NodeId;
 
-use crate::client::call_spec::{CallSpec, ExplicitCallTarget, UnsentCall};
+use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::cast::Cast;
 use crate::client::error::CallError;
 use crate::client::fanout::all::All;
@@ -15,7 +15,7 @@ use crate::client::fanout::first::First;
 use crate::client::fanout::quorum::Quorum;
 use crate::client::future::Unicast;
 use crate::client::hedged::Hedged;
-use crate::client::method::{CalledMethod, ClientTypeDescriptor};
+use crate::client::method::{CalledMethod, ClientType};
 use crate::client::shared::SharedHandleData;
 use crate::client::strategy::threshold::Threshold;
 use crate::client::targets::{AnyTarget, Configured, PickedTarget};
@@ -44,10 +44,7 @@ pub struct Call<'a, M: Method, Targets = AnyTarget> {
 impl<'a, M: Method> Call<'a, M> {
     pub(crate) fn new(shared: &'a SharedHandleData, args: M::Args, input: M::Input) -> Self {
         let client = const {
-            &ClientTypeDescriptor {
-                service: <M::Api as Service>::INFO,
-                client: TypeId::of::<M::Api>(),
-            }
+            &ClientType { service: <M::Api as Service>::INFO, client: TypeId::of::<M::Api>() }
         };
         let method = CalledMethod::Typed(client, M::INFO.under(shared.renamed));
         let spec = CallSpec::new(shared, method);
@@ -63,7 +60,7 @@ impl<'a, M: Method> Call<'a, M> {
 
     /// Sends the call to exactly this node.
     pub fn to(mut self, node: NodeId) -> Call<'a, M, Configured> {
-        self.spec.target = ExplicitCallTarget::Node(node);
+        self.spec.target = CallTarget::Node(node);
         self.retyped()
     }
 
@@ -82,7 +79,7 @@ impl<'a, M: Method> Call<'a, M> {
         choose: impl FnOnce(Nodes) -> I + Send + 'a,
     ) -> Call<'a, M, PickedTarget> {
         self.spec.target =
-            ExplicitCallTarget::Pick(Some(Box::new(|nodes| choose(nodes).into_iter().collect())));
+            CallTarget::Pick(Some(Box::new(|nodes| choose(nodes).into_iter().collect())));
         self.retyped()
     }
 }

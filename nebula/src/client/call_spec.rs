@@ -35,7 +35,7 @@ pub(crate) struct CallSpec<'a> {
     pub(crate) shared: &'a SharedHandleData,
     pub(crate) method: CalledMethod,
     pub(crate) options: Options,
-    pub(crate) target: ExplicitCallTarget<'a>,
+    pub(crate) target: CallTarget<'a>,
     pub(crate) hedge: bool,
     /// The caller reads a stream, also if it does not know the method.
     pub(crate) wants_stream: bool,
@@ -44,8 +44,8 @@ pub(crate) struct CallSpec<'a> {
 impl<'a> CallSpec<'a> {
     /// Stores the error of a call that has failed before its first attempt, for operators.
     pub(crate) fn note_failure(&self, error: &CallError) {
-        if let Some(runtime) = self.shared.place.node() {
-            runtime.failed_calls.note(self.method.names(), error);
+        if let Some(own_node) = self.shared.place.node() {
+            own_node.failed_calls.note(self.method.names(), error);
         }
     }
 
@@ -54,7 +54,7 @@ impl<'a> CallSpec<'a> {
             shared,
             method,
             options: Options::default(),
-            target: ExplicitCallTarget::Unsaid,
+            target: CallTarget::Unsaid,
             hedge: false,
             wants_stream: false,
         }
@@ -107,28 +107,28 @@ impl<'a> CallSpec<'a> {
     }
 
     /// Takes the closure that picks the nodes. It can run only once.
-    pub(crate) fn take_pick(&mut self) -> Option<NodePickClosure<'a>> {
+    pub(crate) fn take_pick(&mut self) -> Option<NodePicker<'a>> {
         match &mut self.target {
-            ExplicitCallTarget::Pick(pick) => pick.take(),
-            ExplicitCallTarget::Unsaid | ExplicitCallTarget::Node(_) => None,
+            CallTarget::Pick(pick) => pick.take(),
+            CallTarget::Unsaid | CallTarget::Node(_) => None,
         }
     }
 }
 
 /// The target that the call itself sets.
-pub(crate) enum ExplicitCallTarget<'a> {
+pub(crate) enum CallTarget<'a> {
     /// None: the selector of the options applies, else any node that serves the method.
     Unsaid,
     /// Exactly this node.
     Node(NodeId),
     /// The nodes that the closure picks from those that serve the method.
-    Pick(Option<NodePickClosure<'a>>),
+    Pick(Option<NodePicker<'a>>),
 }
 
 /// A closure that picks nodes.
-pub(crate) type NodePickClosure<'a> = Box<dyn FnOnce(Nodes) -> Vec<NodeInfo> + Send + 'a>;
+pub(crate) type NodePicker<'a> = Box<dyn FnOnce(Nodes) -> Vec<NodeInfo> + Send + 'a>;
 
-impl fmt::Debug for ExplicitCallTarget<'_> {
+impl fmt::Debug for CallTarget<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unsaid => f.write_str("Unsaid"),

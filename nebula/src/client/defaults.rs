@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::client::history::LearnedMethodData;
-use crate::client::method::ServiceAndMethodInfo;
+use crate::client::history::MethodHistory;
+use crate::client::method::MethodContract;
 use crate::client::options::Options;
-use crate::client::shared::NodeOrLocalService;
+use crate::client::shared::ClientHome;
 use crate::cluster::{Policy, Selector};
 use crate::context::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
 use crate::service::info::{MethodInfo, ProviderWaitLimit, ServiceInfo};
@@ -24,7 +24,7 @@ pub(crate) struct MethodDefaults {
     /// Whether the service of this node is asked first, whatever its version, name and tags.
     pub(crate) prefers_local: bool,
     /// None without a node, and for a method whose contract this node does not know.
-    pub(crate) history: Option<Arc<LearnedMethodData>>,
+    pub(crate) history: Option<Arc<MethodHistory>>,
     /// Whether its types have a key; found when the first call leaves this process.
     pub(crate) types: OnceLock<MethodTypesFingerprint>,
 }
@@ -46,9 +46,9 @@ impl MethodDefaults {
 
     /// Merges the options for a method with this contract, if one is known.
     pub(crate) fn new(
-        place: &NodeOrLocalService,
+        place: &ClientHome,
         options: &Options,
-        contract: Option<ServiceAndMethodInfo>,
+        contract: Option<MethodContract>,
     ) -> Self {
         let (node, (service, method)) = (place.node(), contract.unzip());
         let defaults = node.map(|node| node.defaults).unwrap_or_default();

@@ -16,21 +16,19 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::client::attempt::RunningAttempt;
-use crate::client::attempt::arguments::{EncodedArgsCache, has_args, is_input_taken};
+use crate::client::attempt::arguments::{EncodedArgs, has_args, is_input_taken};
 use crate::client::attempt::failed::FailedAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::AttemptOptions;
-use crate::client::call_spec::NodePickClosure;
+use crate::client::call_spec::NodePicker;
 use crate::client::candidates::order::CandidateOrder;
-use crate::client::candidates::{
-    CandidateSet, CandidateWaitCondition, NoCandidatesReason, cancelled,
-};
+use crate::client::candidates::{Candidates, NoCandidates, WaitUntil, cancelled};
 use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::measures;
 use crate::client::outside::{enter, in_runtime};
-use crate::client::plan::{ResolvedOptions, ResolvedTargetFilter};
+use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::runtime::CallingNodeState;
 use crate::client::strategy::retry::{FailoverMachine, RetryDecision};
 use crate::cluster::choices::CallRandom;
@@ -38,16 +36,16 @@ use crate::service::payload::ArgsAndReply;
 use crate::service::served::ServedService;
 
 /// A call between its first poll and its end.
-pub(crate) struct UnicastCallDriver {
+pub(crate) struct CallDriver {
     /// None for a client without a node, which has its service.
-    runtime: Option<Arc<CallingNodeState>>,
-    plan: ResolvedOptions,
-    candidates: CandidateSet,
+    own_node: Option<Arc<CallingNodeState>>,
+    plan: CallPlan,
+    candidates: Candidates,
     /// The order of the candidates. `None` as long as only the service of this process was asked.
     order: Option<CandidateOrder>,
     /// `None` as long as there was nothing to choose.
     draw: Option<CallRandom>,
-    args: EncodedArgsCache,
+    args: EncodedArgs,
     failover: FailoverMachine,
     log: AttemptLog,
     /// The attempt under way.
@@ -63,7 +61,7 @@ pub(crate) struct UnicastCallDriver {
 }
 
 /// The next step of a call when no attempt is under way.
-pub(crate) enum UnicastCallNextStep {
+pub(crate) enum NextStep {
     /// The reply is in the payload, or there is none.
     End(Result<(), CallError>),
     /// The candidates must be found again, after this pause.
@@ -73,20 +71,19 @@ pub(crate) enum UnicastCallNextStep {
 }
 
 /// Resolves with the driver of a call when its candidates are known.
-pub(crate) type UnicastCallDriverFuture<'a> =
-    BoxFuture<'a, Result<Box<UnicastCallDriver>, CallError>>;
+pub(crate) type CandidateSearch<'a> = BoxFuture<'a, Result<Box<CallDriver>, CallError>>;
 
-impl UnicastCallDriver {
+impl CallDriver {
     /// Creates the driver of a call that has no candidates yet.
-    pub(crate) fn new(runtime: Option<Arc<CallingNodeState>>, plan: ResolvedOptions) -> Box<Self> {
+    pub(crate) fn new(own_node: Option<Arc<CallingNodeState>>, plan: CallPlan) -> Box<Self> {
         let failover = FailoverMachine::new(1, plan.idempotent);
         Box::new(Self {
-            runtime,
+            own_node,
             plan,
-            candidates: CandidateSet::default(),
+            candidates: Candidates::default(),
             order: None,
             draw: None,
-            args: EncodedArgsCache::default(),
+            args: EncodedArgs::default(),
             failover,
             log: AttemptLog::default(),
             running: None,
@@ -99,16 +96,16 @@ impl UnicastCallDriver {
 
     /// Creates the driver of a call that starts with the service of this process, from `start` on.
     pub(crate) fn local(
-        plan: ResolvedOptions,
+        plan: CallPlan,
         served: Arc<ServedService>,
-        runtime: Option<Arc<CallingNodeState>>,
+        own_node: Option<Arc<CallingNodeState>>,
         start: LocalStart,
         payload: &mut dyn ArgsAndReply,
     ) -> Box<Self> {
-        let mut driver = Self::new(runtime, plan);
-        let Self { runtime, plan, .. } = &*driver;
+        let mut driver = Self::new(own_node, plan);
+        let Self { own_node, plan, .. } = &*driver;
         let attempt =
-            LocalAttempt::new(runtime.clone(), served, plan, plan.started, start, payload);
+            LocalAttempt::new(own_node.clone(), served, plan, plan.started, start, payload);
         driver.running = Some(RunningAttempt::Local(attempt));
         driver
     }
@@ -117,13 +114,13 @@ impl UnicastCallDriver {
     /// Returns false if the call must [search](Self::search) for them.
     pub(crate) fn adopt_known(
         &mut self,
-        pick: &mut Option<NodePickClosure<'_>>,
+        pick: &mut Option<NodePicker<'_>>,
     ) -> Result<bool, CallError> {
-        let Some(runtime) = &self.runtime else { return Ok(false) };
-        let Some(found) = CandidateSet::known(runtime, &self.plan) else { return Ok(false) };
+        let Some(own_node) = &self.own_node else { return Ok(false) };
+        let Some(found) = Candidates::known(own_node, &self.plan) else { return Ok(false) };
         // The closure of the application may take any time.
         self.is_fresh = pick.is_none();
-        let found = CandidateSet::pick(found, runtime, &mut self.plan, pick.take());
+        let found = Candidates::pick(found, own_node, &mut self.plan, pick.take());
         self.adopt(found).map(|()| true)
     }
 
@@ -131,11 +128,11 @@ impl UnicastCallDriver {
     pub(crate) fn search<'a>(
         mut self: Box<Self>,
         after: Option<Duration>,
-        pick: Option<NodePickClosure<'a>>,
-    ) -> UnicastCallDriverFuture<'a> {
-        let node = self.runtime.clone();
+        pick: Option<NodePicker<'a>>,
+    ) -> CandidateSearch<'a> {
+        let node = self.own_node.clone();
         let search = async move {
-            let Some(runtime) = self.runtime.clone() else {
+            let Some(own_node) = self.own_node.clone() else {
                 return Err(CallError::Disconnected(self.log));
             };
             if let Some(after) = after {
@@ -148,12 +145,10 @@ impl UnicastCallDriver {
                     () = sleep(after) => {}
                 }
                 // Also reads the current state of the local service that refused the call before.
-                self.plan.local = runtime.serving(&self.plan.method);
+                self.plan.local = own_node.serving(&self.plan.method);
             }
-            let found =
-                CandidateSet::find(&runtime, &mut self.plan, CandidateWaitCondition::AnyCandidate)
-                    .await;
-            let found = CandidateSet::pick(found, &runtime, &mut self.plan, pick);
+            let found = Candidates::find(&own_node, &mut self.plan, WaitUntil::AnyCandidate).await;
+            let found = Candidates::pick(found, &own_node, &mut self.plan, pick);
             let adopted = self.adopt(found);
             self.note_failure(&adopted);
             adopted.map(|()| self)
@@ -162,21 +157,21 @@ impl UnicastCallDriver {
     }
 
     /// Takes the nodes that were found, and starts an attempt on the first of them next.
-    fn adopt(&mut self, found: Result<CandidateSet, NoCandidatesReason>) -> Result<(), CallError> {
-        let Some(runtime) = &self.runtime else { return Ok(()) };
+    fn adopt(&mut self, found: Result<Candidates, NoCandidates>) -> Result<(), CallError> {
+        let Some(own_node) = &self.own_node else { return Ok(()) };
         let candidates = found
             .map_err(|none| none.into_call_error(&self.plan, self.log.take(&self.plan.method)))?;
-        self.plan.settle_key(runtime, &candidates.nodes);
-        let order = candidates.order(runtime, &self.plan, &mut self.draw);
+        self.plan.settle_key(own_node, &candidates.nodes);
+        let order = candidates.order(own_node, &self.plan, &mut self.draw);
         match &self.order {
             None => {
-                runtime.retries.deposit();
+                own_node.retries.deposit();
                 self.failover = FailoverMachine::new(order.len(), self.plan.idempotent);
             }
             Some(_) => self.failover.recount(order.len()),
         }
         if self.plan.hedge && candidates.nodes.len() > 1 {
-            let _entered = enter(Some(runtime));
+            let _entered = enter(Some(own_node));
             let history = self.plan.history.as_ref();
             self.hedge = history.map(|method| Box::pin(sleep(method.latency.get())));
         }
@@ -189,18 +184,18 @@ impl UnicastCallDriver {
         &mut self,
         payload: &mut dyn ArgsAndReply,
         task: &mut Context<'_>,
-    ) -> Poll<UnicastCallNextStep> {
+    ) -> Poll<NextStep> {
         loop {
             if std::mem::take(&mut self.starts_next)
                 && let Err(error) = self.start_attempt(payload, task)
             {
-                return Poll::Ready(UnicastCallNextStep::End(Err(error)));
+                return Poll::Ready(NextStep::End(Err(error)));
             }
             let next = match self
                 .poll_attempts(payload, task)
                 .or_else(|| self.leave_silent_node(payload).map(Err))
             {
-                Some(Ok(())) => Some(UnicastCallNextStep::End(Ok(()))),
+                Some(Ok(())) => Some(NextStep::End(Ok(()))),
                 Some(Err(error)) => {
                     let can_repeat = self.args.kept.is_some() || has_args(payload);
                     self.failed(*error, is_input_taken(payload), can_repeat)
@@ -244,8 +239,8 @@ impl UnicastCallDriver {
     /// and the call may be repeated. Where there were several from the start, the connection ends
     /// the attempt.
     fn leave_silent_node(&mut self, payload: &dyn ArgsAndReply) -> Option<Box<FailedAttempt>> {
-        let Self { runtime, plan, candidates, running, .. } = self;
-        let (Some(runtime), Some(RunningAttempt::Remote(attempt))) = (runtime, &mut *running)
+        let Self { own_node, plan, candidates, running, .. } = self;
+        let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
         else {
             return None;
         };
@@ -253,9 +248,9 @@ impl UnicastCallDriver {
         if !may_leave || !attempt.is_node_silent() || is_input_taken(payload) {
             return None;
         }
-        plan.local = runtime.serving(&plan.method);
-        let now = CandidateSet::now(runtime, plan).ok()?;
-        now.nodes.iter().find(|node| !runtime.mesh.peer(&node.id).suspect)?;
+        plan.local = own_node.serving(&plan.method);
+        let now = Candidates::now(own_node, plan).ok()?;
+        now.nodes.iter().find(|node| !own_node.mesh.peer(&node.id).suspect)?;
         let failed = attempt.leave(plan)?;
         *running = None;
         Some(failed)
@@ -278,18 +273,18 @@ impl UnicastCallDriver {
         if began >= self.plan.term.deadline() {
             return Err(CallError::Deadline(self.log.take(&self.plan.method)));
         }
-        let Self { runtime, plan, candidates, order, args, running, hedged, log, .. } = self;
+        let Self { own_node, plan, candidates, order, args, running, hedged, log, .. } = self;
         let next = order.as_mut().and_then(CandidateOrder::next);
         let node = next.and_then(|at| candidates.nodes.get(at));
-        let (Some(runtime), Some(node)) = (runtime, node) else {
+        let (Some(own_node), Some(node)) = (own_node, node) else {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };
         // A node to which there are two ways is as good as two nodes.
-        let can_fail_over = candidates.nodes.len() > 1 || runtime.mesh.has_relayed_path(&node.id);
+        let can_fail_over = candidates.nodes.len() > 1 || own_node.mesh.has_relayed_path(&node.id);
         let keeps_args = plan.hedge;
         let options =
             AttemptOptions { began, keeps_args, can_fail_over, moved: None, task: Some(task) };
-        match RunningAttempt::start(Some(runtime), plan, node, (args, payload), options) {
+        match RunningAttempt::start(Some(own_node), plan, node, (args, payload), options) {
             Ok(attempt) => {
                 match running {
                     None => *running = Some(attempt),
@@ -300,7 +295,7 @@ impl UnicastCallDriver {
             // A hedged attempt that cannot be sent does not end the first attempt.
             Err(_) if running.is_some() || hedged.is_some() => Ok(()),
             Err(reason) => {
-                let mut unsent = plan.unsent(Some(runtime), reason);
+                let mut unsent = plan.unsent(Some(own_node), reason);
                 unsent.prepend(log.take(&plan.method));
                 Err(CallError::Protocol(unsent))
             }
@@ -309,14 +304,14 @@ impl UnicastCallDriver {
 
     /// Whether a hedged attempt is to be started beside the slow one.
     fn hedge_is_due(&mut self, task: &mut Context<'_>) -> bool {
-        let (Some(timer), Some(runtime)) = (&mut self.hedge, &self.runtime) else { return false };
+        let (Some(timer), Some(own_node)) = (&mut self.hedge, &self.own_node) else { return false };
         if !self.failover.has_next() || timer.poll_unpin(task).is_pending() {
             return false;
         }
         self.hedge = None;
-        self.starts_next = self.failover.hedge(&runtime.retries);
+        self.starts_next = self.failover.hedge(&own_node.retries);
         if self.starts_next {
-            measures::count(measures::HEDGES, &runtime.name);
+            measures::count(measures::HEDGES, &own_node.name);
         }
         self.starts_next
     }
@@ -329,7 +324,7 @@ impl UnicastCallDriver {
         mut error: FailedAttempt,
         is_input_taken: bool,
         can_repeat: bool,
-    ) -> Option<UnicastCallNextStep> {
+    ) -> Option<NextStep> {
         self.plan.method.explain(&mut error.attempt.outcome);
         if is_input_taken {
             // Only the handler reads the input.
@@ -349,14 +344,14 @@ impl UnicastCallDriver {
         if self.order.is_none() {
             self.find_other_candidates();
         }
-        let Self { runtime: Some(runtime), plan, candidates, draw, failover, .. } = self else {
+        let Self { own_node: Some(own_node), plan, candidates, draw, failover, .. } = self else {
             return Some(self.end(error));
         };
-        let rng = &mut draw.get_or_insert_with(|| candidates.draw(runtime, plan)).rng;
+        let rng = &mut draw.get_or_insert_with(|| candidates.draw(own_node, plan)).rng;
         let remaining = plan.remaining();
-        let step = failover.after_failure(failed, is_waiting, remaining, &runtime.retries, rng);
+        let step = failover.after_failure(failed, is_waiting, remaining, &own_node.retries, rng);
         if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
-            measures::count(measures::RETRIES, &runtime.name);
+            measures::count(measures::RETRIES, &own_node.name);
         }
         let next = match step {
             Some(RetryDecision::GiveUp) => {
@@ -377,14 +372,12 @@ impl UnicastCallDriver {
                 return Some(self.end(error));
             }
             None => None,
-            Some(RetryDecision::TryNext) if failed.lost && !is_waiting => {
-                Some(UnicastCallNextStep::Confirm)
-            }
+            Some(RetryDecision::TryNext) if failed.lost && !is_waiting => Some(NextStep::Confirm),
             Some(RetryDecision::TryNext) => {
                 self.starts_next = true;
                 None
             }
-            Some(RetryDecision::StartOver { after }) => Some(UnicastCallNextStep::StartOver(after)),
+            Some(RetryDecision::StartOver { after }) => Some(NextStep::StartOver(after)),
         };
         self.log.push(error.attempt);
         next
@@ -393,30 +386,27 @@ impl UnicastCallDriver {
     /// Finds the other candidates, once the service of this process has refused the call. An
     /// attempt on one of them is a retry like any other.
     fn find_other_candidates(&mut self) {
-        let Self { runtime, plan, draw, .. } = self;
-        let for_others = matches!(
-            plan.targets,
-            ResolvedTargetFilter::AnyNode | ResolvedTargetFilter::Selector(_)
-        );
-        let Some(runtime) = runtime.as_ref().filter(|_| for_others) else { return };
-        runtime.retries.deposit();
-        let others = CandidateSet::now(runtime, plan).unwrap_or_default();
-        plan.settle_key(runtime, &others.nodes);
-        let order = others.order(runtime, plan, draw);
+        let Self { own_node, plan, draw, .. } = self;
+        let for_others = matches!(plan.targets, TargetFilter::AnyNode | TargetFilter::Selector(_));
+        let Some(own_node) = own_node.as_ref().filter(|_| for_others) else { return };
+        own_node.retries.deposit();
+        let others = Candidates::now(own_node, plan).unwrap_or_default();
+        plan.settle_key(own_node, &others.nodes);
+        let order = others.order(own_node, plan, draw);
         self.failover = FailoverMachine::new(order.len() + 1, plan.idempotent);
         (self.candidates, self.order) = (others, Some(order));
     }
 
     /// Stores the error of a call that has failed, for operators.
     pub(crate) fn note_failure(&self, ended: &Result<(), CallError>) {
-        if let (Err(error), Some(runtime)) = (ended, &self.runtime) {
-            runtime.failed_calls.note(self.plan.method.names(), error);
+        if let (Err(error), Some(own_node)) = (ended, &self.own_node) {
+            own_node.failed_calls.note(self.plan.method.names(), error);
         }
     }
 
     /// Ends the call with the error of this attempt.
-    fn end(&mut self, error: FailedAttempt) -> UnicastCallNextStep {
+    fn end(&mut self, error: FailedAttempt) -> NextStep {
         let log = self.log.take(&self.plan.method);
-        UnicastCallNextStep::End(Err(error.into_call_error(&self.plan.method, log)))
+        NextStep::End(Err(error.into_call_error(&self.plan.method, log)))
     }
 }

@@ -11,14 +11,14 @@ use tokio::task::coop::poll_proceed;
 
 use crate::client::attempt::in_place::run_in_place;
 use crate::client::attempt::local::LocalStart;
-use crate::client::call_spec::{CallSpec, ExplicitCallTarget, UnsentCall};
-use crate::client::driver::{UnicastCallDriver, UnicastCallDriverFuture, UnicastCallNextStep};
+use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
+use crate::client::driver::{CallDriver, CandidateSearch, NextStep};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
-use crate::client::plan::{CallTimingAndHeaders, ResolvedOptions};
+use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
-use crate::client::shared::NodeOrLocalService;
+use crate::client::shared::ClientHome;
 use crate::client::span::{CallObservers, is_observed};
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::{ArgsAndReply, CallValues};
@@ -31,25 +31,25 @@ use crate::service::topology_cell::TopologyWithHash;
 /// It panics if it is polled after its end.
 #[must_use = "futures do nothing unless they are awaited"]
 pub struct Unicast<'a, M: Method> {
-    state: UnicastCallState<'a>,
+    state: UnicastState<'a>,
     values: CallValues<M>,
 }
 
 /// The state of a call to one node, independent of its types.
-pub(crate) enum UnicastCallState<'a> {
+pub(crate) enum UnicastState<'a> {
     New(CallSpec<'a>),
-    Driven(Box<UnicastCallDriver>),
+    Driven(Box<CallDriver>),
     /// It waits for a retry, or for candidates.
-    Searching(UnicastCallDriverFuture<'a>),
+    Searching(CandidateSearch<'a>),
     /// It has a span, or interceptors.
-    Observed(Box<(UnicastCallState<'a>, CallObservers)>),
+    Observed(Box<(UnicastState<'a>, CallObservers)>),
     Ended,
 }
 
 impl<'a, M: Method> Unicast<'a, M> {
     pub(crate) fn new(call: UnsentCall<'a, M>) -> Self {
         let values = CallValues::new(call.args, call.input);
-        Self { state: UnicastCallState::New(call.spec), values }
+        Self { state: UnicastState::New(call.spec), values }
     }
 }
 
@@ -88,7 +88,7 @@ impl<M: Method> fmt::Debug for Unicast<'_, M> {
     }
 }
 
-impl<'a> UnicastCallState<'a> {
+impl<'a> UnicastState<'a> {
     /// Polls the call. If it succeeds, its reply is in the payload.
     pub(crate) fn poll(
         &mut self,
@@ -161,14 +161,14 @@ impl<'a> UnicastCallState<'a> {
         let ended = loop {
             match self {
                 Self::Driven(driver) => match ready!(driver.poll(payload, task)) {
-                    UnicastCallNextStep::End(ended) => {
+                    NextStep::End(ended) => {
                         driver.note_failure(&ended);
                         break ended;
                     }
-                    UnicastCallNextStep::StartOver(after) => {
+                    NextStep::StartOver(after) => {
                         self.prepare(|driver| driver.search(Some(after), None))
                     }
-                    UnicastCallNextStep::Confirm => self.prepare(UnicastCallDriver::confirm),
+                    NextStep::Confirm => self.prepare(CallDriver::confirm),
                 },
                 Self::Searching(search) => match ready!(search.as_mut().poll(task)) {
                     Ok(driver) => *self = Self::Driven(driver),
@@ -189,10 +189,7 @@ impl<'a> UnicastCallState<'a> {
 
     /// Lets the driver find or ping candidates before it continues.
     #[cold]
-    fn prepare(
-        &mut self,
-        search: impl FnOnce(Box<UnicastCallDriver>) -> UnicastCallDriverFuture<'a>,
-    ) {
+    fn prepare(&mut self, search: impl FnOnce(Box<CallDriver>) -> CandidateSearch<'a>) {
         if let Self::Driven(driver) = std::mem::replace(self, Self::Ended) {
             *self = Self::Searching(search(driver));
         }
@@ -210,43 +207,43 @@ fn begin<'a>(
     spec: &mut CallSpec<'a>,
     payload: &mut dyn ArgsAndReply,
     task: &mut Context<'_>,
-) -> ControlFlow<Result<(), CallError>, UnicastCallState<'a>> {
-    let (start, may_begin) = CallTimingAndHeaders::of(spec);
+) -> ControlFlow<Result<(), CallError>, UnicastState<'a>> {
+    let (start, may_begin) = CallStart::now(spec);
     if let Err(error) = may_begin {
         cold_path();
         return ControlFlow::Break(Err(error));
     }
-    match LocalOrClusterRoute::of(spec) {
-        LocalOrClusterRoute::Local { runtime, served, position } => {
+    match CallRoute::choose(spec) {
+        CallRoute::Local { own_node, served, position } => {
             let from = match spec.method.contract() {
                 Some((_, method)) if !method.runs_in_place() => {
                     cold_path();
                     LocalStart::New(None)
                 }
-                _ => match run_in_place((&served, position), runtime, &start, payload, task) {
+                _ => match run_in_place((&served, position), own_node, &start, payload, task) {
                     Ok(headers) => {
                         if let Some(metadata) = spec.options.metadata() {
-                            metadata.put(NodeRef::own(runtime.map(Arc::as_ref)), headers);
+                            metadata.put(NodeRef::own(own_node.map(Arc::as_ref)), headers);
                         }
                         return ControlFlow::Break(Ok(()));
                     }
                     Err(from) => from,
                 },
             };
-            let plan = ResolvedOptions::new(spec, start, spec.types(payload));
+            let plan = CallPlan::new(spec, start, spec.types(payload));
             let driver =
-                UnicastCallDriver::local(plan, served.keep(), runtime.cloned(), from, payload);
-            ControlFlow::Continue(UnicastCallState::Driven(driver))
+                CallDriver::local(plan, served.into_arc(), own_node.cloned(), from, payload);
+            ControlFlow::Continue(UnicastState::Driven(driver))
         }
-        LocalOrClusterRoute::Cluster { runtime, local } => {
-            let mut plan = ResolvedOptions::new(spec, start, spec.types(payload));
+        CallRoute::Cluster { own_node, local } => {
+            let mut plan = CallPlan::new(spec, start, spec.types(payload));
             plan.local = local;
             let (mut driver, mut pick) =
-                (UnicastCallDriver::new(Some(Arc::clone(runtime)), plan), spec.take_pick());
+                (CallDriver::new(Some(Arc::clone(own_node)), plan), spec.take_pick());
             match driver.adopt_known(&mut pick) {
-                Ok(true) => ControlFlow::Continue(UnicastCallState::Driven(driver)),
+                Ok(true) => ControlFlow::Continue(UnicastState::Driven(driver)),
                 Ok(false) => {
-                    ControlFlow::Continue(UnicastCallState::Searching(driver.search(None, pick)))
+                    ControlFlow::Continue(UnicastState::Searching(driver.search(None, pick)))
                 }
                 Err(error) => ControlFlow::Break(Err(error)),
             }
@@ -255,33 +252,35 @@ fn begin<'a>(
 }
 
 /// The first step of a call.
-pub(crate) enum LocalOrClusterRoute<'a> {
+pub(crate) enum CallRoute<'a> {
     /// The service of this process runs it, if it can. There may be no node.
     Local {
-        runtime: Option<&'a Arc<CallingNodeState>>,
+        own_node: Option<&'a Arc<CallingNodeState>>,
         served: ServedServiceRef<'a>,
         position: u16,
     },
     /// The candidates are found first; this node may be among them.
-    Cluster { runtime: &'a Arc<CallingNodeState>, local: Option<Arc<ServedService>> },
+    Cluster { own_node: &'a Arc<CallingNodeState>, local: Option<Arc<ServedService>> },
 }
 
-impl<'a> LocalOrClusterRoute<'a> {
+impl<'a> CallRoute<'a> {
     #[inline(always)]
-    pub(crate) fn of(spec: &CallSpec<'a>) -> Self {
+    pub(crate) fn choose(spec: &CallSpec<'a>) -> Self {
         let shared = spec.shared;
         match &shared.place {
-            NodeOrLocalService::Alone(served) => {
+            ClientHome::Alone(served) => {
                 let position = spec.method.position_in(served).unwrap_or(u16::MAX);
-                Self::Local { runtime: None, served: ServedServiceRef::First(served), position }
+                Self::Local { own_node: None, served: ServedServiceRef::First(served), position }
             }
-            NodeOrLocalService::Node { runtime, local } => match spec.method.find_in(local) {
+            ClientHome::Node { own_node, local } => match spec.method.find_in(local) {
                 Some((served, position))
-                    if !served.is_closed() && runs_locally(spec, runtime, &served) =>
+                    if !served.is_closed() && runs_locally(spec, own_node, &served) =>
                 {
-                    Self::Local { runtime: Some(runtime), served, position }
+                    Self::Local { own_node: Some(own_node), served, position }
                 }
-                found => Self::Cluster { runtime, local: found.map(|(served, _)| served.keep()) },
+                found => {
+                    Self::Cluster { own_node, local: found.map(|(served, _)| served.into_arc()) }
+                }
             },
         }
     }
@@ -289,26 +288,26 @@ impl<'a> LocalOrClusterRoute<'a> {
 
 /// Whether this node runs the call if it serves the method, without comparing candidates.
 #[inline(always)]
-fn runs_locally(spec: &CallSpec<'_>, runtime: &CallingNodeState, served: &ServedService) -> bool {
+fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNodeState, served: &ServedService) -> bool {
     let is_plain =
-        matches!(spec.target, ExplicitCallTarget::Unsaid) && !spec.hedge && spec.options.is_plain();
-    is_plain && spec.defaults().prefers_local || matches_local(spec, runtime, served)
+        matches!(spec.target, CallTarget::Unsaid) && !spec.hedge && spec.options.is_plain();
+    is_plain && spec.defaults().prefers_local || matches_local(spec, own_node, served)
 }
 
 /// Like [`runs_locally`], for a call with options, a target or a selector.
 #[inline(never)]
-fn matches_local(spec: &CallSpec<'_>, runtime: &CallingNodeState, served: &ServedService) -> bool {
+fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNodeState, served: &ServedService) -> bool {
     let is_match = match &spec.target {
-        ExplicitCallTarget::Node(id) => *id == runtime.id(),
-        ExplicitCallTarget::Pick(_) => false,
-        ExplicitCallTarget::Unsaid => {
+        CallTarget::Node(id) => *id == own_node.id(),
+        CallTarget::Pick(_) => false,
+        CallTarget::Unsaid => {
             spec.policy().prefers_local()
                 && spec.selector().is_none_or(|selector| {
                     // A selector that the topology does not know is refused wherever it is used.
                     let is_known =
                         |own: Arc<TopologyWithHash>| own.topology.check(selector).is_ok();
-                    selector.matches(&runtime.name, &runtime.tags)
-                        && runtime.declared().is_none_or(is_known)
+                    selector.matches(&own_node.name, &own_node.tags)
+                        && own_node.declared().is_none_or(is_known)
                 })
         }
     };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::client::call::Call;
 use crate::client::options::Options;
 use crate::client::runtime::CallingNodeState;
-use crate::client::shared::{NodeOrLocalService, SharedHandleData};
+use crate::client::shared::{ClientHome, SharedHandleData};
 use crate::cluster::BadVersion;
 use crate::context::Context;
 use crate::service::info::{BadServiceName, ServiceInfo};
@@ -28,30 +28,30 @@ pub struct Handle<S> {
 
 impl<S: Service> Handle<S> {
     /// Creates a handle that calls through `node`.
-    pub(crate) fn of_node(runtime: &Arc<CallingNodeState>) -> Self {
-        Self::through(runtime, S::INFO)
+    pub(crate) fn of_node(own_node: &Arc<CallingNodeState>) -> Self {
+        Self::through(own_node, S::INFO)
     }
 
     /// Creates a handle that calls the service of this name through `node`.
     pub(crate) fn of_service(
-        runtime: &Arc<CallingNodeState>,
+        own_node: &Arc<CallingNodeState>,
         name: &str,
     ) -> Result<Self, BadServiceName> {
-        Ok(Self::through(runtime, S::INFO.named(TypeId::of::<S>(), name)?))
+        Ok(Self::through(own_node, S::INFO.named(TypeId::of::<S>(), name)?))
     }
 
     /// Creates a handle that calls `service` in this process.
     pub fn local<Form>(service: impl IntoService<S, Form>) -> Self {
-        let place = NodeOrLocalService::Alone(ServedService::new(service.erase()));
+        let place = ClientHome::Alone(ServedService::new(service.erase()));
         Self::sharing(SharedHandleData::new(S::INFO, place, None))
     }
 
-    fn through(runtime: &Arc<CallingNodeState>, info: &'static ServiceInfo) -> Self {
+    fn through(own_node: &Arc<CallingNodeState>, info: &'static ServiceInfo) -> Self {
         let renamed = (info.service_name() != S::INFO.service_name()).then_some(info);
-        runtime.topology.check_client(info);
-        runtime.contracts.add_client_contract(info);
-        let local = runtime.slots.slot(info.service_name());
-        let place = NodeOrLocalService::Node { runtime: Arc::clone(runtime), local };
+        own_node.topology.check_client(info);
+        own_node.contracts.add_client_contract(info);
+        let local = own_node.slots.slot(info.service_name());
+        let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
         Self::sharing(SharedHandleData::new(S::INFO, place, renamed))
     }
 

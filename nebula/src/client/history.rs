@@ -12,17 +12,17 @@ use macula::sync::Mutex;
 
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::candidates::call_batcher::CallBatcher;
-use crate::client::latency::P95LatencyEstimate;
+use crate::client::latency::LatencyEstimate;
 use crate::service::types::{MethodTypesFingerprint, NO_KEY};
 
 /// The histories of all methods for which a node has clients, by wire id. A client keeps those of
 /// its own methods.
 #[derive(Debug, Default)]
-pub(crate) struct LearnedMethodDataTable(Mutex<SortedMap<u64, Arc<LearnedMethodData>>>);
+pub(crate) struct LearnedMethodDataTable(Mutex<SortedMap<u64, Arc<MethodHistory>>>);
 
 impl LearnedMethodDataTable {
     /// Returns the history of this method.
-    pub(crate) fn get(&self, method: u64) -> Arc<LearnedMethodData> {
+    pub(crate) fn get(&self, method: u64) -> Arc<MethodHistory> {
         Arc::clone(self.0.lock().entry(method).or_default())
     }
 }
@@ -32,8 +32,8 @@ type EncodingKey = (NodeId, [u8; 8]);
 
 /// The data that earlier calls of one method have left.
 #[derive(Debug, Default)]
-pub(crate) struct LearnedMethodData {
-    pub(crate) latency: P95LatencyEstimate,
+pub(crate) struct MethodHistory {
+    pub(crate) latency: LatencyEstimate,
     pub(crate) batcher: CallBatcher,
     /// The encodings of nodes that do not take the first one, each with the incarnation of its
     /// node. Two clients of one method may have different types, so the encodings are kept for each
@@ -42,7 +42,7 @@ pub(crate) struct LearnedMethodData {
     has_encodings: AtomicBool,
 }
 
-impl LearnedMethodData {
+impl MethodHistory {
     /// Returns the encoding that this node takes, if it has refused another one. After a restart of
     /// the node the first encoding is tried again.
     #[inline]

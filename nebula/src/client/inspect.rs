@@ -5,9 +5,9 @@ use crate::client::call_spec::CallSpec;
 use crate::client::candidates::add_join_attempts;
 use crate::client::candidates::query::ProviderQuery;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::plan::{CallTimingAndHeaders, ResolvedOptions, ResolvedTargetFilter};
+use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::client::shared::NodeOrLocalService;
+use crate::client::shared::ClientHome;
 use crate::cluster::{Selector, Topology};
 use crate::service::method::Method;
 use crate::service::types::MethodTypesFingerprint;
@@ -50,11 +50,11 @@ impl CallSpec<'_> {
         let (service, method) = self.method.names();
         let alone = || CandidateReport::new(service, method).available(&NodeRef::in_process().name);
         self.inspect(|query, topology| {
-            let why = query.why(&query.runtime.mesh.view());
+            let why = query.why(&query.own_node.mesh.view());
             match unknown(query.plan, topology) {
                 Some(fault) => why.fault(&fault),
                 None if why.askable() > 0 => why,
-                None => add_join_attempts(query.runtime, query.plan, why),
+                None => add_join_attempts(query.own_node, query.plan, why),
             }
         })
         .unwrap_or_else(alone)
@@ -64,7 +64,7 @@ impl CallSpec<'_> {
     pub(crate) fn available_nodes(&self) -> Vec<NodeRef> {
         self.inspect(|query, topology| match unknown(query.plan, topology) {
             Some(_) => Vec::new(),
-            None => query.find(&query.runtime.mesh.view()).nodes,
+            None => query.find(&query.own_node.mesh.view()).nodes,
         })
         .unwrap_or_else(|| vec![NodeRef::in_process()])
     }
@@ -75,19 +75,15 @@ impl CallSpec<'_> {
             let topology = topology?;
             let declared = |selector: &Selector| topology.configured(selector).into_iter();
             Some(match &query.plan.targets {
-                ResolvedTargetFilter::AnyNode => {
-                    declared(&Selector::any()).map(str::to_owned).collect()
-                }
-                ResolvedTargetFilter::Selector(selector) => {
-                    declared(selector).map(str::to_owned).collect()
-                }
-                ResolvedTargetFilter::Node(id) => {
-                    let view = query.runtime.mesh.view();
+                TargetFilter::AnyNode => declared(&Selector::any()).map(str::to_owned).collect(),
+                TargetFilter::Selector(selector) => declared(selector).map(str::to_owned).collect(),
+                TargetFilter::Node(id) => {
+                    let view = query.own_node.mesh.view();
                     let record = view.node(id).and_then(|known| known.record.as_ref());
                     let name = record.map(|record| record.name.clone());
                     name.filter(|name| topology.contains(name)).into_iter().collect()
                 }
-                ResolvedTargetFilter::Picked(_) | ResolvedTargetFilter::PickPending => Vec::new(),
+                TargetFilter::Picked(_) | TargetFilter::PickPending => Vec::new(),
             })
         });
         configured.flatten().unwrap_or_default()
@@ -98,24 +94,21 @@ impl CallSpec<'_> {
         &self,
         answer: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,
     ) -> Option<R> {
-        let NodeOrLocalService::Node { runtime, local } = &self.shared.place else { return None };
-        let mut plan = ResolvedOptions::new(
-            self,
-            CallTimingAndHeaders::of(self).0,
-            MethodTypesFingerprint::NeedNames,
-        );
-        plan.local = self.method.find_in(local).map(|(served, _)| served.keep());
+        let ClientHome::Node { own_node, local } = &self.shared.place else { return None };
+        let mut plan =
+            CallPlan::new(self, CallStart::now(self).0, MethodTypesFingerprint::NeedNames);
+        plan.local = self.method.find_in(local).map(|(served, _)| served.into_arc());
         // The query is for typed calls, even if the call is made by name.
         plan.key = self.method.key();
-        let declared = runtime.declared();
+        let declared = own_node.declared();
         let topology = declared.as_deref().map(|own| &*own.topology);
-        Some(answer(ProviderQuery { runtime, plan: &plan }, topology))
+        Some(answer(ProviderQuery { own_node, plan: &plan }, topology))
     }
 }
 
 /// Returns the error if the selector of a call names something that the topology does not declare.
 /// Such a call always fails.
-fn unknown(plan: &ResolvedOptions, topology: Option<&Topology>) -> Option<String> {
-    let ResolvedTargetFilter::Selector(selector) = &plan.targets else { return None };
+fn unknown(plan: &CallPlan, topology: Option<&Topology>) -> Option<String> {
+    let TargetFilter::Selector(selector) = &plan.targets else { return None };
     topology?.check(selector).err().map(|unknown| unknown.to_string())
 }

@@ -17,12 +17,12 @@ const MOST: Duration = Duration::from_secs(10);
 /// that it settles where 5 of 100 calls take longer. Concurrent observations may overwrite each
 /// other's step.
 #[derive(Debug)]
-pub(crate) struct P95LatencyEstimate {
+pub(crate) struct LatencyEstimate {
     /// In nanoseconds.
     estimate: AtomicU64,
 }
 
-impl P95LatencyEstimate {
+impl LatencyEstimate {
     pub(crate) fn get(&self) -> Duration {
         Duration::from_nanos(self.estimate.load(Relaxed))
     }
@@ -40,7 +40,7 @@ impl P95LatencyEstimate {
     }
 }
 
-impl Default for P95LatencyEstimate {
+impl Default for LatencyEstimate {
     fn default() -> Self {
         Self { estimate: AtomicU64::new(nanos(UNKNOWN)) }
     }
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn latency_estimate_settles_near_the_95th_percentile() {
         let mut rng = SmallRng::seed_from_u64(1);
-        let usual = P95LatencyEstimate::default();
+        let usual = LatencyEstimate::default();
         assert_eq!(usual.get(), UNKNOWN);
         let mut longer = 0;
         for call in 0..20_000 {
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn latency_estimate_stays_within_its_bounds() {
-        let usual = P95LatencyEstimate::default();
+        let usual = LatencyEstimate::default();
         (0..10_000).for_each(|_| usual.observe(Duration::ZERO));
         assert!(usual.get() >= LEAST && usual.get() < 2 * LEAST, "{:?}", usual.get());
         (0..10_000).for_each(|_| usual.observe(Duration::from_secs(3600)));

@@ -13,14 +13,14 @@ use crate::util::fnv::method_id;
 #[derive(Clone, Debug)]
 pub(crate) enum CalledMethod {
     /// A method of a generated client, with its information under the name of the called service.
-    Typed(&'static ClientTypeDescriptor, &'static MethodInfo),
+    Typed(&'static ClientType, &'static MethodInfo),
     /// A method that is called by name.
     Named(Arc<NamedMethod>),
 }
 
 /// The client of a method, for code that does not depend on the type of the method.
 #[derive(Debug)]
-pub(crate) struct ClientTypeDescriptor {
+pub(crate) struct ClientType {
     pub(crate) service: &'static ServiceInfo,
     /// The type of the generated client. It distinguishes two contracts with the same name.
     pub(crate) client: TypeId,
@@ -32,15 +32,15 @@ pub(crate) struct NamedMethod {
     service: Box<str>,
     name: Box<str>,
     id: u64,
-    contract: Option<ServiceAndMethodInfo>,
+    contract: Option<MethodContract>,
 }
 
 /// A service and one of its methods, with their attributes.
-pub(crate) type ServiceAndMethodInfo = (&'static ServiceInfo, &'static MethodInfo);
+pub(crate) type MethodContract = (&'static ServiceInfo, &'static MethodInfo);
 
 impl CalledMethod {
     /// Creates the method with these wire names, with its contract if this process has it.
-    pub(crate) fn named(service: &str, name: &str, contract: Option<ServiceAndMethodInfo>) -> Self {
+    pub(crate) fn named(service: &str, name: &str, contract: Option<MethodContract>) -> Self {
         let id = method_id(service, name);
         let method = NamedMethod { service: service.into(), name: name.into(), id, contract };
         Self::Named(Arc::new(method))
@@ -62,7 +62,7 @@ impl CalledMethod {
     }
 
     /// The contract of the method, if the caller knows it.
-    pub(crate) fn contract(&self) -> Option<ServiceAndMethodInfo> {
+    pub(crate) fn contract(&self) -> Option<MethodContract> {
         match self {
             Self::Typed(descriptor, info) => Some((descriptor.service, info)),
             Self::Named(method) => method.contract,

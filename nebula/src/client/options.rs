@@ -5,7 +5,7 @@ use std::time::Duration;
 use macula::rpc::MAX_EXTENSIONS;
 
 use crate::client::headers::CallHeaders;
-use crate::client::reply::metadata::ReplyMetadataSink;
+use crate::client::reply::metadata::ReplyMetadataSlot;
 use crate::cluster::{IntoSelector, Policy, Selector, VersionRequirement};
 use crate::context::limits::TIMEOUT_MAX;
 use crate::service::info::{ProviderWaitLimit, Stragglers};
@@ -22,11 +22,11 @@ pub struct Options {
     pub(crate) timeout: Option<Duration>,
     pub(crate) max_extensions: Option<u32>,
     /// Options that few calls set. Boxed, to keep other calls small.
-    extra: Option<Box<RarelySetOptions>>,
+    extra: Option<Box<RareOptions>>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct RarelySetOptions {
+struct RareOptions {
     version: Option<VersionRequirement>,
     on: Option<Selector>,
     policy: Option<Policy>,
@@ -35,7 +35,7 @@ struct RarelySetOptions {
     headers: CallHeaders,
     /// The refusal of an interceptor.
     refused: Option<Refusal>,
-    metadata: Option<ReplyMetadataSink>,
+    metadata: Option<ReplyMetadataSlot>,
     idle: Option<Duration>,
     /// The header `traceparent` is the parent of the call's own span.
     continues_trace: bool,
@@ -137,7 +137,7 @@ impl Options {
         self
     }
 
-    fn extra(&mut self) -> &mut RarelySetOptions {
+    fn extra(&mut self) -> &mut RareOptions {
         self.extra.get_or_insert_default()
     }
 
@@ -213,12 +213,12 @@ impl Options {
 
     /// The place for the reply headers, if they were requested.
     #[inline]
-    pub(crate) fn metadata(&self) -> Option<&ReplyMetadataSink> {
+    pub(crate) fn metadata(&self) -> Option<&ReplyMetadataSlot> {
         self.extra.as_ref()?.metadata.as_ref()
     }
 
     /// Requests the reply headers, and returns the place where they will be.
-    pub(crate) fn ask_metadata(&mut self) -> ReplyMetadataSink {
+    pub(crate) fn ask_metadata(&mut self) -> ReplyMetadataSlot {
         self.extra().metadata.get_or_insert_default().clone()
     }
 }

@@ -8,19 +8,19 @@ use macula::rpc::{DeadlineBudget, Headers};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::call_spec::{CallSpec, ExplicitCallTarget};
+use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Outcome};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::headers;
-use crate::client::history::LearnedMethodData;
+use crate::client::history::MethodHistory;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
-use crate::client::reply::metadata::ReplyMetadataSink;
+use crate::client::reply::metadata::ReplyMetadataSlot;
 use crate::client::runtime::CallingNodeState;
 use crate::cluster::{Policy, Selector, VersionRequirement};
-use crate::context::{Context, InheritedCallState};
+use crate::context::{Context, OuterCall};
 use crate::service::info::{MethodInfo, ProviderWaitLimit};
 use crate::service::served::ServedService;
 use crate::service::topology_cell::TopologyWithHash;
@@ -28,13 +28,13 @@ use crate::service::types::MethodTypesFingerprint;
 
 /// A call whose options are merged and whose deadline is fixed. Its values are in its
 /// [`CallValues`](crate::service::payload::CallValues).
-pub(crate) struct ResolvedOptions {
+pub(crate) struct CallPlan {
     pub(crate) method: CalledMethod,
     /// The key that the method must have; `None` asks each node with the node's own key.
     pub(crate) key: Option<[u8; 8]>,
     /// Whether several nodes may run the method.
     pub(crate) idempotent: bool,
-    pub(crate) targets: ResolvedTargetFilter,
+    pub(crate) targets: TargetFilter,
     /// The policy by which one of them is chosen.
     pub(crate) policy: Policy,
     /// The version that the service must have.
@@ -55,13 +55,13 @@ pub(crate) struct ResolvedOptions {
     /// the same during the call.
     pub(crate) topology: Option<Arc<TopologyWithHash>>,
     /// The data of earlier calls of the method.
-    pub(crate) history: Option<Arc<LearnedMethodData>>,
+    pub(crate) history: Option<Arc<MethodHistory>>,
     /// The kind of the method's types.
     pub(crate) types: MethodTypesFingerprint,
     /// The headers that are sent with the arguments.
     pub(crate) headers: Headers,
     /// The place for the reply headers, if they were requested.
-    pub(crate) metadata: Option<ReplyMetadataSink>,
+    pub(crate) metadata: Option<ReplyMetadataSlot>,
     /// Set if the method takes or returns a stream.
     pub(crate) streams: Option<StreamOptions>,
 }
@@ -78,7 +78,7 @@ pub(crate) struct StreamOptions {
 
 /// The nodes that a call targets, once call, client and attributes are merged.
 #[derive(Debug)]
-pub(crate) enum ResolvedTargetFilter {
+pub(crate) enum TargetFilter {
     /// Any node that serves the method.
     AnyNode,
     Selector(Selector),
@@ -89,23 +89,22 @@ pub(crate) enum ResolvedTargetFilter {
     Picked(Vec<NodeId>),
 }
 
-impl ResolvedOptions {
+impl CallPlan {
     /// Merges the options of a call that has its deadline.
     pub(crate) fn new(
         spec: &CallSpec<'_>,
-        start: CallTimingAndHeaders,
+        start: CallStart,
         types: MethodTypesFingerprint,
     ) -> Self {
         let CallSpec { shared, method, options, .. } = spec;
         let targets = match &spec.target {
-            ExplicitCallTarget::Node(id) => ResolvedTargetFilter::Node(*id),
-            ExplicitCallTarget::Pick(_) => ResolvedTargetFilter::PickPending,
-            ExplicitCallTarget::Unsaid => spec
-                .selector()
-                .cloned()
-                .map_or(ResolvedTargetFilter::AnyNode, ResolvedTargetFilter::Selector),
+            CallTarget::Node(id) => TargetFilter::Node(*id),
+            CallTarget::Pick(_) => TargetFilter::PickPending,
+            CallTarget::Unsaid => {
+                spec.selector().cloned().map_or(TargetFilter::AnyNode, TargetFilter::Selector)
+            }
         };
-        let has_selector = matches!(targets, ResolvedTargetFilter::Selector(_));
+        let has_selector = matches!(targets, TargetFilter::Selector(_));
         let topology = shared.place.node().filter(|_| has_selector).and_then(|own| own.declared());
         let info = method.contract().map(|(_, info)| info);
         Self {
@@ -150,9 +149,9 @@ impl ResolvedOptions {
     }
 
     /// Creates the log of a call whose arguments cannot be sent.
-    pub(crate) fn unsent(&self, runtime: Option<&CallingNodeState>, reason: String) -> AttemptLog {
+    pub(crate) fn unsent(&self, own_node: Option<&CallingNodeState>, reason: String) -> AttemptLog {
         let outcome = Outcome::Unwritable(reason.into());
-        Attempt::unsent(Some(&NodeRef::own(runtime)), self.started.elapsed(), outcome).into()
+        Attempt::unsent(Some(&NodeRef::own(own_node)), self.started.elapsed(), outcome).into()
     }
 
     /// Whether a node that serves the method under this key can be asked.
@@ -178,17 +177,22 @@ impl ResolvedOptions {
 
     /// Returns the key that is sent to this node.
     #[inline]
-    pub(crate) fn key_on(&self, runtime: &CallingNodeState, node: &NodeId) -> [u8; 8] {
+    pub(crate) fn key_on(&self, own_node: &CallingNodeState, node: &NodeId) -> [u8; 8] {
         match self.key {
             Some(key) if self.shorter_keys().next().is_none() => key,
-            own => self.find_key(runtime, node, own),
+            own => self.find_key(own_node, node, own),
         }
     }
 
     /// Returns the own key if this node serves the method under it, else the first accepted key of
     /// the node.
-    fn find_key(&self, runtime: &CallingNodeState, node: &NodeId, own: Option<[u8; 8]>) -> [u8; 8] {
-        let view = runtime.mesh.view();
+    fn find_key(
+        &self,
+        own_node: &CallingNodeState,
+        node: &NodeId,
+        own: Option<[u8; 8]>,
+    ) -> [u8; 8] {
+        let view = own_node.mesh.view();
         let providers = view.providers(self.method.wire_id()).iter();
         let keys = || providers.clone().filter(|one| one.node == *node).map(|one| one.key);
         let served = own.filter(|own| keys().any(|key| key == *own));
@@ -198,10 +202,10 @@ impl ResolvedOptions {
 
     /// Decides whether a method that is called by name may run on several of these nodes: they must
     /// all serve the method as it is known here. Then only that shape is requested.
-    pub(crate) fn settle_key(&mut self, runtime: &CallingNodeState, nodes: &[NodeRef]) {
+    pub(crate) fn settle_key(&mut self, own_node: &CallingNodeState, nodes: &[NodeRef]) {
         if self.key.is_none() {
             let known = self.method.key().filter(|_| self.idempotent);
-            let serves = |node: &NodeRef| Some(self.key_on(runtime, &node.id)) == known;
+            let serves = |node: &NodeRef| Some(self.key_on(own_node, &node.id)) == known;
             self.key = known.filter(|_| nodes.iter().all(serves));
             self.idempotent = self.key.is_some();
         }
@@ -219,13 +223,13 @@ impl ResolvedOptions {
 }
 
 /// The start time, deadline and headers of a call.
-pub(crate) struct CallTimingAndHeaders {
+pub(crate) struct CallStart {
     pub(crate) started: Instant,
     pub(crate) term: DeadlineBudget,
     pub(crate) headers: Headers,
 }
 
-impl CallTimingAndHeaders {
+impl CallStart {
     /// Creates the start of a call that begins now. Also returns an error if the call must not
     /// begin: its deadline has passed, it is cancelled, an interceptor has refused it, or its
     /// headers cannot be sent.
@@ -234,10 +238,10 @@ impl CallTimingAndHeaders {
     // Inlined into the function that begins a call, whose instructions are counted in the
     // benchmarks.
     #[inline(always)]
-    pub(crate) fn of(spec: &CallSpec<'_>) -> (Self, Result<(), CallError>) {
+    pub(crate) fn now(spec: &CallSpec<'_>) -> (Self, Result<(), CallError>) {
         let CallSpec { shared, options, .. } = spec;
         let limits = &spec.defaults().limits;
-        let (within, inherited) = (shared.within.as_ref(), InheritedCallState::now());
+        let (within, inherited) = (shared.within.as_ref(), OuterCall::now());
         let started = Instant::now();
         let outer = inherited.as_ref().map(|inherited| inherited.deadline);
         let outer = [outer, within.map(Context::deadline)];

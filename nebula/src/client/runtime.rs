@@ -77,10 +77,10 @@ pub(crate) struct NodeCallDefaults {
 }
 
 impl NodeRef {
-    /// The reference for the node that makes calls with `runtime`, or
+    /// The reference for the node that makes calls with `own_node`, or
     /// [`in_process`](Self::in_process) without one.
-    pub(crate) fn own(runtime: Option<&CallingNodeState>) -> Self {
-        runtime.map_or_else(Self::in_process, CallingNodeState::node_ref)
+    pub(crate) fn own(own_node: Option<&CallingNodeState>) -> Self {
+        own_node.map_or_else(Self::in_process, CallingNodeState::node_ref)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::service::slot::ServiceSlot;
 /// The data that all calls of a handle share.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedHandleData {
-    pub(crate) place: NodeOrLocalService,
+    pub(crate) place: ClientHome,
     pub(crate) options: Options,
     /// The contract under the name of the called service, if that differs from the contract's own
     /// name.
@@ -27,19 +27,19 @@ pub(crate) struct SharedHandleData {
 
 /// The node or the service to which a handle belongs.
 #[derive(Clone, Debug)]
-pub(crate) enum NodeOrLocalService {
+pub(crate) enum ClientHome {
     /// A service in this process, without a node.
     Alone(Arc<ServedService>),
     /// A node, and the slot of the service on it, if the node serves it itself.
-    Node { runtime: Arc<CallingNodeState>, local: Arc<ServiceSlot> },
+    Node { own_node: Arc<CallingNodeState>, local: Arc<ServiceSlot> },
 }
 
-impl NodeOrLocalService {
+impl ClientHome {
     /// The node, if there is one.
     pub(crate) fn node(&self) -> Option<&Arc<CallingNodeState>> {
         match self {
             Self::Alone(_) => None,
-            Self::Node { runtime, .. } => Some(runtime),
+            Self::Node { own_node, .. } => Some(own_node),
         }
     }
 }
@@ -49,7 +49,7 @@ impl SharedHandleData {
     /// renamed.
     pub(crate) fn new(
         info: &'static ServiceInfo,
-        place: NodeOrLocalService,
+        place: ClientHome,
         renamed: Option<&'static ServiceInfo>,
     ) -> Self {
         let options = Options::default();
@@ -69,9 +69,9 @@ impl SharedHandleData {
     }
 
     /// Creates the data for calls of one method by name, through a node.
-    pub(crate) fn by_name(runtime: &Arc<CallingNodeState>, method: &CalledMethod) -> Self {
-        let local = runtime.slots.known(method.names().0).unwrap_or_default();
-        let place = NodeOrLocalService::Node { runtime: Arc::clone(runtime), local };
+    pub(crate) fn by_name(own_node: &Arc<CallingNodeState>, method: &CalledMethod) -> Self {
+        let local = own_node.slots.known(method.names().0).unwrap_or_default();
+        let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
         let options = Options::default();
         let defaults = MethodDefaults::new(&place, &options, method.contract());
         Self { place, options, renamed: None, within: None, methods: [defaults].into() }
@@ -90,7 +90,7 @@ impl SharedHandleData {
 /// Returns the defaults of each method of the service.
 fn methods(
     info: &'static ServiceInfo,
-    place: &NodeOrLocalService,
+    place: &ClientHome,
     options: &Options,
 ) -> Arc<[MethodDefaults]> {
     let methods =

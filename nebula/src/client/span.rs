@@ -45,9 +45,9 @@ impl CallObservers {
     ) -> Option<Self> {
         let CallSpec { shared, method, options, .. } = call;
         let (names, client_options) = (method.names(), &shared.options);
-        let intercepted = shared.place.node().and_then(|runtime| {
+        let intercepted = shared.place.node().and_then(|own_node| {
             let outgoing = Outgoing { names, kind, options, client_options, args: payload.args() };
-            runtime.interceptors.intercept(outgoing)
+            own_node.interceptors.intercept(outgoing)
         });
         let span = match span_enabled!(target: TARGET, Level::DEBUG) {
             true => begin_span(kind, names, options, shared),

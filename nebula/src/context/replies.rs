@@ -1,5 +1,5 @@
 //! The reply headers, which a handler and the plugins around it send back. They are kept in the
-//! lease of the call.
+//! control of the call.
 
 use macula::rpc::{CallControl, Headers};
 
@@ -29,12 +29,14 @@ impl Context {
         key: impl AsRef<str>,
         value: impl AsRef<str>,
     ) -> Result<(), ReplyHeaderError> {
-        let lease =
-            self.shared_lease().filter(|_| !self.off_thread).ok_or(ReplyHeaderError::Elsewhere)?;
+        let control = self
+            .shared_control()
+            .filter(|_| !self.off_thread)
+            .ok_or(ReplyHeaderError::Elsewhere)?;
         let (key, value) = (key.as_ref(), value.as_ref());
         let said = match self.expendable {
-            true => lease.reply_header_of_body(key, value)?,
-            false => lease.reply_header(key, value)?,
+            true => control.reply_header_of_body(key, value)?,
+            false => control.reply_header(key, value)?,
         };
         if said { Ok(()) } else { Err(ReplyHeaderError::Over) }
     }
@@ -43,9 +45,9 @@ impl Context {
     /// Tests read them from a [detached](Self::detached) context. A clone that was made on a thread
     /// that does not run the call has none.
     pub fn reply_headers(&self) -> Headers {
-        match self.lease.get() {
-            Some(lease) => lease.reply_headers(),
-            None => with_ambient(|ambient| Some(ambient.lease.as_ref()?.reply_headers()))
+        match self.control.get() {
+            Some(control) => control.reply_headers(),
+            None => with_ambient(|ambient| Some(ambient.control.as_ref()?.reply_headers()))
                 .flatten()
                 .unwrap_or_default(),
         }
@@ -71,11 +73,11 @@ impl<'c> HandlerReplyHeadersGuard<'c> {
 impl Drop for HandlerReplyHeadersGuard<'_> {
     fn drop(&mut self) {
         let Some(cx) = self.0 else { return };
-        match cx.lease.get() {
-            Some(lease) => lease.give_up_body(),
-            // Without a lease there are no reply headers, and no clone that could add one.
+        match cx.control.get() {
+            Some(control) => control.give_up_body(),
+            // Without a control there are no reply headers, and no clone that could add one.
             None => {
-                with_ambient(|ambient| ambient.lease.as_ref().map(CallControl::give_up_body));
+                with_ambient(|ambient| ambient.control.as_ref().map(CallControl::give_up_body));
             }
         }
     }

@@ -16,8 +16,8 @@ use super::description::{DESCRIBE, ServiceDescription};
 use super::info::ServiceInfo;
 use super::payload::TypedArgsAndReply;
 use super::reply_samples::{self, SAMPLES};
-use super::running::{FirstPollWithoutReply, RunningCall, decode, poll_in_place};
-use super::served::{PluginIndependentState, ServedService};
+use super::running::{RunningCall, Unfinished, decode, poll_in_place};
+use super::served::{ServedService, ServiceCore};
 use super::shorter_args::complete_args;
 use super::slot::{ServedServiceRef, ServiceSlot};
 use super::span::ServerSpan;
@@ -35,11 +35,11 @@ use crate::trace::wanted;
 
 /// Handles the calls of other nodes to the service in a slot. The plugins of the service may change
 /// meanwhile.
-pub(crate) struct ExportedServiceHandler {
+pub(crate) struct ExportedService {
     slot: Arc<ServiceSlot>,
-    /// The gates of the exported service. They identify it: a call that they admitted is never run
-    /// by a later service in the same slot.
-    gates: Arc<PluginIndependentState>,
+    /// Identifies the exported service: a call that its gates admitted is never run by a later
+    /// service in the same slot.
+    core: Arc<ServiceCore>,
     /// The method index at each position of the exported list.
     indices: Vec<u16>,
     /// The keys of the types of the methods, computed when a caller first asks for them.
@@ -85,9 +85,9 @@ pub(crate) fn export(
         let exported = rpc::Method::new(method.method_name(), method.wire_id(), method.key(), gate);
         exported.more_keys(method.shorter_keys()).spawned(method.is_spawned())
     });
-    let handler = ExportedServiceHandler {
+    let handler = ExportedService {
         slot: Arc::clone(slot),
-        gates: Arc::clone(served.gates()),
+        core: Arc::clone(served.core()),
         indices: info.methods().iter().map(|method| method.position()).collect(),
         types: info.methods().iter().map(|_| OnceLock::new()).collect(),
         samples: info.methods().iter().map(|_| OnceLock::new()).collect(),
@@ -101,7 +101,7 @@ pub(crate) fn export(
     service.version(version).class(class).started(started).advertised(advertised)
 }
 
-impl ExportedServiceHandler {
+impl ExportedService {
     /// Starts a call that has passed the limits of the method.
     #[inline]
     fn try_start(&self, mut call: Incoming, key: [u8; 8]) -> Result<Handled, HandlerError> {
@@ -112,11 +112,11 @@ impl ExportedServiceHandler {
             Some(DESCRIBE) => return Ok(Handled::Done(description(&served))),
             _ => {}
         }
-        let form = self.form(&mut call, key)?;
+        let encoding = self.encoding(&mut call, key)?;
         let position = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
         let method = served.info().at(position);
         let streams = method.filter(|method| method.has_streams());
-        if let Some(method) = streams.filter(|_| form.codec().is_json())
+        if let Some(method) = streams.filter(|_| encoding.codec().is_json())
             && let Some(reason) = method.refuses_call_by_name(call.headers.remove(STREAM_HEADER))
         {
             return Err(HandlerError::Malformed(reason.to_owned()));
@@ -126,12 +126,12 @@ impl ExportedServiceHandler {
         let term = DeadlineBudget::fixed(call.lease.deadline());
         let cx = Context::new(Some(caller), term, Some(call.lease), call.headers);
         // If the types are the same, the arguments are complete.
-        let body = match method.filter(|_| form != CallEncoding::SameTypes) {
-            Some(method) => complete_args(method, key, form.codec(), call.body)
+        let body = match method.filter(|_| encoding != CallEncoding::SameTypes) {
+            Some(method) => complete_args(method, key, encoding.codec(), call.body)
                 .map_err(|error| HandlerError::Malformed(error.to_string()))?,
             None => call.body,
         };
-        let call = DecodedInboundCall::decode(served.keep(), position, cx, form, &body)?;
+        let call = DecodedCall::decode(served.into_arc(), position, cx, encoding, &body)?;
         Ok(match streams {
             None => call.start(),
             Some((control, idle)) => call.start_streaming(control, idle),
@@ -140,7 +140,7 @@ impl ExportedServiceHandler {
 
     /// Returns the current service, if it accepts calls.
     fn open(&self) -> Option<ServedServiceRef<'_>> {
-        self.slot.open().filter(|served| Arc::ptr_eq(served.gates(), &self.gates))
+        self.slot.open().filter(|served| Arc::ptr_eq(served.core(), &self.core))
     }
 
     /// Returns the key of the types of a method, by its position in the exported list.
@@ -168,7 +168,7 @@ impl ExportedServiceHandler {
     }
 
     /// Determines the encoding of a call that was made with this key.
-    fn form(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
+    fn encoding(&self, call: &mut Incoming, key: [u8; 8]) -> Result<CallEncoding, HandlerError> {
         let by_position = |own: Option<[u8; 8]>| match own == Some(key) {
             true => CallEncoding::SameTypes,
             false => CallEncoding::OldRelease,
@@ -228,24 +228,24 @@ impl CallEncoding {
 
 /// A call of another node. Its arguments are decoded before it starts, so that a call with invalid
 /// arguments has certainly not run.
-struct DecodedInboundCall {
+struct DecodedCall {
     served: Arc<ServedService>,
     position: u16,
     cx: Context,
-    form: CallEncoding,
+    encoding: CallEncoding,
     values: Box<dyn TypedArgsAndReply>,
 }
 
-impl DecodedInboundCall {
+impl DecodedCall {
     fn decode(
         served: Arc<ServedService>,
         position: u16,
         mut cx: Context,
-        form: CallEncoding,
+        encoding: CallEncoding,
         args: &Bytes,
     ) -> Result<Self, HandlerError> {
-        match decode(&served, position, form.codec(), args) {
-            Ok(values) => Ok(Self { served, position, cx, form, values }),
+        match decode(&served, position, encoding.codec(), args) {
+            Ok(values) => Ok(Self { served, position, cx, encoding, values }),
             Err(error) => {
                 if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
                     span.refused();
@@ -257,27 +257,23 @@ impl DecodedInboundCall {
 
     /// Starts the call, and completes it if it does not wait for anything.
     fn start(self) -> Handled {
-        let Self { served, position, cx, form, mut values } = self;
+        let Self { served, position, cx, encoding, mut values } = self;
         if wanted() {
             let call = RunningCall::new(served, position, cx, false);
-            return Handled::Running(answer(Box::new(call), form, values));
+            return Handled::Running(answer(Box::new(call), encoding, values));
         }
         let (scope, task) = (cx.scope(), &mut task::Context::from_waker(Waker::noop()));
         match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
-            Ok(headers) => Handled::Done(encode(form, &*values, headers)),
-            Err(FirstPollWithoutReply::Failed(error)) => {
-                Handled::Done(Err(error.into_handler_error()))
-            }
-            Err(FirstPollWithoutReply::Pending(call)) => {
-                Handled::Running(answer(call, form, values))
-            }
+            Ok(headers) => Handled::Done(encode(encoding, &*values, headers)),
+            Err(Unfinished::Failed(error)) => Handled::Done(Err(error.into_handler_error())),
+            Err(Unfinished::Pending(call)) => Handled::Running(answer(call, encoding, values)),
         }
     }
 
     /// Runs a call whose method takes or returns a stream.
     fn start_streaming(self, control: CallControl, idle: Option<Duration>) -> Handled {
-        let Self { served, position, mut cx, form, mut values } = self;
-        let codec = form.codec();
+        let Self { served, position, mut cx, encoding, mut values } = self;
+        let codec = encoding.codec();
         values.receive_input(&control, codec);
         let items = HandlerOutput::for_node(&mut cx, codec);
         let stop = StopRule::new(&served, position, values.input());
@@ -285,7 +281,7 @@ impl DecodedInboundCall {
         let mut call = StreamingCall { control, call, values, items, idle, stop };
         let mut running: rpc::HandlerFuture = Box::pin(async move {
             match call.run().await? {
-                Some(headers) => encode(form, &*call.values, headers),
+                Some(headers) => encode(encoding, &*call.values, headers),
                 None => Ok(Bytes::new().into()),
             }
         });
@@ -300,26 +296,26 @@ impl DecodedInboundCall {
 /// Polls a call until it is complete.
 fn answer(
     mut call: Box<RunningCall>,
-    form: CallEncoding,
+    encoding: CallEncoding,
     mut values: Box<dyn TypedArgsAndReply>,
 ) -> rpc::HandlerFuture {
     Box::pin(poll_fn(move |task| {
         let headers = ready!(call.poll(&mut *values, task))
             .map_err(|failure| failure.into_handler_error())?;
-        Poll::Ready(encode(form, &*values, headers))
+        Poll::Ready(encode(encoding, &*values, headers))
     }))
 }
 
 /// Encodes the reply like the call. If the reply needs names, and the caller supports them, it is
 /// encoded with names.
 fn encode(
-    form: CallEncoding,
+    encoding: CallEncoding,
     values: &dyn TypedArgsAndReply,
     headers: Headers,
 ) -> Result<rpc::Answer, HandlerError> {
-    let (written, body) = form.codec().write_reply(values).map_err(HandlerError::Unwritable)?;
-    match form {
-        _ if written == form.codec() => Ok(rpc::Answer { body, headers }),
+    let (written, body) = encoding.codec().write_reply(values).map_err(HandlerError::Unwritable)?;
+    match encoding {
+        _ if written == encoding.codec() => Ok(rpc::Answer { body, headers }),
         CallEncoding::OldRelease => Err(HandlerError::Unwritable(ONLY_WITH_NAMES.to_owned())),
         _ => named_answer(body, headers),
     }
@@ -328,7 +324,7 @@ fn encode(
 const ONLY_WITH_NAMES: &str = "it leaves out fields, by an attribute such as `skip_serializing_if`, and the \
                                caller's release reads fields by their places only";
 
-impl rpc::Handler for ExportedServiceHandler {
+impl rpc::Handler for ExportedService {
     fn is_internal(&self) -> bool {
         self.is_internal
     }

@@ -25,21 +25,23 @@ pub(crate) trait ErasedHandlerFuture: Send {
 
 pin_project! {
     /// The handler of the method `M`.
-    pub(super) struct Handler<M, F> {
+    pub(super) struct TypedHandlerFuture<M, F> {
         #[pin]
         future: F,
         method: PhantomData<fn() -> M>,
     }
 }
 
-impl<M, F> Handler<M, F> {
+impl<M, F> TypedHandlerFuture<M, F> {
     #[inline]
     pub(super) fn new(future: F) -> Self {
         Self { future, method: PhantomData }
     }
 }
 
-impl<M: Method, F: Future<Output = M::Reply> + Send> ErasedHandlerFuture for Handler<M, F> {
+impl<M: Method, F: Future<Output = M::Reply> + Send> ErasedHandlerFuture
+    for TypedHandlerFuture<M, F>
+{
     fn poll(
         self: Pin<&mut Self>,
         task: &mut Context<'_>,

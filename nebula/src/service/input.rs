@@ -12,7 +12,7 @@ use std::any::Any;
 use std::fmt;
 use std::pin::Pin;
 
-use super::handler::{ErasedHandlerFuture, Handler};
+use super::handler::{ErasedHandlerFuture, TypedHandlerFuture};
 use super::method::Method;
 use super::payload::{CallValues, TypedArgsAndReply};
 use crate::context::Context;
@@ -51,7 +51,9 @@ impl<'v> Input<'v> {
             Ok(taken) => taken,
             Err(started) => return started,
         };
-        Started(DispatchResult::Handler(Box::pin(Handler::<M, _>::new(method(cx, args)))))
+        Started(DispatchResult::Handler(Box::pin(TypedHandlerFuture::<M, _>::new(method(
+            cx, args,
+        )))))
     }
 
     /// Like [`run`](Self::run), for a method that takes a stream.
@@ -66,7 +68,9 @@ impl<'v> Input<'v> {
             Err(started) => return started,
         };
         let Some(input) = values.take_input(&cx) else { return self.unknown() };
-        Started(DispatchResult::Handler(Box::pin(Handler::<M, _>::new(method(cx, args, input)))))
+        Started(DispatchResult::Handler(Box::pin(TypedHandlerFuture::<M, _>::new(method(
+            cx, args, input,
+        )))))
     }
 
     /// Takes the context and the arguments of a call of `M`. Returns the response if there is no

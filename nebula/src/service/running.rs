@@ -46,7 +46,7 @@ fn poll_execution(
 }
 
 /// The reason why a call was not complete after its first poll.
-pub(crate) enum FirstPollWithoutReply {
+pub(crate) enum Unfinished {
     Pending(Box<RunningCall>),
     Failed(Box<Failure>),
 }
@@ -62,7 +62,7 @@ pub(crate) fn poll_in_place(
     mut scope: HandlerScope,
     values: &mut dyn TypedArgsAndReply,
     task: &mut Task<'_>,
-) -> Result<Headers, FirstPollWithoutReply> {
+) -> Result<Headers, Unfinished> {
     scope.set_service(served.info());
     if !served.chain().has_no_call_hooks() {
         cold_path();
@@ -90,7 +90,7 @@ fn poll_with_plugins(
     mut scope: HandlerScope,
     values: &mut dyn TypedArgsAndReply,
     task: &mut Task<'_>,
-) -> Result<Headers, FirstPollWithoutReply> {
+) -> Result<Headers, Unfinished> {
     let mut execution = None;
     let first_poll = || {
         begin_with_plugins(&mut execution, served, position, cx(), (&mut *values, local))?;
@@ -111,13 +111,13 @@ fn unfinished(
     execution: Option<HandlerExecution>,
     scope: HandlerScope,
     local: bool,
-) -> FirstPollWithoutReply {
+) -> Unfinished {
     // Only a local caller polled with its own task, which will be woken.
     let call = RunningCall { start: None, execution, scope, span: None, is_registered: local };
     match polled {
-        Ok(Poll::Ready(Err(error))) => FirstPollWithoutReply::Failed(error),
-        Ok(_) => FirstPollWithoutReply::Pending(Box::new(call)),
-        Err(panic) => FirstPollWithoutReply::Failed(Failure::panicked(panic)),
+        Ok(Poll::Ready(Err(error))) => Unfinished::Failed(error),
+        Ok(_) => Unfinished::Pending(Box::new(call)),
+        Err(panic) => Unfinished::Failed(Failure::panicked(panic)),
     }
 }
 
@@ -136,7 +136,7 @@ pub(crate) fn decode(
 /// A call with everything that it needs to run. Dropping it before its end cancels it.
 pub(crate) struct RunningCall {
     /// The data for the first poll. `None` afterwards.
-    start: Option<FirstPollInput>,
+    start: Option<UnstartedCall>,
     execution: Option<HandlerExecution>,
     scope: HandlerScope,
     span: Option<Box<ServerSpan>>,
@@ -145,14 +145,14 @@ pub(crate) struct RunningCall {
     is_registered: bool,
 }
 
-struct FirstPollInput {
+struct UnstartedCall {
     served: Arc<ServedService>,
     position: u16,
     cx: Context,
     local: bool,
 }
 
-impl FirstPollInput {
+impl UnstartedCall {
     /// Runs the `before` hooks of the service, and starts the handler unless a plugin has answered
     /// the call.
     fn begin(
@@ -182,7 +182,7 @@ impl RunningCall {
         let span = ServerSpan::new(&served, position, &mut cx);
         let mut scope = cx.scope();
         scope.set_service(served.info());
-        let start = Some(FirstPollInput { served, position, cx, local });
+        let start = Some(UnstartedCall { served, position, cx, local });
         Self { start, execution: None, scope, span, is_registered: false }
     }
 

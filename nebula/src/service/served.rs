@@ -35,13 +35,13 @@ pub(crate) struct ServedService {
     contract: TypeId,
     /// The contract, under the name of this service.
     info: &'static ServiceInfo,
-    gates: Arc<PluginIndependentState>,
+    core: Arc<ServiceCore>,
     /// The plugins that process the calls.
     chain: PluginChain,
 }
 
 /// The state that is shared by all values of one service, whatever their plugins.
-pub(crate) struct PluginIndependentState {
+pub(crate) struct ServiceCore {
     /// The gate of the methods without one of their own. If the service sets a limit, it applies
     /// to all methods.
     shared: Arc<Gate>,
@@ -70,19 +70,19 @@ impl ServedService {
     /// Like `new`, with the name of this renamed contract.
     pub(crate) fn named(service: Arc<dyn Dispatch>, info: &'static ServiceInfo) -> Arc<Self> {
         let (contract, dispatch) = (service.contract(), service.lent());
-        let gates = Arc::new(PluginIndependentState::new(service));
-        Arc::new(Self { dispatch, contract, info, gates, chain: PluginChain::default() })
+        let core = Arc::new(ServiceCore::new(service));
+        Arc::new(Self { dispatch, contract, info, core, chain: PluginChain::default() })
     }
 
     /// Returns the same service with other plugins.
     pub(crate) fn with(&self, chain: PluginChain) -> Arc<Self> {
-        let (dispatch, gates) = (Arc::clone(&self.dispatch), Arc::clone(&self.gates));
-        Arc::new(Self { dispatch, contract: self.contract, info: self.info, gates, chain })
+        let (dispatch, core) = (Arc::clone(&self.dispatch), Arc::clone(&self.core));
+        Arc::new(Self { dispatch, contract: self.contract, info: self.info, core, chain })
     }
 
     /// Whether both values are the same service, even if their plugins differ.
     pub(crate) fn is_same_service(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.gates, &other.gates)
+        Arc::ptr_eq(&self.core, &other.core)
     }
 
     /// The type-erased implementation.
@@ -107,56 +107,56 @@ impl ServedService {
         self.contract
     }
 
-    /// The gates, which identify the service even if its plugins change.
-    pub(crate) fn gates(&self) -> &Arc<PluginIndependentState> {
-        &self.gates
+    /// The core, which identifies the service even if its plugins change.
+    pub(crate) fn core(&self) -> &Arc<ServiceCore> {
+        &self.core
     }
 
     /// The gate for calls of the method with this index.
     #[inline]
     pub(crate) fn gate(&self, method: u16) -> &Arc<Gate> {
-        let PluginIndependentState { shared, own, .. } = &*self.gates;
+        let ServiceCore { shared, own, .. } = &*self.core;
         own.get(usize::from(method)).and_then(Option::as_ref).unwrap_or(shared)
     }
 
     /// The grace period of its calls when it closes.
     pub(crate) fn grace(&self) -> Duration {
-        self.gates.grace.get().copied().unwrap_or(DEFAULT_GRACE)
+        self.core.grace.get().copied().unwrap_or(DEFAULT_GRACE)
     }
 
     /// Sets the grace period. Only the first call has an effect.
     pub(crate) fn set_grace(&self, grace: Duration) {
-        self.gates.grace.get_or_init(|| grace);
+        self.core.grace.get_or_init(|| grace);
     }
 
     /// Its version; empty if none is set.
     pub(crate) fn version(&self) -> &str {
-        let own = self.gates.version.get().map(|version| &**version);
+        let own = self.core.version.get().map(|version| &**version);
         own.or(self.info().version_text()).unwrap_or_default()
     }
 
     /// Sets its version. Only the first call has an effect.
     pub(crate) fn set_version(&self, version: &str) {
-        self.gates.version.get_or_init(|| version.into());
+        self.core.version.get_or_init(|| version.into());
     }
 
     /// Whether it refuses new calls at present.
     #[inline]
     pub(crate) fn is_closed(&self) -> bool {
-        self.gates.closed.load(SeqCst) != 0
+        self.core.closed.load(SeqCst) != 0
     }
 
     /// Refuses new calls from now on.
     pub(crate) fn close(&self) {
-        self.gates.closed.fetch_or(CLOSED, SeqCst);
-        self.gates.closing.notify_waiters();
+        self.core.closed.fetch_or(CLOSED, SeqCst);
+        self.core.closing.notify_waiters();
     }
 
     /// Waits until the service is closed.
     pub(crate) async fn closed(&self) {
         loop {
-            let closing = self.gates.closing.notified();
-            if self.gates.closed.load(SeqCst) & CLOSED != 0 {
+            let closing = self.core.closing.notified();
+            if self.core.closed.load(SeqCst) & CLOSED != 0 {
                 return;
             }
             closing.await;
@@ -165,37 +165,37 @@ impl ServedService {
 
     /// Accepts calls again.
     pub(crate) fn open(&self) {
-        self.gates.closed.fetch_and(!CLOSED, SeqCst);
+        self.core.closed.fetch_and(!CLOSED, SeqCst);
     }
 
     /// Refuses new calls until [`resume`](Self::resume) is called, whether the service is open or
     /// not. Calls that were admitted before may still start.
     pub(crate) fn hold(&self) {
-        self.gates.closed.fetch_or(HELD, SeqCst);
+        self.core.closed.fetch_or(HELD, SeqCst);
     }
 
     /// Accepts calls again, if the service is open.
     pub(crate) fn resume(&self) {
-        self.gates.closed.fetch_and(!HELD, SeqCst);
+        self.core.closed.fetch_and(!HELD, SeqCst);
     }
 
     /// Drops the strong reference to the implementation. Running calls keep theirs until they end.
     pub(crate) fn release_owner(&self) {
-        let owner = self.gates.owner.lock().take();
+        let owner = self.core.owner.lock().take();
         // The destructor belongs to the application, and may panic. No lock is held while it runs.
         log_panic("drop a service", || drop(owner));
     }
 
     /// The number of queued calls.
     pub(crate) fn queued(&self) -> usize {
-        let others = self.gates.others.iter().map(|gate| gate.queued());
-        others.fold(self.gates.shared.queued(), usize::saturating_add)
+        let others = self.core.others.iter().map(|gate| gate.queued());
+        others.fold(self.core.shared.queued(), usize::saturating_add)
     }
 
     /// The number of running and queued calls. Each is counted once, although a call behind a
     /// nested gate also occupies the shared one.
     pub(crate) fn load(&self) -> usize {
-        let PluginIndependentState { shared, others, .. } = &*self.gates;
+        let ServiceCore { shared, others, .. } = &*self.core;
         let nested = self.info().concurrency().is_some();
         let load = |gate: &Gate, running: usize| running.saturating_add(gate.queued());
         let others = others.iter().map(|gate| load(gate, if nested { 0 } else { gate.running() }));
@@ -210,14 +210,14 @@ impl ServedService {
 
     /// Waits until no call is running or queued.
     pub(crate) async fn idle(&self) {
-        self.gates.shared.idle().await;
-        for gate in &self.gates.others {
+        self.core.shared.idle().await;
+        for gate in &self.core.others {
             gate.idle().await;
         }
     }
 }
 
-impl PluginIndependentState {
+impl ServiceCore {
     fn new(service: Arc<dyn Dispatch>) -> Self {
         let info = service.info();
         let bounds = |running: Option<u32>, queue: Option<u32>| {

@@ -81,7 +81,7 @@ impl fmt::Debug for ServiceSlot {
 
 impl ServedServiceRef<'_> {
     /// Converts the reference to an owned one.
-    pub(crate) fn keep(self) -> Arc<ServedService> {
+    pub(crate) fn into_arc(self) -> Arc<ServedService> {
         match self {
             Self::First(served) => Arc::clone(served),
             Self::Later(served) => served,
@@ -123,11 +123,16 @@ impl ServiceSlotMap {
 
     /// Returns the current service of this name.
     pub(crate) fn served(&self, service: &str) -> Option<Arc<ServedService>> {
-        self.known(service)?.get().map(ServedServiceRef::keep)
+        self.known(service)?.get().map(ServedServiceRef::into_arc)
     }
 
     /// Returns all current services, sorted by name.
     pub(crate) fn all(&self) -> Vec<Arc<ServedService>> {
-        self.0.lock().values().filter_map(|slot| slot.get()).map(ServedServiceRef::keep).collect()
+        self.0
+            .lock()
+            .values()
+            .filter_map(|slot| slot.get())
+            .map(ServedServiceRef::into_arc)
+            .collect()
     }
 }

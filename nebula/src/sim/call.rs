@@ -2,8 +2,8 @@
 
 use macula::rpc::DeadlineBudget;
 
-use super::fanout::Machine;
-use super::leases::Leased;
+use super::fanout::FanoutStrategy;
+use super::leases::ServerLease;
 use super::world::{MS, SECOND, Time};
 use crate::client::error::attempt::Executed;
 use crate::client::strategy::retry::FailoverMachine;
@@ -120,7 +120,7 @@ pub(super) struct CallState {
 /// The progress of a call.
 pub(super) enum Progress {
     Unicast(Box<Unicast>),
-    Fanout(Option<Machine>),
+    Fanout(Option<FanoutStrategy>),
 }
 
 /// A call to one node.
@@ -164,7 +164,7 @@ pub(super) struct Attempt {
     /// The deadline in the request.
     pub(super) term: DeadlineBudget,
     /// The lease at the server after the request has arrived, if the deadline can be extended.
-    pub(super) lease: Option<Leased>,
+    pub(super) lease: Option<ServerLease>,
     /// Whether the caller still waits for it.
     pub(super) open: bool,
     /// Whether the caller has sent a cancellation.

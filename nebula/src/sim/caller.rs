@@ -6,7 +6,7 @@ use macula::identity::NodeId;
 use tokio::time::Instant;
 
 use super::world::{SECOND, Time};
-use crate::client::latency::P95LatencyEstimate;
+use crate::client::latency::LatencyEstimate;
 use crate::client::strategy::retry::RetryBudget;
 use crate::cluster::StickyKey;
 use crate::cluster::choices::CallRandomSource;
@@ -18,7 +18,7 @@ const LOAD_HOLDS: Time = 2 * SECOND;
 
 /// The state of a server as a caller knows it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct KnownServer {
     /// Open attempts of this caller on the server.
     pub(super) in_flight: usize,
     /// The last reported load of other callers, and its time.
@@ -36,8 +36,8 @@ pub(super) struct Caller {
     pub(super) choices: &'static CallRandomSource,
     pub(super) trouble: &'static OutlierDetector,
     pub(super) budget: RetryBudget,
-    pub(super) usual: P95LatencyEstimate,
-    pub(super) known: Vec<Known>,
+    pub(super) usual: LatencyEstimate,
+    pub(super) known: Vec<KnownServer>,
     /// Calls started.
     pub(super) calls: u64,
     /// Attempts of calls to one node.
@@ -52,8 +52,8 @@ impl Caller {
             choices: Box::leak(Box::new(CallRandomSource::new(Some(seed)))),
             trouble: Box::leak(Box::default()),
             budget: RetryBudget::new(permille, reserve),
-            usual: P95LatencyEstimate::default(),
-            known: vec![Known::default(); servers],
+            usual: LatencyEstimate::default(),
+            known: vec![KnownServer::default(); servers],
             calls: 0,
             attempts: 0,
         }
@@ -67,7 +67,7 @@ impl Caller {
         now: Time,
         instant: Instant,
     ) -> (Vec<Candidate>, Vec<Candidate>) {
-        let one = |(server, known): (usize, &Known)| {
+        let one = |(server, known): (usize, &KnownServer)| {
             let foreign = known.foreign.filter(|(_, at)| now - at < LOAD_HOLDS);
             let foreign = foreign.map_or(0, |(load, _)| load);
             let here = itself.filter(|(place, _)| *place == server).map(|(_, load)| load);

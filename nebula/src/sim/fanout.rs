@@ -19,7 +19,7 @@ use macula::rpc::Headers;
 use macula::rpc::RpcError;
 
 /// The strategy of a call, and the responses that it received.
-pub(super) struct Machine {
+pub(super) struct FanoutStrategy {
     mode: CallMode,
     rule: FanoutMachine<u64, ()>,
     /// The first response of each server.
@@ -34,7 +34,7 @@ enum FirstResponse {
     Failed(Executed),
 }
 
-impl Machine {
+impl FanoutStrategy {
     /// Creates the strategy for this many servers. Each is a target twice, which must count once.
     pub(super) fn new(mode: CallMode, servers: usize) -> Self {
         let targets = || (0..servers).chain(0..servers).map(node).collect();
@@ -150,7 +150,12 @@ impl Cluster {
         Ok(())
     }
 
-    fn ends(&mut self, call: usize, machine: Machine, elapsed: Duration) -> Result<(), String> {
+    fn ends(
+        &mut self,
+        call: usize,
+        machine: FanoutStrategy,
+        elapsed: Duration,
+    ) -> Result<(), String> {
         let (at, key, servers) = (self.world.now(), self.call_states[call].key, self.plan.servers);
         let (successes, first_responses) = (machine.successes(), machine.first_responses);
         let wrong = |what: &str| format!("call {call}: {what} of {first_responses:?}");

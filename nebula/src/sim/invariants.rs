@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::call::{Outcome, Progress};
 use super::cluster::{Cluster, value};
-use super::leases::Leased;
+use super::leases::ServerLease;
 use super::server::{Health, Server};
 use crate::client::error::attempt::Executed;
 use crate::cluster::policy::Candidate;
@@ -80,7 +80,7 @@ fn leases(all: &Cluster, server: &Server) -> Result<(), String> {
 /// then differ only by the latency of the request.
 pub(super) fn extensions_arrive(all: &Cluster, attempt: usize) -> Result<(), String> {
     let one = &all.attempts[attempt];
-    let sees = |leased: &&Leased| !leased.late && all.stays_awake(attempt);
+    let sees = |leased: &&ServerLease| !leased.late && all.stays_awake(attempt);
     let Some(leased) = one.lease.as_ref().filter(sees) else { return Ok(()) };
     let same = all.world.instant() + Duration::from_micros(all.trip(attempt));
     if leased.lease.deadline() > same {

@@ -12,7 +12,7 @@ use super::server::Health;
 use super::world::{MS, Time};
 
 /// The lease of an attempt at its server.
-pub(super) struct Leased {
+pub(super) struct ServerLease {
     pub(super) lease: CallControl,
     /// When the handler ends, unless it is stopped.
     ends: Time,
@@ -34,7 +34,8 @@ impl Cluster {
         let left = term.deadline().saturating_duration_since(sent);
         let term = DeadlineBudget::new(self.world.instant() + left, term.room(), term.extensions());
         let lease = CallControl::new(term);
-        self.attempts[attempt].lease = Some(Leased { lease, ends: 0, refused: false, late: false });
+        self.attempts[attempt].lease =
+            Some(ServerLease { lease, ends: 0, refused: false, late: false });
         self.world.plan(left.as_micros() as Time, Event::Expires(attempt, life));
     }
 

@@ -6,13 +6,13 @@ use std::time::Duration;
 use super::call::{CallMode, Outcome, Progress, Response, Unicast};
 use super::caller::id;
 use super::cluster::{Cluster, Event};
-use super::fanout::Machine;
+use super::fanout::FanoutStrategy;
 use super::invariants;
 use super::world::Time;
 use crate::client::attempt::failed::tests::failed_on;
 use crate::client::error::attempt::{Attempt, Executed};
 use crate::client::reply::NodeRef;
-use crate::client::strategy::retry::{FailedAttemptRetryInfo, FailoverMachine, RetryDecision};
+use crate::client::strategy::retry::{FailoverMachine, RetryDecision, RetryFacts};
 use crate::cluster::Policy;
 use crate::cluster::choices::RoundRobinKey;
 
@@ -33,7 +33,7 @@ impl Cluster {
                     first: None,
                 }))
             }
-            mode => Progress::Fanout(Some(Machine::new(mode, self.plan.servers))),
+            mode => Progress::Fanout(Some(FanoutStrategy::new(mode, self.plan.servers))),
         }
     }
 
@@ -194,11 +194,11 @@ pub(super) fn classify(
     failure: macula::rpc::RpcError,
     here: bool,
     server: usize,
-) -> (FailedAttemptRetryInfo, Executed) {
+) -> (RetryFacts, Executed) {
     if let (true, macula::rpc::RpcError::Overloaded { retry_after }) = (here, &failure) {
         let busy = Some(*retry_after);
         return (
-            FailedAttemptRetryInfo {
+            RetryFacts {
                 executed: Executed::No,
                 again: false,
                 busy,

@@ -6,7 +6,7 @@ use crate::service::codec::CallCodec;
 use crate::service::payload::ArgsAndReply;
 
 #[derive(Clone, Default)]
-pub(crate) struct EncodedArgsCache {
+pub(crate) struct EncodedArgs {
     /// A copy for later attempts, also for one in this process if an earlier handler has taken the
     /// arguments of the payload.
     pub(crate) kept: Option<(CallCodec, Bytes)>,
@@ -14,7 +14,7 @@ pub(crate) struct EncodedArgsCache {
     fault: Option<String>,
 }
 
-impl EncodedArgsCache {
+impl EncodedArgs {
     /// Encodes the arguments with this codec, or in CBOR if this codec cannot carry them. Keeps
     /// them if they are needed again, since a handler in this process may take those of the
     /// payload.
@@ -80,8 +80,7 @@ mod tests {
 
     #[test]
     fn arguments_are_encoded_again_when_another_codec_is_requested() {
-        let (mut args, mut payload) =
-            (EncodedArgsCache::default(), CallValues::<Next>::new((), ()));
+        let (mut args, mut payload) = (EncodedArgs::default(), CallValues::<Next>::new((), ()));
         for codec in [CallCodec::Cbor, CallCodec::Postcard, CallCodec::Cbor] {
             let (written, _) = args.encode(&mut payload, codec, true).unwrap();
             assert_eq!(written, codec);

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use macula::rpc::{Headers, RpcError};
 
-use super::arguments::EncodedArgsCache;
+use super::arguments::EncodedArgs;
 use crate::service::codec::{CBOR, CallCodec, HEADER};
 use crate::service::payload::ArgsAndReply;
 use crate::service::reply_samples::SAMPLES;
@@ -59,7 +59,7 @@ impl NegotiatedEncoding {
     #[inline]
     pub(super) fn encode(
         self,
-        (args, payload): (&mut EncodedArgsCache, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
         missing: usize,
         keep: bool,
     ) -> Result<(Self, Bytes), String> {
@@ -80,7 +80,7 @@ impl NegotiatedEncoding {
     #[cold]
     fn encode_without(
         self,
-        (args, payload): (&mut EncodedArgsCache, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
         missing: usize,
         keep: bool,
     ) -> Result<(Self, Bytes), String> {

@@ -12,7 +12,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
-use crate::client::strategy::retry::FailedAttemptRetryInfo;
+use crate::client::strategy::retry::RetryFacts;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 use crate::service::signature_key::SignatureKey;
@@ -24,15 +24,15 @@ pub(crate) struct FailedAttempt {
     /// The time that is left to the call for another attempt.
     pub(crate) term: DeadlineBudget,
     /// What the retry rule needs to know. `None` if the call ends even if other nodes are left.
-    pub(crate) retry: Option<FailedAttemptRetryInfo>,
-    error: MakeError,
+    pub(crate) retry: Option<RetryFacts>,
+    error: MakeCallError,
 }
 
 /// Creates the error of a call from the log of all its attempts.
-type MakeError = Box<dyn FnOnce(AttemptLog, &CalledMethod) -> CallError + Send>;
+type MakeCallError = Box<dyn FnOnce(AttemptLog, &CalledMethod) -> CallError + Send>;
 
 /// The circumstances of an attempt that has failed.
-pub(crate) struct AttemptDetails {
+pub(crate) struct FailureContext {
     pub(crate) node: NodeRef,
     pub(crate) path: Path,
     pub(crate) elapsed: Duration,
@@ -47,7 +47,7 @@ pub(crate) struct AttemptDetails {
 
 impl FailedAttempt {
     #[cold]
-    pub(crate) fn new(failure: Failure, asked: &AttemptDetails) -> Box<Self> {
+    pub(crate) fn new(failure: Failure, asked: &FailureContext) -> Box<Self> {
         let (phase, executed) = failure.progress();
         let executed = asked.executed.unwrap_or(executed_of(executed));
         let phase = match failure {
@@ -70,29 +70,21 @@ impl FailedAttempt {
 fn consequences(
     failure: Failure,
     executed: Executed,
-    asked: &AttemptDetails,
-) -> (Outcome, Option<FailedAttemptRetryInfo>, MakeError) {
+    asked: &FailureContext,
+) -> (Outcome, Option<RetryFacts>, MakeCallError) {
     use CallError::{Cancelled, Deadline, Denied, Disconnected, Protocol};
     use Failure::Rpc;
 
     let waits = asked.waits;
     // If the method may run again, the call goes on: with another node, or also with this one.
-    let other_node = FailedAttemptRetryInfo {
-        executed,
-        again: false,
-        busy: None,
-        refused: false,
-        waits,
-        lost: false,
-    };
-    let any_node = FailedAttemptRetryInfo { again: true, ..other_node };
+    let other_node =
+        RetryFacts { executed, again: false, busy: None, refused: false, waits, lost: false };
+    let any_node = RetryFacts { again: true, ..other_node };
     // What the service of this process has decided holds for the call.
     let unless_here = |retry| (asked.path != Path::Local).then_some(retry);
-    let (if_remote, refused) = (
-        unless_here(other_node),
-        unless_here(FailedAttemptRetryInfo { refused: true, ..other_node }),
-    );
-    let busy = |after| Some(FailedAttemptRetryInfo { busy: Some(after), ..other_node });
+    let (if_remote, refused) =
+        (unless_here(other_node), unless_here(RetryFacts { refused: true, ..other_node }));
+    let busy = |after| Some(RetryFacts { busy: Some(after), ..other_node });
     let incompatible = |theirs| {
         let (ours, theirs) =
             (SignatureKey::from_bytes(asked.key), SignatureKey::from_bytes(theirs));
@@ -109,27 +101,26 @@ fn consequences(
             (Outcome::Unreachable(parted.to_string().into()), Some(any_node), with(Disconnected))
         }
         Rpc(lost @ (RpcError::Disconnected | RpcError::Silent)) => {
-            let retry = FailedAttemptRetryInfo { lost: executed != Executed::No, ..any_node };
+            let retry = RetryFacts { lost: executed != Executed::No, ..any_node };
             (Outcome::Reset(lost.to_string().into()), Some(retry), with(Disconnected))
         }
         // Like a call whose node died. The node does nothing for it any more, so a call that waits
         // for a provider goes on waiting.
         Rpc(RpcError::Aborted) => {
-            let retry =
-                FailedAttemptRetryInfo { executed: Executed::Unknown, refused: waits, ..any_node };
+            let retry = RetryFacts { executed: Executed::Unknown, refused: waits, ..any_node };
             (Outcome::Stopped, Some(retry), with(Disconnected))
         }
 
         Rpc(RpcError::UnknownMethod) => {
-            let retry = FailedAttemptRetryInfo { refused: true, ..any_node };
+            let retry = RetryFacts { refused: true, ..any_node };
             (Outcome::NotServed, Some(retry), no_provider("no longer serves it"))
         }
         Rpc(RpcError::Draining) => {
-            let retry = FailedAttemptRetryInfo { refused: true, ..any_node };
+            let retry = RetryFacts { refused: true, ..any_node };
             (Outcome::Draining, Some(retry), no_provider("takes no calls now"))
         }
         Failure::Refused { refusal: Refusal::Unavailable(reason), executed: false } => {
-            let retry = FailedAttemptRetryInfo { again: waits, refused: true, ..other_node };
+            let retry = RetryFacts { again: waits, refused: true, ..other_node };
             (Outcome::Draining, Some(retry), no_provider(&reason))
         }
         Failure::Refused { refusal: Refusal::Denied(status), executed: false } => {
@@ -152,7 +143,7 @@ fn consequences(
         // As after a run, no attempt follows, and a hedged one may still reply.
         Failure::Late(..) => (
             Outcome::TimedOut,
-            Some(FailedAttemptRetryInfo { executed: Executed::Yes, ..other_node }),
+            Some(RetryFacts { executed: Executed::Yes, ..other_node }),
             with(Deadline),
         ),
         Rpc(RpcError::Overran) => (Outcome::Overran, if_remote, with(Deadline)),
@@ -189,19 +180,19 @@ fn consequences(
         }
         // The method finished, and its reply is lost like that of a node which died.
         Failure::Undecodable(why) => {
-            let retry = FailedAttemptRetryInfo { executed: Executed::Unknown, ..other_node };
+            let retry = RetryFacts { executed: Executed::Unknown, ..other_node };
             (Outcome::Malformed(why.into()), unless_here(retry), with(Protocol))
         }
         Rpc(other) => (Outcome::Reset(other.to_string().into()), if_remote, with(Disconnected)),
     }
 }
 
-fn with(error: impl FnOnce(AttemptLog) -> CallError + Send + 'static) -> MakeError {
+fn with(error: impl FnOnce(AttemptLog) -> CallError + Send + 'static) -> MakeCallError {
     Box::new(|log, _| error(log))
 }
 
 /// The error for a node that does not take the call. It hides no earlier attempt that may have run.
-fn no_provider(node: Arc<str>, reason: String) -> MakeError {
+fn no_provider(node: Arc<str>, reason: String) -> MakeCallError {
     Box::new(move |log, method| match log.executed() {
         Executed::No => {
             let (service, method) = method.names();
@@ -237,13 +228,13 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::client::error::attempt_log::tests::attempt as made;
-    use crate::client::method::ClientTypeDescriptor;
+    use crate::client::method::ClientType;
     use crate::client::reply::tests::node;
     use crate::service::info::{MethodInfo, ServiceInfo};
 
     /// An attempt on this node that has failed so.
     pub(crate) fn failed_on(node: NodeRef, failure: RpcError) -> Box<FailedAttempt> {
-        let asked = AttemptDetails {
+        let asked = FailureContext {
             node,
             path: Path::Direct,
             elapsed: Duration::ZERO,
@@ -262,8 +253,7 @@ pub(crate) mod tests {
     fn error(failure: RpcError, before: AttemptLog) -> CallError {
         const INFO: &MethodInfo = &MethodInfo::new("Users", "find", "()->u8");
         const SERVICE: &ServiceInfo = &ServiceInfo::new("Users", &[INFO]);
-        const USERS: &ClientTypeDescriptor =
-            &ClientTypeDescriptor { service: SERVICE, client: TypeId::of::<()>() };
+        const USERS: &ClientType = &ClientType { service: SERVICE, client: TypeId::of::<()>() };
         let method = CalledMethod::Typed(USERS, INFO);
         attempt_error(failure).into_call_error(&method, before)
     }

@@ -9,11 +9,11 @@ use macula::rpc::Headers;
 use super::local::LocalStart;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::outside::is_in_runtime;
-use crate::client::plan::CallTimingAndHeaders;
+use crate::client::plan::CallStart;
 use crate::client::runtime::CallingNodeState;
 use crate::context::{Context, HandlerScope};
 use crate::service::payload::ArgsAndReply;
-use crate::service::running::{FirstPollWithoutReply, poll_in_place};
+use crate::service::running::{Unfinished, poll_in_place};
 use crate::service::served::ServedService;
 use crate::trace::wanted;
 
@@ -26,8 +26,8 @@ use crate::trace::wanted;
 #[inline(always)]
 pub(crate) fn run_in_place(
     (served, position): (&Arc<ServedService>, u16),
-    runtime: Option<&Arc<CallingNodeState>>,
-    start: &CallTimingAndHeaders,
+    own_node: Option<&Arc<CallingNodeState>>,
+    start: &CallStart,
     payload: &mut dyn ArgsAndReply,
     task: &mut Task<'_>,
 ) -> Result<Headers, LocalStart> {
@@ -46,20 +46,20 @@ pub(crate) fn run_in_place(
         // The service may have been closed as idle after the lookup, before this permit was taken.
         return Err(LocalStart::New(None));
     }
-    let is_encoded = is_encoded(runtime.map(|own| &**own), served);
+    let is_encoded = is_encoded(own_node.map(|own| &**own), served);
     if is_encoded {
         round_trip_args(values).map_err(LocalStart::Failed)?;
     }
-    let CallTimingAndHeaders { term, headers, .. } = start;
+    let CallStart { term, headers, .. } = start;
     let scope = HandlerScope::new(*term, None, headers.clone());
-    let caller = || runtime.map(|own| Arc::clone(&own.caller));
+    let caller = || own_node.map(|own| Arc::clone(&own.caller));
     let cx = || Context::new(caller(), *term, None, headers.clone());
     let polled = poll_in_place((served, position, true), cx, scope, values, task);
     if is_encoded && polled.is_ok() {
         round_trip_reply(values).map_err(LocalStart::Failed)?;
     }
     polled.map_err(|why| match why {
-        FirstPollWithoutReply::Pending(call) => LocalStart::Running(call, place.keep()),
-        FirstPollWithoutReply::Failed(error) => LocalStart::Failed(error),
+        Unfinished::Pending(call) => LocalStart::Running(call, place.keep()),
+        Unfinished::Failed(error) => LocalStart::Failed(error),
     })
 }

@@ -18,14 +18,14 @@ use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcErro
 use tokio::time::Instant;
 
 use super::AttemptResult;
-use super::failed::{AttemptDetails, FailedAttempt};
-use super::local_handler::{DeadlineWatch, Handler, LocalEnd};
+use super::failed::{FailedAttempt, FailureContext};
+use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalEnd};
 use super::local_streams::LocalStreams;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::error::attempt::Path;
 use crate::client::method::CalledMethod;
 use crate::client::outside::enter;
-use crate::client::plan::{ResolvedOptions, StreamOptions};
+use crate::client::plan::{CallPlan, StreamOptions};
 use crate::client::reply::{IN_PROCESS, NodeRef};
 use crate::client::runtime::CallingNodeState;
 use crate::client::span::record_attempt;
@@ -49,7 +49,7 @@ pub(crate) enum LocalStart {
 
 pub(crate) struct LocalAttempt {
     /// None for a client without a node.
-    runtime: Option<Arc<CallingNodeState>>,
+    own_node: Option<Arc<CallingNodeState>>,
     served: Arc<ServedService>,
     pub(super) began: Instant,
     /// The deadline and the cancellation of the call.
@@ -61,9 +61,9 @@ impl LocalAttempt {
     /// Creates an attempt on this service, which takes the values of the payload. Nothing runs
     /// before the first poll.
     pub(crate) fn new(
-        runtime: Option<Arc<CallingNodeState>>,
+        own_node: Option<Arc<CallingNodeState>>,
         served: Arc<ServedService>,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
         began: Instant,
         mut start: LocalStart,
         payload: &mut dyn ArgsAndReply,
@@ -76,46 +76,46 @@ impl LocalAttempt {
         let deadline = DeadlineWatch {
             control: control.clone(),
             caller: plan.cancellation.clone(),
-            runtime: runtime.clone(),
+            own_node: own_node.clone(),
             began,
         };
         let run = match (start, payload.values()) {
             (LocalStart::Running(call, _permit), Some(values)) => {
-                let handler = Handler { call, values: values.take(), _permit };
+                let handler = AdmittedHandler { call, values: values.take(), _permit };
                 let executed = executed_while_pending(&served);
                 Ok(deadline.watch(handler.run(), move || executed).boxed())
             }
             (LocalStart::Running(..), None) => Err(RpcError::UnknownMethod.into()),
             (LocalStart::Failed(failure), _) => Err(failure),
             (LocalStart::New(args), _) => {
-                let call = NewCall::new(runtime.clone(), Arc::clone(&served), plan);
+                let call = UnadmittedCall::new(own_node.clone(), Arc::clone(&served), plan);
                 call.take_values(args, payload).map(|values| call.run(values, deadline).boxed())
             }
         };
         let run = run.unwrap_or_else(|failure| ready(LocalEnd::Failed(None, failure)).boxed());
-        Self { runtime, served, began, control, run }
+        Self { own_node, served, began, control, run }
     }
 
     /// The node that runs it.
     pub(super) fn node(&self) -> NodeRef {
-        NodeRef::own(self.runtime.as_deref())
+        NodeRef::own(self.own_node.as_deref())
     }
 
     pub(super) fn poll(
         &mut self,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
         payload: &mut dyn ArgsAndReply,
         task: &mut Task<'_>,
     ) -> Poll<AttemptResult> {
-        let _entered = enter(self.runtime.as_deref());
+        let _entered = enter(self.own_node.as_deref());
         let ended = match ready!(self.run.poll_unpin(task)) {
             LocalEnd::Replied(values, headers) => {
                 self.store_reply(values, plan, payload).map(|()| headers)
             }
             LocalEnd::Opened(items, headers) => {
-                let (runtime, method) = (self.runtime.clone(), plan.method.clone());
+                let (own_node, method) = (self.own_node.clone(), plan.method.clone());
                 let (node, path, began) = (self.node(), Path::Local, self.began);
-                let origin = StreamOrigin { runtime, method, node, path, began };
+                let origin = StreamOrigin { own_node, method, node, path, began };
                 let idle = plan.streams.and_then(|streams| streams.idle);
                 payload.open(&mut Some(OpenedStream { items: *items, origin, idle }));
                 Ok(headers)
@@ -134,7 +134,7 @@ impl LocalAttempt {
     fn store_reply(
         &self,
         mut values: Box<dyn TypedArgsAndReply>,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
         payload: &mut dyn ArgsAndReply,
     ) -> Result<(), Box<Failure>> {
         let Some(lent) = payload.values() else {
@@ -143,7 +143,7 @@ impl LocalAttempt {
             return Ok(codec.read_reply(&reply, payload).map_err(RpcError::ReplyUnwritable)?);
         };
         lent.swap(&mut *values);
-        if is_encoded(self.runtime.as_deref(), &self.served) {
+        if is_encoded(self.own_node.as_deref(), &self.served) {
             round_trip_reply(lent)
         } else {
             Ok(())
@@ -151,9 +151,9 @@ impl LocalAttempt {
     }
 
     #[cold]
-    fn failed(&self, failure: Failure, plan: &ResolvedOptions) -> Box<FailedAttempt> {
+    fn failed(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
         let unavailable = || {
-            let stops = self.runtime.as_ref().is_some_and(|runtime| runtime.mesh.is_draining());
+            let stops = self.own_node.as_ref().is_some_and(|own_node| own_node.mesh.is_draining());
             let reason = if stops { "is shutting down" } else { "takes no calls now" };
             Failure::Refused { refusal: Refusal::Unavailable(reason.to_owned()), executed: false }
         };
@@ -169,7 +169,7 @@ impl LocalAttempt {
             }
             failure => failure,
         };
-        let asked = AttemptDetails {
+        let asked = FailureContext {
             node: self.node(),
             path: Path::Local,
             elapsed: self.began.elapsed(),
@@ -188,8 +188,8 @@ fn executed_while_pending(served: &ServedService) -> Executed {
 }
 
 /// A call that has not passed the gate of its method.
-struct NewCall {
-    runtime: Option<Arc<CallingNodeState>>,
+struct UnadmittedCall {
+    own_node: Option<Arc<CallingNodeState>>,
     served: Arc<ServedService>,
     method: CalledMethod,
     /// The index of the method in the service.
@@ -199,11 +199,11 @@ struct NewCall {
     streams: Option<StreamOptions>,
 }
 
-impl NewCall {
+impl UnadmittedCall {
     fn new(
-        runtime: Option<Arc<CallingNodeState>>,
+        own_node: Option<Arc<CallingNodeState>>,
         served: Arc<ServedService>,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
     ) -> Self {
         let mut headers = plan.headers.clone();
         if CallCodec::take_from(&mut headers).unwrap_or_default().is_json() {
@@ -211,7 +211,7 @@ impl NewCall {
         }
         let position = plan.method.position_in(&served).unwrap_or(u16::MAX);
         let (method, term, streams) = (plan.method.clone(), plan.term, plan.streams);
-        Self { runtime, served, method, position, term, headers, streams }
+        Self { own_node, served, method, position, term, headers, streams }
     }
 
     /// Returns the arguments in the types of the method: those of the payload, or else decoded ones.
@@ -227,7 +227,7 @@ impl NewCall {
             Some(values) => match encoded.filter(|_| values.args().is_none()) {
                 Some(encoded) => encoded,
                 None => {
-                    if is_encoded(self.runtime.as_deref(), &self.served) {
+                    if is_encoded(self.own_node.as_deref(), &self.served) {
                         round_trip_args(values)?;
                     }
                     return Ok(values.take());
@@ -250,10 +250,10 @@ impl NewCall {
             Ok(permit) => permit,
             Err(failure) => return LocalEnd::Failed(Some(values), failure),
         };
-        let Self { runtime, served, position, term, headers, streams, .. } = self;
-        record_attempt(runtime.as_ref().map_or(IN_PROCESS, |own| &own.name));
+        let Self { own_node, served, position, term, headers, streams, .. } = self;
+        record_attempt(own_node.as_ref().map_or(IN_PROCESS, |own| &own.name));
         let (caller, control) =
-            (runtime.map(|own| Arc::clone(&own.caller)), deadline.control.clone());
+            (own_node.map(|own| Arc::clone(&own.caller)), deadline.control.clone());
         let mut cx = Context::new(caller, term, Some(control.clone()), headers);
         let streams = streams.map(|options| {
             LocalStreams::new(options, (&served, position), &mut cx, values.input())
@@ -263,7 +263,7 @@ impl NewCall {
         let (is_waiting, executed) =
             (Arc::new(AtomicBool::new(is_spawned)), executed_while_pending(&served));
         let call = Box::new(RunningCall::new(served, position, cx, true));
-        let handler = Handler { call, values, _permit };
+        let handler = AdmittedHandler { call, values, _permit };
         let mut handler = match is_spawned {
             true => handler.spawn(control.clone(), Arc::clone(&is_waiting)).boxed(),
             false => handler.run().boxed(),
@@ -278,7 +278,7 @@ impl NewCall {
     /// Resolves when the node shuts down, so that the call would be refused at its turn.
     async fn until_shutdown(&self) {
         self.served.closed().await;
-        if !self.runtime.as_ref().is_some_and(|runtime| runtime.mesh.is_draining()) {
+        if !self.own_node.as_ref().is_some_and(|own_node| own_node.mesh.is_draining()) {
             pending().await
         }
     }
@@ -296,17 +296,17 @@ impl NewCall {
                 permit = turn => permit,
             },
             Entry::Refused { retry_after } => {
-                if let Some(runtime) = &self.runtime {
-                    runtime.mesh.note_overloaded();
+                if let Some(own_node) = &self.own_node {
+                    own_node.mesh.note_overloaded();
                     let (service, method) = self.method.names();
                     let name = format!("{service}.{method}");
-                    runtime.mesh.note_incident(macula::IncidentKind::Overloaded, &name, "");
+                    own_node.mesh.note_incident(macula::IncidentKind::Overloaded, &name, "");
                 }
                 return Err(RpcError::Overloaded { retry_after }.into());
             }
         };
         // The plugins of the service may have changed during the wait.
-        let now = self.runtime.as_ref().and_then(|runtime| runtime.serving(&self.method));
+        let now = self.own_node.as_ref().and_then(|own_node| own_node.serving(&self.method));
         if let Some(now) = now.filter(|now| now.is_same_service(&self.served)) {
             self.served = now;
         }

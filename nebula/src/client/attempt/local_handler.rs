@@ -39,7 +39,7 @@ pub(super) struct DeadlineWatch {
     pub(super) control: CallControl,
     /// Cancelled when the caller of the handler that makes this call is gone.
     pub(super) caller: Option<CancellationToken>,
-    pub(super) runtime: Option<Arc<CallingNodeState>>,
+    pub(super) own_node: Option<Arc<CallingNodeState>>,
     pub(super) began: Instant,
 }
 
@@ -56,7 +56,7 @@ impl DeadlineWatch {
             tokio::select! {
                 biased;
                 () = self.control.expired() => Failure::Late,
-                () = cancelled(self.runtime.as_ref().map(|own| own.background.stopped())) => stopped,
+                () = cancelled(self.own_node.as_ref().map(|own| own.background.stopped())) => stopped,
             }
         };
         tokio::select! {
@@ -88,13 +88,13 @@ impl DeadlineWatch {
 }
 
 /// A handler with its values. It is dropped before its permit.
-pub(super) struct Handler {
+pub(super) struct AdmittedHandler {
     pub(super) call: Box<RunningCall>,
     pub(super) values: Box<dyn TypedArgsAndReply>,
     pub(super) _permit: Permit,
 }
 
-impl Handler {
+impl AdmittedHandler {
     pub(super) async fn run(mut self) -> LocalEnd {
         match poll_fn(|task| self.call.poll(&mut *self.values, task)).await {
             Ok(headers) => LocalEnd::Replied(self.values, headers),

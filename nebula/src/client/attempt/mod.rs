@@ -20,13 +20,13 @@ use std::task::{Context, Poll};
 
 use macula::rpc::Headers;
 
-use crate::client::attempt::arguments::EncodedArgsCache;
+use crate::client::attempt::arguments::EncodedArgs;
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::attempt::failed::FailedAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::{AttemptOptions, RemoteAttempt};
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
-use crate::client::plan::ResolvedOptions;
+use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
 use crate::service::payload::ArgsAndReply;
@@ -52,25 +52,27 @@ impl RunningAttempt {
     ///
     /// Returns the reason as text if the arguments cannot be sent.
     pub(crate) fn start(
-        runtime: Option<&Arc<CallingNodeState>>,
-        plan: &ResolvedOptions,
+        own_node: Option<&Arc<CallingNodeState>>,
+        plan: &CallPlan,
         node: &NodeRef,
-        (args, payload): (&mut EncodedArgsCache, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
         let local = plan.local.as_ref();
-        if let Some(served) = local.filter(|_| runtime.is_none_or(|own| node.id == own.id())) {
+        if let Some(served) = local.filter(|_| own_node.is_none_or(|own| node.id == own.id())) {
             if options.keeps_args {
                 // Arguments that cannot be encoded fail only an attempt on another node.
                 let _ = args.encode(payload, NegotiatedEncoding::first(plan.types).codec(), true);
             }
             let (served, start) = (Arc::clone(served), LocalStart::New(args.kept.clone()));
             let attempt =
-                LocalAttempt::new(runtime.cloned(), served, plan, options.began, start, payload);
+                LocalAttempt::new(own_node.cloned(), served, plan, options.began, start, payload);
             return Ok(Self::Local(attempt));
         }
-        let Some(runtime) = runtime else { return Err("there is no node to send them".to_owned()) };
-        let attempt = RemoteAttempt::new(runtime, plan, node, (args, payload), options)?;
+        let Some(own_node) = own_node else {
+            return Err("there is no node to send them".to_owned());
+        };
+        let attempt = RemoteAttempt::new(own_node, plan, node, (args, payload), options)?;
         Ok(Self::Remote(attempt))
     }
 
@@ -94,7 +96,7 @@ impl RunningAttempt {
 
     pub(crate) fn poll(
         &mut self,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
         payload: &mut dyn ArgsAndReply,
         task: &mut Context<'_>,
     ) -> Poll<AttemptResult> {

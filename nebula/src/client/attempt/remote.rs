@@ -13,17 +13,17 @@ use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::AttemptResult;
-use super::arguments::EncodedArgsCache;
+use super::arguments::EncodedArgs;
 use super::encoding::NegotiatedEncoding;
-use super::failed::{AttemptDetails, FailedAttempt};
+use super::failed::{FailedAttempt, FailureContext};
 use super::reply_check::check_replies;
 use super::request::RemoteRequest;
 use super::verdict::verdict;
 use crate::client::error::attempt::{Executed, Path, path_to};
-use crate::client::history::LearnedMethodData;
+use crate::client::history::MethodHistory;
 use crate::client::measures;
 use crate::client::outside::enter;
-use crate::client::plan::ResolvedOptions;
+use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
 use crate::client::span::record_attempt;
@@ -40,9 +40,9 @@ pub(crate) struct RemoteAttempt {
     /// The number of times that the request was sent again in another encoding.
     repeats: u8,
     /// The arguments, if those of the payload may be gone.
-    args: Option<Box<EncodedArgsCache>>,
+    args: Option<Box<EncodedArgs>>,
     /// The history of the method, if one is kept.
-    history: Option<Arc<LearnedMethodData>>,
+    history: Option<Arc<MethodHistory>>,
     /// The attempt probes whether an ejected node has recovered.
     is_probe: bool,
     calling: ResponseFuture,
@@ -78,21 +78,22 @@ impl RemoteAttempt {
     /// Returns the reason as text if the arguments cannot be sent.
     #[inline]
     pub(crate) fn new(
-        runtime: &Arc<CallingNodeState>,
-        plan: &ResolvedOptions,
+        own_node: &Arc<CallingNodeState>,
+        plan: &CallPlan,
         target: &NodeRef,
-        (args, payload): (&mut EncodedArgsCache, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
         record_attempt(&target.name);
         let AttemptOptions { began, keeps_args, can_fail_over, moved, task } = options;
         let history = plan.history.as_ref().filter(|_| plan.types.are_typed());
-        let known = history.and_then(|known| known.encoding(&runtime.mesh, &target.id, plan.types));
+        let known =
+            history.and_then(|known| known.encoding(&own_node.mesh, &target.id, plan.types));
         let mut request = RemoteRequest {
-            runtime: Arc::clone(runtime),
+            own_node: Arc::clone(own_node),
             target: target.clone(),
             term: plan.term,
-            key: plan.key_on(runtime, &target.id),
+            key: plan.key_on(own_node, &target.id),
             encoding: known.unwrap_or(NegotiatedEncoding::first(plan.types)),
             leaves_if_silent: can_fail_over && plan.idempotent,
             asks_for_run_time: can_fail_over
@@ -108,7 +109,7 @@ impl RemoteAttempt {
             repeats: 0,
             args: keeps_args.then(|| Box::new(args.clone())),
             history: plan.history.clone(),
-            is_probe: runtime.live.outliers().begins(&target.id, began),
+            is_probe: own_node.live.outliers().begins(&target.id, began),
             is_registered: calling.is_sent(),
             calling,
             cancellation: plan.cancellation.clone().map(|token| Box::pin(token.cancelled_owned())),
@@ -118,13 +119,13 @@ impl RemoteAttempt {
 
     pub(super) fn poll(
         &mut self,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
         payload: &mut dyn ArgsAndReply,
         task: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         // Opening a stream needs timers.
-        let runtime = plan.streams.map(|_| Arc::clone(&self.request.runtime));
-        let _entered = runtime.as_deref().and_then(|own| enter(Some(own)));
+        let own_node = plan.streams.map(|_| Arc::clone(&self.request.own_node));
+        let _entered = own_node.as_deref().and_then(|own| enter(Some(own)));
         while !std::mem::take(&mut self.is_registered) {
             let Poll::Ready(response) = Pin::new(&mut self.calling).poll(task) else { break };
             let next = match self.next_encoding(&response, plan, payload) {
@@ -149,14 +150,14 @@ impl RemoteAttempt {
     /// Whether the node has stopped answering. Mostly this is one atomic load.
     pub(crate) fn is_node_silent(&self) -> bool {
         !self.calling.is_node_answering() && {
-            let peer = self.request.runtime.mesh.peer(&self.request.target.id);
+            let peer = self.request.own_node.mesh.peer(&self.request.target.id);
             peer.connected && peer.suspect
         }
     }
 
     /// Gives up the attempt on a silent node, unless no time would be left for another one.
     #[cold]
-    pub(crate) fn leave(&mut self, plan: &ResolvedOptions) -> Option<Box<FailedAttempt>> {
+    pub(crate) fn leave(&mut self, plan: &CallPlan) -> Option<Box<FailedAttempt>> {
         let mut term = self.request.term;
         if let Some(deadline) = self.calling.deadline() {
             // This fails if the handler has not extended the call.
@@ -180,7 +181,7 @@ impl RemoteAttempt {
     fn next_encoding(
         &mut self,
         response: &Response,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
         payload: &mut dyn ArgsAndReply,
     ) -> Result<Option<NegotiatedEncoding>, Box<FailedAttempt>> {
         match (&response.result, self.request.encoding) {
@@ -207,7 +208,7 @@ impl RemoteAttempt {
     #[cold]
     fn resend(
         &mut self,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
         payload: &mut dyn ArgsAndReply,
         task: &Context<'_>,
     ) -> Result<(), String> {
@@ -221,17 +222,17 @@ impl RemoteAttempt {
         Ok(())
     }
 
-    fn keep_encoding(&self, plan: &ResolvedOptions) {
-        let RemoteRequest { runtime, target, encoding, .. } = &self.request;
+    fn keep_encoding(&self, plan: &CallPlan) {
+        let RemoteRequest { own_node, target, encoding, .. } = &self.request;
         if let Some(history) = &self.history {
-            history.set_encoding(&runtime.mesh, target.id, plan.types, *encoding);
+            history.set_encoding(&own_node.mesh, target.id, plan.types, *encoding);
         }
     }
 
     fn ended(
         &mut self,
         response: Response,
-        plan: &ResolvedOptions,
+        plan: &CallPlan,
         payload: &mut dyn ArgsAndReply,
     ) -> AttemptResult {
         let Response { result, mut headers, term, load } = response;
@@ -284,14 +285,9 @@ impl RemoteAttempt {
     }
 
     /// Gives the caller the items that the handler sends.
-    fn open_stream(
-        &self,
-        items: Box<ReplyItems>,
-        plan: &ResolvedOptions,
-        payload: &mut dyn ArgsAndReply,
-    ) {
+    fn open_stream(&self, items: Box<ReplyItems>, plan: &CallPlan, payload: &mut dyn ArgsAndReply) {
         let origin = StreamOrigin {
-            runtime: Some(Arc::clone(&self.request.runtime)),
+            own_node: Some(Arc::clone(&self.request.own_node)),
             method: plan.method.clone(),
             node: self.request.target.clone(),
             path: self.path(),
@@ -324,12 +320,12 @@ impl RemoteAttempt {
 
     /// The way of the present connection to the node.
     pub(crate) fn path(&self) -> Path {
-        path_to(&self.request.runtime.mesh, &self.request.target.id)
+        path_to(&self.request.own_node.mesh, &self.request.target.id)
     }
 
     #[cold]
-    fn failed(&self, failure: Failure, plan: &ResolvedOptions) -> Box<FailedAttempt> {
-        let asked = AttemptDetails {
+    fn failed(&self, failure: Failure, plan: &CallPlan) -> Box<FailedAttempt> {
+        let asked = FailureContext {
             node: self.request.target.clone(),
             path: self.path(),
             elapsed: self.began.elapsed(),
@@ -341,16 +337,16 @@ impl RemoteAttempt {
                 .then_some(Executed::No),
         };
         let failed = FailedAttempt::new(failure, &asked);
-        measures::failed(&self.request.runtime.name, &failed.attempt.outcome);
+        measures::failed(&self.request.own_node.name, &failed.attempt.outcome);
         failed
     }
 
     /// Reports the end of the attempt to the outlier detection.
     fn report_verdict(&mut self, verdict: AttemptVerdict) {
         self.is_over = true;
-        let RemoteRequest { runtime, target, .. } = &self.request;
+        let RemoteRequest { own_node, target, .. } = &self.request;
         let attempt = self.ended_attempt(self.request.term.deadline());
-        runtime.live.outliers().ended(&runtime.choices, &target.name, attempt, verdict);
+        own_node.live.outliers().ended(&own_node.choices, &target.name, attempt, verdict);
     }
 
     /// Adds the duration to the latency estimate of the method. An attempt without a reply counts
@@ -378,10 +374,10 @@ impl RemoteAttempt {
 impl Drop for RemoteAttempt {
     fn drop(&mut self) {
         if !self.is_over {
-            let RemoteRequest { runtime, target, term, .. } = &self.request;
+            let RemoteRequest { own_node, target, term, .. } = &self.request;
             // The node may have extended the deadline.
             let attempt = self.ended_attempt(self.calling.deadline().unwrap_or(term.deadline()));
-            runtime.live.outliers().dropped(&runtime.choices, &target.name, attempt);
+            own_node.live.outliers().dropped(&own_node.choices, &target.name, attempt);
             self.measure(false);
         }
     }

@@ -6,9 +6,9 @@ use std::task::Waker;
 use macula::rpc::{DeadlineBudget, DeadlineExtension, Request, ResponseFuture, SentFlag};
 use tokio::time::Instant;
 
-use super::arguments::EncodedArgsCache;
+use super::arguments::EncodedArgs;
 use super::encoding::NegotiatedEncoding;
-use crate::client::plan::ResolvedOptions;
+use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
 use crate::client::streams::upload;
@@ -17,7 +17,7 @@ use crate::service::payload::ArgsAndReply;
 
 /// What a node is asked, besides the arguments and the options of the call.
 pub(super) struct RemoteRequest {
-    pub(super) runtime: Arc<CallingNodeState>,
+    pub(super) own_node: Arc<CallingNodeState>,
     pub(super) target: NodeRef,
     pub(super) term: DeadlineBudget,
     /// The key of the method on that node, as the trait declares it.
@@ -42,8 +42,8 @@ impl RemoteRequest {
     #[inline]
     pub(super) fn send(
         &mut self,
-        plan: &ResolvedOptions,
-        (args, payload): (&mut EncodedArgsCache, &mut dyn ArgsAndReply),
+        plan: &CallPlan,
+        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
         keeps_args: bool,
         now: Option<(Instant, &Waker)>,
     ) -> Result<ResponseFuture, String> {
@@ -63,7 +63,7 @@ impl RemoteRequest {
         // A call whose headers are full does not ask.
         self.asks_for_run_time =
             self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, "");
-        let (mesh, node) = (&self.runtime.mesh, self.target.id);
+        let (mesh, node) = (&self.own_node.mesh, self.target.id);
         Ok(match (plan.streams, now) {
             (None, Some((now, task))) => mesh.call_now(node, request, now, task),
             (None, None) => mesh.call_to(node, request),
@@ -72,7 +72,7 @@ impl RemoteRequest {
                 let input =
                     payload.input().filter(|_| !matches!(encoding, NegotiatedEncoding::Samples(_)));
                 let start =
-                    |input| upload::start(input, encoding.codec(), options, &self.runtime.handle);
+                    |input| upload::start(input, encoding.codec(), options, &self.own_node.handle);
                 mesh.open_to(node, request, input.map(start))
             }
         })

@@ -16,8 +16,8 @@ use crate::service::served::ServedService;
 
 /// Whether local calls to this service are encoded and decoded. Never for a client without a node.
 #[inline]
-pub(super) fn is_encoded(runtime: Option<&CallingNodeState>, served: &ServedService) -> bool {
-    runtime.is_some_and(|runtime| runtime.encodes_local_calls) && served.info().is_global()
+pub(super) fn is_encoded(own_node: Option<&CallingNodeState>, served: &ServedService) -> bool {
+    own_node.is_some_and(|own_node| own_node.encodes_local_calls) && served.info().is_global()
 }
 
 /// Replaces the arguments by the values that another node would read.

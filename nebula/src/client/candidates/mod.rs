@@ -20,15 +20,15 @@ use macula::directory::{NodeView, View};
 use macula::identity::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use crate::client::call_spec::NodePickClosure;
+use crate::client::call_spec::NodePicker;
 use crate::client::candidates::call_batcher::CallBatcher;
-use crate::client::candidates::order::{CandidateOrder, RankingContext};
-use crate::client::candidates::query::{ProviderQuery, ProviderQueryResult};
+use crate::client::candidates::order::{CandidateOrder, CandidateRanking};
+use crate::client::candidates::query::{FoundProviders, ProviderQuery};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::plan::{ResolvedOptions, ResolvedTargetFilter};
+use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
 use crate::cluster::choices::{CallRandom, RoundRobinKey};
@@ -39,7 +39,7 @@ use crate::util::panics::panic_message;
 
 /// The nodes that serve a method and match the targets of the call, sorted by name.
 #[derive(Debug, Default)]
-pub(crate) struct CandidateSet {
+pub(crate) struct Candidates {
     pub(crate) nodes: Arc<[NodeRef]>,
     /// The index of this node among them.
     pub(crate) itself: Option<usize>,
@@ -49,7 +49,7 @@ pub(crate) struct CandidateSet {
 
 /// The condition for which a call waits before it is sent.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum CandidateWaitCondition {
+pub(crate) enum WaitUntil {
     /// At least one candidate is known.
     AnyCandidate,
     /// All nodes that may be candidates are known, for two seconds at most; then at least one.
@@ -58,7 +58,7 @@ pub(crate) enum CandidateWaitCondition {
 
 /// The reason why a call has no candidate.
 #[derive(Debug)]
-pub(crate) enum NoCandidatesReason {
+pub(crate) enum NoCandidates {
     Why(CandidateReport),
     /// Waiting would not help.
     Final(CandidateReport),
@@ -69,9 +69,9 @@ pub(crate) enum NoCandidatesReason {
     Incompatible(NodeRef, SignatureKey),
 }
 
-impl NoCandidatesReason {
+impl NoCandidates {
     /// Returns the explanation. An incompatible node is one reason among others in it.
-    pub(crate) fn into_why(self, plan: &ResolvedOptions) -> CandidateReport {
+    pub(crate) fn into_why(self, plan: &CallPlan) -> CandidateReport {
         match self {
             Self::Why(why) | Self::Final(why) => why,
             Self::Cancelled => plan.why().fault("the call was cancelled before anybody was asked"),
@@ -83,7 +83,7 @@ impl NoCandidatesReason {
     }
 
     /// Returns the error of a call that ends here, after the attempts in `log`.
-    pub(crate) fn into_call_error(self, plan: &ResolvedOptions, mut log: AttemptLog) -> CallError {
+    pub(crate) fn into_call_error(self, plan: &CallPlan, mut log: AttemptLog) -> CallError {
         let gone = |attempt: &Attempt| {
             matches!(attempt.outcome, Outcome::Draining | Outcome::NotServed | Outcome::Overloaded)
         };
@@ -101,93 +101,87 @@ impl NoCandidatesReason {
     }
 }
 
-impl CandidateSet {
+impl Candidates {
     /// Finds the nodes for a call. Waits for changes until the deadline of the call at most, while
     /// this node is joining the cluster, while records of nodes are missing, or while a provider
     /// may appear.
     pub(crate) async fn find(
-        runtime: &CallingNodeState,
-        plan: &mut ResolvedOptions,
-        wait: CandidateWaitCondition,
-    ) -> Result<Self, NoCandidatesReason> {
-        match Self::known(runtime, plan) {
+        own_node: &CallingNodeState,
+        plan: &mut CallPlan,
+        wait: WaitUntil,
+    ) -> Result<Self, NoCandidates> {
+        match Self::known(own_node, plan) {
             Some(found) => found,
             // The future is large, and hardly any call needs it.
-            None => Box::pin(Self::wait_for(runtime, plan, wait)).await,
+            None => Box::pin(Self::wait_for(own_node, plan, wait)).await,
         }
     }
 
     /// Finds the nodes if there is nothing to wait for: all nodes are known, and if none was found,
     /// none is likely to appear.
     pub(crate) fn known(
-        runtime: &CallingNodeState,
-        plan: &ResolvedOptions,
-    ) -> Option<Result<Self, NoCandidatesReason>> {
-        if runtime.has_stopped() {
+        own_node: &CallingNodeState,
+        plan: &CallPlan,
+    ) -> Option<Result<Self, NoCandidates>> {
+        if own_node.has_stopped() {
             let why = "the node that asks has been shut down: ask through one that runs";
-            return Some(Err(NoCandidatesReason::Final(plan.why().fault(why))));
+            return Some(Err(NoCandidates::Final(plan.why().fault(why))));
         }
-        if let (ResolvedTargetFilter::Selector(selector), Some(declared)) =
-            (&plan.targets, &plan.topology)
+        if let (TargetFilter::Selector(selector), Some(declared)) = (&plan.targets, &plan.topology)
             && let Err(unknown) = declared.topology.check(selector)
         {
-            return Some(Err(NoCandidatesReason::Final(plan.why().fault(&unknown.to_string()))));
+            return Some(Err(NoCandidates::Final(plan.why().fault(&unknown.to_string()))));
         }
-        if !runtime.mesh.has_joined() {
+        if !own_node.mesh.has_joined() {
             return None;
         }
-        runtime.mesh.with_view(|view| {
-            match view.is_complete().then(|| Self::search(runtime, plan, view))? {
+        own_node.mesh.with_view(|view| {
+            match view.is_complete().then(|| Self::search(own_node, plan, view))? {
                 Ok(found) => Some(Ok(Self { complete: true, ..found })),
-                Err(none) => (!Self::may_come(runtime, plan, view, &none)).then_some(Err(none)),
+                Err(none) => (!Self::may_come(own_node, plan, view, &none)).then_some(Err(none)),
             }
         })
     }
 
     /// Finds the nodes among those that are known now, even if others may still appear.
-    pub(crate) fn now(
-        runtime: &CallingNodeState,
-        plan: &ResolvedOptions,
-    ) -> Result<Self, NoCandidatesReason> {
-        let known = Self::known(runtime, plan);
-        known.unwrap_or_else(|| Self::search(runtime, plan, &runtime.mesh.view()))
+    pub(crate) fn now(own_node: &CallingNodeState, plan: &CallPlan) -> Result<Self, NoCandidates> {
+        let known = Self::known(own_node, plan);
+        known.unwrap_or_else(|| Self::search(own_node, plan, &own_node.mesh.view()))
     }
 
     /// Searches the view once.
     fn search(
-        runtime: &CallingNodeState,
-        plan: &ResolvedOptions,
+        own_node: &CallingNodeState,
+        plan: &CallPlan,
         view: &Arc<View>,
-    ) -> Result<Self, NoCandidatesReason> {
+    ) -> Result<Self, NoCandidates> {
         let is_plain = plan.open_local().is_none()
             && plan.version.is_none()
-            && matches!(plan.targets, ResolvedTargetFilter::AnyNode);
+            && matches!(plan.targets, TargetFilter::AnyNode);
         let key = plan.key.filter(|_| is_plain).map(|shape| (plan.method.wire_id(), shape));
-        if let Some(nodes) = key.and_then(|key| runtime.routes.get(view, &key)) {
+        if let Some(nodes) = key.and_then(|key| own_node.routes.get(view, &key)) {
             return Ok(Self { nodes, itself: None, complete: false });
         }
-        let query = ProviderQuery { runtime, plan };
-        let ProviderQueryResult { nodes, other_shape } = query.find(view);
+        let query = ProviderQuery { own_node, plan };
+        let FoundProviders { nodes, other_shape } = query.find(view);
         if nodes.is_empty() {
             return Err(match other_shape {
-                Some((node, theirs))
-                    if !matches!(plan.targets, ResolvedTargetFilter::PickPending) =>
-                {
-                    NoCandidatesReason::Incompatible(node, theirs)
+                Some((node, theirs)) if !matches!(plan.targets, TargetFilter::PickPending) => {
+                    NoCandidates::Incompatible(node, theirs)
                 }
-                _ => NoCandidatesReason::Why(add_join_attempts(runtime, plan, query.why(view))),
+                _ => NoCandidates::Why(add_join_attempts(own_node, plan, query.why(view))),
             });
         }
-        let found = Self::of(runtime, nodes);
+        let found = Self::from_nodes(own_node, nodes);
         if let Some(key) = key {
-            runtime.routes.put(view, key, &found.nodes);
+            own_node.routes.put(view, key, &found.nodes);
         }
         Ok(found)
     }
 
     /// Creates candidates from these nodes, which are sorted by name.
-    fn of(runtime: &CallingNodeState, nodes: Vec<NodeRef>) -> Self {
-        let itself = nodes.iter().position(|node| node.id == runtime.id());
+    fn from_nodes(own_node: &CallingNodeState, nodes: Vec<NodeRef>) -> Self {
+        let itself = nodes.iter().position(|node| node.id == own_node.id());
         Self { nodes: nodes.into(), itself, complete: false }
     }
 
@@ -195,26 +189,26 @@ impl CandidateSet {
     /// a retry uses the nodes that it picked, and no others.
     #[inline]
     pub(crate) fn pick(
-        found: Result<Self, NoCandidatesReason>,
-        runtime: &CallingNodeState,
-        plan: &mut ResolvedOptions,
-        pick: Option<NodePickClosure<'_>>,
-    ) -> Result<Self, NoCandidatesReason> {
+        found: Result<Self, NoCandidates>,
+        own_node: &CallingNodeState,
+        plan: &mut CallPlan,
+        pick: Option<NodePicker<'_>>,
+    ) -> Result<Self, NoCandidates> {
         match pick {
             None => found,
-            Some(pick) => found?.pick_from(runtime, plan, pick),
+            Some(pick) => found?.pick_from(own_node, plan, pick),
         }
     }
 
     fn pick_from(
         self,
-        runtime: &CallingNodeState,
-        plan: &mut ResolvedOptions,
-        pick: NodePickClosure<'_>,
-    ) -> Result<Self, NoCandidatesReason> {
-        let (view, snapshot) = (runtime.mesh.view(), runtime.live.nodes());
+        own_node: &CallingNodeState,
+        plan: &mut CallPlan,
+        pick: NodePicker<'_>,
+    ) -> Result<Self, NoCandidates> {
+        let (view, snapshot) = (own_node.mesh.view(), own_node.live.nodes());
         let infos = self.nodes.iter().filter_map(|node| {
-            snapshot.get(node.id).or_else(|| unlisted(runtime, view.node(&node.id)?))
+            snapshot.get(node.id).or_else(|| unlisted(own_node, view.node(&node.id)?))
         });
         let nodes = Nodes::new(infos.collect());
         let (chosen, reason) = match catch_unwind(AssertUnwindSafe(|| pick(nodes))) {
@@ -227,12 +221,12 @@ impl CandidateSet {
         let mut serving: BTreeMap<_, _> = self.nodes.iter().map(|node| (node.id, node)).collect();
         let chosen = chosen.iter().filter_map(|info| serving.remove(&info.id()).cloned());
         let chosen: Vec<_> = chosen.collect();
-        plan.targets = ResolvedTargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
+        plan.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
         if chosen.is_empty() {
             let why = |why: CandidateReport, node: &NodeRef| why.node(&node.name, &reason);
-            return Err(NoCandidatesReason::Final(self.nodes.iter().fold(plan.why(), why)));
+            return Err(NoCandidates::Final(self.nodes.iter().fold(plan.why(), why)));
         }
-        Ok(Self { complete: self.complete, ..Self::of(runtime, chosen) })
+        Ok(Self { complete: self.complete, ..Self::from_nodes(own_node, chosen) })
     }
 
     /// Keeps only the voters of a quorum. It removes nodes that the topology, if there is one, does
@@ -241,7 +235,7 @@ impl CandidateSet {
     /// others are mostly earlier runs of it whose end is not known yet.
     pub(crate) fn keep_voters(
         &mut self,
-        runtime: &CallingNodeState,
+        own_node: &CallingNodeState,
         topology: Option<&Topology>,
         selector: &Selector,
     ) {
@@ -250,11 +244,11 @@ impl CandidateSet {
                 topology.tags_of(name).is_some_and(|tags| selector.matches(name, tags))
             })
         };
-        let view = runtime.mesh.view();
+        let view = own_node.mesh.view();
         let rank = |target: &NodeRef| {
             let record = view.node(&target.id).and_then(|known| known.record.as_ref());
             let started = record.map_or(0, |record| record.incarnation);
-            (!runtime.mesh.peer(&target.id).suspect, started)
+            (!own_node.mesh.peer(&target.id).suspect, started)
         };
         let mut kept: Vec<NodeRef> = Vec::new();
         for target in self.nodes.iter().filter(|target| declared(&target.name)) {
@@ -267,53 +261,53 @@ impl CandidateSet {
                 None => kept.push(target.clone()),
             }
         }
-        *self = Self { complete: self.complete, ..Self::of(runtime, kept) };
+        *self = Self { complete: self.complete, ..Self::from_nodes(own_node, kept) };
     }
 
     /// Draws the turn and the random numbers for choosing one of the candidates. Without a choice
     /// it takes no turn from the calls that have one.
-    pub(crate) fn draw(&self, runtime: &CallingNodeState, plan: &ResolvedOptions) -> CallRandom {
+    pub(crate) fn draw(&self, own_node: &CallingNodeState, plan: &CallPlan) -> CallRandom {
         let method = plan.method.wire_id();
         let turns = match &plan.targets {
             _ if plan.policy != Policy::RoundRobin || self.nodes.len() < 2 => None,
-            ResolvedTargetFilter::AnyNode => Some(RoundRobinKey::of_method(method)),
-            ResolvedTargetFilter::Selector(selector) => {
-                Some(RoundRobinKey::of_selector(method, selector))
-            }
-            ResolvedTargetFilter::Node(_)
-            | ResolvedTargetFilter::PickPending
-            | ResolvedTargetFilter::Picked(_) => None,
+            TargetFilter::AnyNode => Some(RoundRobinKey::of_method(method)),
+            TargetFilter::Selector(selector) => Some(RoundRobinKey::of_selector(method, selector)),
+            TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => None,
         };
-        runtime.choices.draw(turns)
+        own_node.choices.draw(turns)
     }
 
     /// Sorts the candidates by the policy of the call. Unresponsive nodes, and those that failed
     /// calls lately, come last.
     pub(crate) fn order(
         &self,
-        runtime: &Arc<CallingNodeState>,
-        plan: &ResolvedOptions,
+        own_node: &Arc<CallingNodeState>,
+        plan: &CallPlan,
         draw: &mut Option<CallRandom>,
     ) -> CandidateOrder {
         if self.nodes.len() == 1 {
             return CandidateOrder::only(0);
         }
-        let context =
-            RankingContext { runtime, nodes: &self.nodes, itself: self.itself, local: &plan.local };
+        let context = CandidateRanking {
+            own_node,
+            nodes: &self.nodes,
+            itself: self.itself,
+            local: &plan.local,
+        };
         // A call that starts over chooses by itself.
         let batcher = self.batcher(plan).filter(|_| draw.is_none());
-        let draw = draw.get_or_insert_with(|| self.draw(runtime, plan));
+        let draw = draw.get_or_insert_with(|| self.draw(own_node, plan));
         let joined = batcher.and_then(|batcher| batcher.join(plan.started));
         if let Some((node, at)) = joined
             && self.nodes.get(at).is_some_and(|one| one.id == node)
-            && can_join(runtime, &node)
+            && can_join(own_node, &node)
         {
             return CandidateOrder::starting_with(at, context, plan.policy, draw);
         }
         let order = CandidateOrder::new(context, plan.policy, draw);
         if let (Some(batcher), Some(at)) = (batcher, order.peek())
             && let Some(first) = self.nodes.get(at)
-            && !runtime.live.outliers().has_failed(&first.id)
+            && !own_node.live.outliers().has_failed(&first.id)
         {
             batcher.start(first.id, at, plan.started);
         }
@@ -322,7 +316,7 @@ impl CandidateSet {
 
     /// Returns the batcher of the method if the call may share a batch: its policy leaves open which
     /// node it goes to, and the method is quick.
-    fn batcher<'p>(&self, plan: &'p ResolvedOptions) -> Option<&'p CallBatcher> {
+    fn batcher<'p>(&self, plan: &'p CallPlan) -> Option<&'p CallBatcher> {
         let history = plan.history.as_ref().filter(|history| history.batcher.is_quick())?;
         let is_open = matches!(plan.policy, Policy::LocalFirst | Policy::LeastLoaded)
             && self.itself.is_none();
@@ -332,15 +326,15 @@ impl CandidateSet {
 
 /// Whether more calls may follow those that are under way to this node. Without any, a call would
 /// share no packets.
-fn can_join(runtime: &CallingNodeState, node: &NodeId) -> bool {
-    let peer = runtime.mesh.peer(node);
-    peer.in_flight > 0 && !peer.suspect && !runtime.live.outliers().has_failed(node)
+fn can_join(own_node: &CallingNodeState, node: &NodeId) -> bool {
+    let peer = own_node.mesh.peer(node);
+    peer.in_flight > 0 && !peer.suspect && !own_node.live.outliers().has_failed(node)
 }
 
 /// Returns the information on a node that is too new for the snapshot.
-fn unlisted(runtime: &CallingNodeState, known: &NodeView) -> Option<NodeInfo> {
+fn unlisted(own_node: &CallingNodeState, known: &NodeView) -> Option<NodeInfo> {
     let record = known.record.as_ref()?;
-    Some(NodeInfo::new(info(&runtime.mesh, record, None)))
+    Some(NodeInfo::new(info(&own_node.mesh, record, None)))
 }
 
 /// Resolves when the call is cancelled, if ever.
@@ -354,11 +348,11 @@ pub(crate) async fn cancelled(token: Option<&CancellationToken>) {
 /// Adds the addresses that this node tried in order to join or to find more nodes. Also adds that
 /// it has met no other node, if other nodes may serve the service.
 pub(crate) fn add_join_attempts(
-    runtime: &CallingNodeState,
-    plan: &ResolvedOptions,
+    own_node: &CallingNodeState,
+    plan: &CallPlan,
     why: CandidateReport,
 ) -> CandidateReport {
-    let joining = runtime.mesh.joining();
+    let joining = own_node.mesh.joining();
     let joining = joining.borrow();
     match joining.joined {
         true => {

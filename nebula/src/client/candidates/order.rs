@@ -38,7 +38,7 @@ pub(crate) struct CandidateOrder {
 
 /// The candidates that were not compared, or that are not to be asked yet.
 struct DeferredCandidates {
-    runtime: Arc<CallingNodeState>,
+    own_node: Arc<CallingNodeState>,
     nodes: Arc<[NodeRef]>,
     itself: Option<usize>,
     local: Option<Arc<ServedService>>,
@@ -50,8 +50,8 @@ struct DeferredCandidates {
 
 /// The candidates, with what is needed to compare them.
 #[derive(Clone, Copy)]
-pub(crate) struct RankingContext<'a> {
-    pub(crate) runtime: &'a Arc<CallingNodeState>,
+pub(crate) struct CandidateRanking<'a> {
+    pub(crate) own_node: &'a Arc<CallingNodeState>,
     pub(crate) nodes: &'a Arc<[NodeRef]>,
     /// The index of this node in `nodes`.
     pub(crate) itself: Option<usize>,
@@ -60,7 +60,11 @@ pub(crate) struct RankingContext<'a> {
 }
 
 impl CandidateOrder {
-    pub(crate) fn new(context: RankingContext<'_>, policy: Policy, draw: &mut CallRandom) -> Self {
+    pub(crate) fn new(
+        context: CandidateRanking<'_>,
+        policy: Policy,
+        draw: &mut CallRandom,
+    ) -> Self {
         let all = context.nodes.len();
         let may_sample =
             matches!(policy, Policy::LocalFirst | Policy::LeastLoaded | Policy::Random);
@@ -82,7 +86,7 @@ impl CandidateOrder {
     /// Creates an order that begins with this candidate. The others are only compared if it fails.
     pub(crate) fn starting_with(
         first: usize,
-        context: RankingContext<'_>,
+        context: CandidateRanking<'_>,
         policy: Policy,
         draw: &CallRandom,
     ) -> Self {
@@ -151,14 +155,15 @@ impl FusedIterator for CandidateOrder {}
 
 impl DeferredCandidates {
     fn order(self) -> Vec<usize> {
-        let Self { runtime, nodes, itself, local, policy, turn, mut rng, asked } = self;
-        let context = RankingContext { runtime: &runtime, nodes: &nodes, itself, local: &local };
+        let Self { own_node, nodes, itself, local, policy, turn, mut rng, asked } = self;
+        let context =
+            CandidateRanking { own_node: &own_node, nodes: &nodes, itself, local: &local };
         let others: Vec<_> = (0..nodes.len()).filter(|at| !asked.contains(at)).collect();
         context.order(&others, policy, turn, &mut rng, true)
     }
 }
 
-impl RankingContext<'_> {
+impl CandidateRanking<'_> {
     /// Keeps all candidates but those that are asked first.
     fn defer(
         &self,
@@ -167,7 +172,7 @@ impl RankingContext<'_> {
         draw: &CallRandom,
     ) -> Box<DeferredCandidates> {
         Box::new(DeferredCandidates {
-            runtime: Arc::clone(self.runtime),
+            own_node: Arc::clone(self.own_node),
             nodes: self.nodes.clone(),
             itself: self.itself,
             local: self.local.clone(),
@@ -189,7 +194,7 @@ impl RankingContext<'_> {
     ) -> Vec<usize> {
         let known = |at: &usize| Some((*at, self.candidate(*at, self.nodes.get(*at)?, policy)));
         let (places, mut candidates): (Vec<_>, Vec<_>) = places.iter().filter_map(known).unzip();
-        self.runtime.live.outliers().pass_over(&mut candidates, Instant::now());
+        self.own_node.live.outliers().pass_over(&mut candidates, Instant::now());
         let order = policy.order(&candidates, turn, rng).into_iter();
         order.filter(|at| suspects || !candidates[*at].suspect).map(|at| places[at]).collect()
     }
@@ -197,14 +202,14 @@ impl RankingContext<'_> {
     fn candidate(&self, at: usize, target: &NodeRef, policy: Policy) -> Candidate {
         if self.itself == Some(at) {
             let here = self.local.as_ref().map_or(0, |served| served.load());
-            let load = u32::try_from(here.max(self.runtime.mesh.serving())).unwrap_or(u32::MAX);
+            let load = u32::try_from(here.max(self.own_node.mesh.serving())).unwrap_or(u32::MAX);
             return Candidate { node: target.id, itself: true, load, trip: None, suspect: false };
         }
-        let peer = self.runtime.mesh.peer(&target.id);
+        let peer = self.own_node.mesh.peer(&target.id);
         let in_flight = u32::try_from(peer.in_flight).unwrap_or(u32::MAX);
         let load = u32::from(peer.foreign_load).saturating_add(in_flight);
         let (mut trip, suspect) = (peer.round_trip, peer.suspect);
-        if policy == Policy::Closest && path_to(&self.runtime.mesh, &target.id) == Path::Relayed {
+        if policy == Policy::Closest && path_to(&self.own_node.mesh, &target.id) == Path::Relayed {
             trip = trip.map(|trip| trip + RELAYED_PENALTY);
         }
         Candidate { node: target.id, itself: false, load, trip, suspect }

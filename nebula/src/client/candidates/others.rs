@@ -15,7 +15,7 @@ pub(crate) struct SameContractServices<'a> {
     /// `None` if they would not help: the caller has no contract, as for a call by name, or some
     /// node has the requested service, so that its name is right.
     contract: Option<&'static ServiceInfo>,
-    runtime: &'a CallingNodeState,
+    own_node: &'a CallingNodeState,
 }
 
 impl<'a> SameContractServices<'a> {
@@ -23,19 +23,19 @@ impl<'a> SameContractServices<'a> {
         contract: Option<&'static ServiceInfo>,
         sought: &str,
         view: &View,
-        runtime: &'a CallingNodeState,
+        own_node: &'a CallingNodeState,
     ) -> Self {
         let mut records = view.nodes().iter().filter_map(|known| known.record.as_ref());
         let mut is_known = || {
-            runtime.slots.served(sought).is_some()
+            own_node.slots.served(sought).is_some()
                 || records.any(|record| record.services.iter().any(|one| one.name == sought))
         };
-        Self { contract: contract.filter(|_| !is_known()), runtime }
+        Self { contract: contract.filter(|_| !is_known()), own_node }
     }
 
     /// Describes the services of this node.
     pub(crate) fn here(&self) -> String {
-        let served = self.runtime.slots.all().into_iter().filter(|served| !served.is_closed());
+        let served = self.own_node.slots.all().into_iter().filter(|served| !served.is_closed());
         let same = |other: &&ServiceInfo| {
             self.fits(|name, key| {
                 let mut methods = other.methods().iter();
@@ -47,8 +47,8 @@ impl<'a> SameContractServices<'a> {
 
     /// Describes the services of the node with this record, which does not offer the method with
     /// this wire id.
-    pub(crate) fn of(&self, record: &NodeRecord, method: u64) -> String {
-        if self.runtime.live.has_served(&record.name, method) {
+    pub(crate) fn on_node(&self, record: &NodeRecord, method: u64) -> String {
+        if self.own_node.live.has_served(&record.name, method) {
             return "served it before, and takes no calls of it now".to_owned();
         }
         let same = record.services.iter().filter(|other| {

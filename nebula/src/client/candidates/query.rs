@@ -12,7 +12,7 @@ use macula::identity::NodeId;
 
 use crate::client::candidates::others::SameContractServices;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::plan::{ResolvedOptions, ResolvedTargetFilter};
+use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
 use crate::cluster::VersionRequirement;
@@ -24,20 +24,20 @@ use crate::service::signature_key::SignatureKey;
 #[derive(Clone, Copy)]
 pub(crate) struct ProviderQuery<'a> {
     /// The state of this node.
-    pub(crate) runtime: &'a CallingNodeState,
-    pub(crate) plan: &'a ResolvedOptions,
+    pub(crate) own_node: &'a CallingNodeState,
+    pub(crate) plan: &'a CallPlan,
 }
 
 /// The result of a query.
 #[derive(Debug)]
-pub(crate) struct ProviderQueryResult {
+pub(crate) struct FoundProviders {
     /// The nodes that can be asked, sorted by name.
     pub(crate) nodes: Vec<NodeRef>,
     /// A matching node that serves another shape of the method, with that shape.
     pub(crate) other_shape: Option<(NodeRef, SignatureKey)>,
 }
 
-impl ResolvedTargetFilter {
+impl TargetFilter {
     /// Returns the reason why a node does not match, if there is one.
     fn rejects(&self, record: &NodeRecord) -> Option<String> {
         match self {
@@ -68,16 +68,16 @@ impl ResolvedTargetFilter {
 
 impl ProviderQuery<'_> {
     /// Returns the nodes that can be asked.
-    pub(crate) fn find(&self, view: &View) -> ProviderQueryResult {
+    pub(crate) fn find(&self, view: &View) -> FoundProviders {
         let found = self.find_among(&self.plan.targets, view);
         if cfg!(mutant = "empty_selector_widens") && found.nodes.is_empty() {
-            return self.find_among(&ResolvedTargetFilter::AnyNode, view);
+            return self.find_among(&TargetFilter::AnyNode, view);
         }
         found
     }
 
-    fn find_among(&self, targets: &ResolvedTargetFilter, view: &View) -> ProviderQueryResult {
-        let Self { runtime, plan } = self;
+    fn find_among(&self, targets: &TargetFilter, view: &View) -> FoundProviders {
+        let Self { own_node, plan } = self;
         let mut other_shape = None;
         let mut named = BTreeSet::new();
         let matching = |id: &NodeId| {
@@ -86,14 +86,14 @@ impl ProviderQuery<'_> {
             is_match.then(|| (record.name.clone(), *id))
         };
         if plan.open_local().is_some() {
-            named.extend(matching(&runtime.id()));
+            named.extend(matching(&own_node.id()));
         }
         if plan.method.names().0 == diagnostics::SERVICE {
-            let others = view.nodes().iter().filter(|node| node.id != runtime.id());
+            let others = view.nodes().iter().filter(|node| node.id != own_node.id());
             named.extend(others.filter_map(|node| matching(&node.id)));
         }
         for provider in view.providers(plan.method.wire_id()) {
-            if provider.node == runtime.id() {
+            if provider.node == own_node.id() {
                 continue;
             }
             let Some(target) = matching(&provider.node) else { continue };
@@ -105,7 +105,7 @@ impl ProviderQuery<'_> {
         }
         let node = |(name, id): (String, NodeId)| NodeRef { id, name: name.into() };
         let other_shape = other_shape.map(|(target, theirs)| (node(target), theirs));
-        ProviderQueryResult { nodes: named.into_iter().map(node).collect(), other_shape }
+        FoundProviders { nodes: named.into_iter().map(node).collect(), other_shape }
     }
 
     /// Lists each known node with the reason why it cannot be asked, or that it can. Nodes that can
@@ -113,7 +113,7 @@ impl ProviderQuery<'_> {
     pub(crate) fn why(&self, view: &View) -> CandidateReport {
         let (service, _) = self.plan.method.names();
         let others =
-            SameContractServices::new(self.plan.method.client(), service, view, self.runtime);
+            SameContractServices::new(self.plan.method.client(), service, view, self.own_node);
         let reason = |known: &NodeView| match &known.record {
             None => (known.id.short(), Some("has not said yet what it serves".to_owned())),
             Some(record) => (record.name.clone(), self.obstacle(view, &others, known, record)),
@@ -137,8 +137,8 @@ impl ProviderQuery<'_> {
         known: &NodeView,
         record: &NodeRecord,
     ) -> Option<String> {
-        let Self { runtime, plan } = self;
-        let (service, is_here) = (plan.method.names().0, known.id == runtime.id());
+        let Self { own_node, plan } = self;
+        let (service, is_here) = (plan.method.names().0, known.id == own_node.id());
         if let Some(clause) = plan.targets.rejects(record) {
             return Some(clause);
         }
@@ -150,7 +150,7 @@ impl ProviderQuery<'_> {
         }
         if is_here {
             let is_other =
-                plan.method.client().is_some() && runtime.slots.served(service).is_some();
+                plan.method.client().is_some() && own_node.slots.served(service).is_some();
             return Some(match &plan.local {
                 Some(_) => "takes no calls now".into(),
                 None if is_other => "serves another contract of this name".into(),
@@ -166,7 +166,7 @@ impl ProviderQuery<'_> {
         let providers = view.providers(plan.method.wire_id()).iter();
         let mut shapes = providers.filter(|p| p.node == known.id).map(|p| p.key).peekable();
         if shapes.peek().is_none() {
-            return Some(others.of(record, plan.method.wire_id()));
+            return Some(others.on_node(record, plan.method.wire_id()));
         }
         wrong_shape(|key| plan.takes(key), shapes).or_else(|| self.other_version(record))
     }
@@ -184,7 +184,7 @@ impl ProviderQuery<'_> {
 
     /// Returns the version in which a node serves the method; empty if the node names none.
     fn version_of<'r>(&'r self, record: &'r NodeRecord) -> &'r str {
-        if record.node == self.runtime.id() {
+        if record.node == self.own_node.id() {
             return self.plan.local.as_deref().map_or("", ServedService::version);
         }
         let id = self.plan.method.wire_id();

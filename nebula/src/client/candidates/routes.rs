@@ -9,17 +9,15 @@ use macula::sorted::SortedMap;
 use crate::client::reply::NodeRef;
 
 /// A method: its wire id and its shape.
-type MethodIdAndShape = (u64, [u8; 8]);
+type ProviderCacheKey = (u64, [u8; 8]);
 
 /// The nodes that serve each method, cached for as long as none of them changes. Calls without a
 /// selector use it.
 #[derive(Debug, Default)]
-pub(crate) struct MethodProviderCache(
-    ArcSwap<SortedMap<MethodIdAndShape, MethodProviderCacheEntry>>,
-);
+pub(crate) struct MethodProviderCache(ArcSwap<SortedMap<ProviderCacheKey, CachedProviders>>);
 
 #[derive(Clone, Debug)]
-struct MethodProviderCacheEntry {
+struct CachedProviders {
     /// The provider list from which the nodes were found.
     providers: Arc<[Provider]>,
     nodes: Arc<[NodeRef]>,
@@ -27,7 +25,7 @@ struct MethodProviderCacheEntry {
 
 impl MethodProviderCache {
     /// Returns the nodes that serve the method in this view, if they are cached.
-    pub(crate) fn get(&self, view: &View, key: &MethodIdAndShape) -> Option<Arc<[NodeRef]>> {
+    pub(crate) fn get(&self, view: &View, key: &ProviderCacheKey) -> Option<Arc<[NodeRef]>> {
         let routes = self.0.load();
         let route = routes.get(key)?;
         let is_current = Arc::ptr_eq(&route.providers, view.provider_list(key.0)?);
@@ -36,12 +34,12 @@ impl MethodProviderCache {
 
     /// Caches the nodes of a method. If two calls do so at once, one entry may be lost, and is
     /// found again.
-    pub(crate) fn put(&self, view: &View, key: MethodIdAndShape, nodes: &Arc<[NodeRef]>) {
+    pub(crate) fn put(&self, view: &View, key: ProviderCacheKey, nodes: &Arc<[NodeRef]>) {
         let Some(providers) = view.provider_list(key.0).cloned() else { return };
         let mut next = SortedMap::clone(&self.0.load());
         // Entries of methods without a provider are removed.
         next.retain(|(method, _), _| view.provider_list(*method).is_some());
-        next.insert(key, MethodProviderCacheEntry { providers, nodes: nodes.clone() });
+        next.insert(key, CachedProviders { providers, nodes: nodes.clone() });
         self.0.store(Arc::new(next));
     }
 }

@@ -9,8 +9,8 @@ use macula::sorted::SortedSet;
 use macula::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
-use super::{CandidateSet, CandidateWaitCondition, NoCandidatesReason, cancelled};
-use crate::client::plan::{ResolvedOptions, ResolvedTargetFilter};
+use super::{Candidates, NoCandidates, WaitUntil, cancelled};
+use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::runtime::CallingNodeState;
 use crate::service::info::ProviderWaitLimit;
 
@@ -28,8 +28,8 @@ const MAX_NAMED: usize = 3;
 /// Returns the time at which a call that has searched since `began` gives up, if all living nodes
 /// are known.
 fn gives_up_at(
-    runtime: &CallingNodeState,
-    plan: &ResolvedOptions,
+    own_node: &CallingNodeState,
+    plan: &CallPlan,
     view: &View,
     began: Instant,
 ) -> Instant {
@@ -45,9 +45,9 @@ fn gives_up_at(
             began
         }
         ProviderWaitLimit::Briefly => {
-            let changed = runtime.mesh.view_changed_at().min(began) + SETTLE;
-            let started = runtime.started + STARTUP;
-            match started > began && lacks_nodes(runtime, plan, view) {
+            let changed = own_node.mesh.view_changed_at().min(began) + SETTLE;
+            let started = own_node.started + STARTUP;
+            match started > began && lacks_nodes(own_node, plan, view) {
                 true => started.max(changed),
                 false => changed,
             }
@@ -56,26 +56,24 @@ fn gives_up_at(
 }
 
 /// Whether nodes are missing: all others, or one that the topology declares.
-fn lacks_nodes(runtime: &CallingNodeState, plan: &ResolvedOptions, view: &View) -> bool {
-    !runtime.mesh.joining().borrow().met || !missing(runtime, plan, view).is_empty()
+fn lacks_nodes(own_node: &CallingNodeState, plan: &CallPlan, view: &View) -> bool {
+    !own_node.mesh.joining().borrow().met || !missing(own_node, plan, view).is_empty()
 }
 
 /// Returns the nodes that the topology declares, that match the call, and that are not up.
-fn missing(runtime: &CallingNodeState, plan: &ResolvedOptions, view: &View) -> Vec<String> {
+fn missing(own_node: &CallingNodeState, plan: &CallPlan, view: &View) -> Vec<String> {
     let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
     let up: SortedSet<_> = records.map(|record| &*record.name).collect();
-    let declared = runtime.declared();
+    let declared = own_node.declared();
     let names = declared.iter().flat_map(|declared| match &plan.targets {
-        ResolvedTargetFilter::Selector(selector) => declared.topology.configured(selector),
-        ResolvedTargetFilter::AnyNode | ResolvedTargetFilter::PickPending => {
-            declared.topology.names().collect()
-        }
-        ResolvedTargetFilter::Node(_) | ResolvedTargetFilter::Picked(_) => Vec::new(),
+        TargetFilter::Selector(selector) => declared.topology.configured(selector),
+        TargetFilter::AnyNode | TargetFilter::PickPending => declared.topology.names().collect(),
+        TargetFilter::Node(_) | TargetFilter::Picked(_) => Vec::new(),
     });
     names.filter(|name| !up.contains(name)).map(str::to_owned).collect()
 }
 
-impl NoCandidatesReason {
+impl NoCandidates {
     /// Whether the call waits for this to change, if all living nodes are known.
     pub(super) fn may_change(&self, wait: ProviderWaitLimit) -> bool {
         match self {
@@ -88,8 +86,8 @@ impl NoCandidatesReason {
     /// Adds how long the call waited, and the missing nodes.
     fn after_wait(
         self,
-        runtime: &CallingNodeState,
-        plan: &ResolvedOptions,
+        own_node: &CallingNodeState,
+        plan: &CallPlan,
         view: &View,
         began: Instant,
     ) -> Self {
@@ -101,7 +99,7 @@ impl NoCandidatesReason {
         }
         let mut text =
             format!("waited {}.{} s for a node that serves it", tenths / 10, tenths % 10);
-        let missing = missing(runtime, plan, view);
+        let missing = missing(own_node, plan, view);
         for (at, name) in missing.iter().take(MAX_NAMED).enumerate() {
             let before = if at == 0 { "; of the topology these are not up: " } else { ", " };
             let _ = write!(text, "{before}{}", Safe(name));
@@ -113,26 +111,26 @@ impl NoCandidatesReason {
     }
 }
 
-impl CandidateSet {
+impl Candidates {
     /// Whether a call without a candidate waits for one, though all living nodes are known.
     pub(super) fn may_come(
-        runtime: &CallingNodeState,
-        plan: &ResolvedOptions,
+        own_node: &CallingNodeState,
+        plan: &CallPlan,
         view: &View,
-        none: &NoCandidatesReason,
+        none: &NoCandidates,
     ) -> bool {
         let now = Instant::now();
-        none.may_change(plan.wait) && gives_up_at(runtime, plan, view, now) > now
+        none.may_change(plan.wait) && gives_up_at(own_node, plan, view, now) > now
     }
 
     pub(super) async fn wait_for(
-        runtime: &CallingNodeState,
-        plan: &mut ResolvedOptions,
-        wait: CandidateWaitCondition,
-    ) -> Result<Self, NoCandidatesReason> {
-        let mut news = runtime.mesh.watch_view();
-        let mut here = runtime.services_here.clone();
-        let mut joining = runtime.mesh.joining();
+        own_node: &CallingNodeState,
+        plan: &mut CallPlan,
+        wait: WaitUntil,
+    ) -> Result<Self, NoCandidates> {
+        let mut news = own_node.mesh.watch_view();
+        let mut here = own_node.services_here.clone();
+        let mut joining = own_node.mesh.joining();
         let began = Instant::now();
         let accepts_partial_view_at = began + SETTLE;
         // The records of the other nodes start to arrive when this node has joined.
@@ -140,23 +138,23 @@ impl CandidateSet {
         let token = plan.cancellation.clone();
         let mut cancelled = pin!(cancelled(token.as_ref()));
         // A closure can pick only once, so it receives all candidates.
-        let picks = matches!(plan.targets, ResolvedTargetFilter::PickPending);
-        let mut accepts_partial_view = wait == CandidateWaitCondition::AnyCandidate && !picks
-            || plan.wait == ProviderWaitLimit::No;
+        let picks = matches!(plan.targets, TargetFilter::PickPending);
+        let mut accepts_partial_view =
+            wait == WaitUntil::AnyCandidate && !picks || plan.wait == ProviderWaitLimit::No;
         loop {
             news.mark_unchanged();
             here.mark_unchanged();
-            let view = runtime.mesh.view();
+            let view = own_node.mesh.view();
             let joined = joining.borrow_and_update().joined;
             let complete = joined && view.is_complete();
             let mut none = None;
-            plan.local = runtime.serving(&plan.method);
+            plan.local = own_node.serving(&plan.method);
             if complete || accepts_partial_view {
-                none = match Self::search(runtime, plan, &view) {
+                none = match Self::search(own_node, plan, &view) {
                     Ok(found) => return Ok(Self { complete, ..found }),
                     Err(none) if none.may_change(plan.wait) => Some(none),
                     // The node that serves another shape may not be the only provider.
-                    Err(none @ NoCandidatesReason::Incompatible(..))
+                    Err(none @ NoCandidates::Incompatible(..))
                         if !complete && plan.wait != ProviderWaitLimit::No =>
                     {
                         Some(none)
@@ -164,7 +162,7 @@ impl CandidateSet {
                     Err(none) => return Err(none),
                 };
             }
-            let gives_up_at = || gives_up_at(runtime, plan, &view, began);
+            let gives_up_at = || gives_up_at(own_node, plan, &view, began);
             let until = match (&none, joined) {
                 (None, _) => accepts_partial_view_at,
                 (Some(_), false) => plan.term.deadline(),
@@ -176,12 +174,12 @@ impl CandidateSet {
             };
             tokio::select! {
                 biased;
-                () = &mut cancelled => return Err(NoCandidatesReason::Cancelled),
+                () = &mut cancelled => return Err(NoCandidates::Cancelled),
                 _ = news.changed() => {}
                 Ok(()) = here.changed() => {}
                 _ = joining.changed() => {}
                 () = sleep_until(until.min(plan.term.deadline())) => match none {
-                    Some(none) => return Err(none.after_wait(runtime, plan, &view, began)),
+                    Some(none) => return Err(none.after_wait(own_node, plan, &view, began)),
                     None => accepts_partial_view = true,
                 },
             }

@@ -17,14 +17,14 @@ use tokio::task::coop::consume_budget;
 use self::counts::CastCountGuard;
 use crate::client::attempt::local::LocalStart;
 use crate::client::call_spec::{CallSpec, UnsentCall};
-use crate::client::driver::UnicastCallDriver;
+use crate::client::driver::CallDriver;
 use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
-use crate::client::future::{LocalOrClusterRoute, UnicastCallState};
+use crate::client::future::{CallRoute, UnicastState};
 use crate::client::method::CalledMethod;
 use crate::client::outside::spawn;
-use crate::client::plan::{CallTimingAndHeaders, ResolvedOptions};
+use crate::client::plan::{CallPlan, CallStart};
 use crate::client::runtime::CallingNodeState;
 use crate::client::span::{outcome, span_of, within};
 use crate::service::method::Method;
@@ -64,7 +64,7 @@ fn cast(
         let call = match span {
             None => begun?,
             // The span moves to the task together with the call.
-            Some(span) => UnicastCallState::Observed(Box::new((begun?, span))),
+            Some(span) => UnicastState::Observed(Box::new((begun?, span))),
         };
         send(call, payload, spec.method.clone(), spec.node()).await
     }
@@ -76,41 +76,36 @@ fn cast(
 async fn begin(
     spec: &mut CallSpec<'_>,
     payload: &mut dyn ArgsAndReply,
-) -> Result<UnicastCallState<'static>, CallError> {
-    let (start, may_begin) = CallTimingAndHeaders::of(spec);
+) -> Result<UnicastState<'static>, CallError> {
+    let (start, may_begin) = CallStart::now(spec);
     may_begin.inspect_err(|error| spec.note_failure(error))?;
-    let mut plan = ResolvedOptions::new(spec, start, spec.types(payload));
+    let mut plan = CallPlan::new(spec, start, spec.types(payload));
     (plan.cancellation, plan.metadata) = (None, None);
-    let driver = match LocalOrClusterRoute::of(spec) {
-        LocalOrClusterRoute::Local { served, .. } => UnicastCallDriver::local(
-            plan,
-            served.keep(),
-            spec.node(),
-            LocalStart::New(None),
-            payload,
-        ),
-        LocalOrClusterRoute::Cluster { local, .. } => {
+    let driver = match CallRoute::choose(spec) {
+        CallRoute::Local { served, .. } => {
+            CallDriver::local(plan, served.into_arc(), spec.node(), LocalStart::New(None), payload)
+        }
+        CallRoute::Cluster { local, .. } => {
             plan.local = local;
-            let (mut driver, mut pick) =
-                (UnicastCallDriver::new(spec.node(), plan), spec.take_pick());
+            let (mut driver, mut pick) = (CallDriver::new(spec.node(), plan), spec.take_pick());
             match driver.adopt_known(&mut pick).inspect_err(|error| spec.note_failure(error))? {
                 true => driver,
                 false => driver.search(None, pick).await?,
             }
         }
     };
-    Ok(UnicastCallState::Driven(driver))
+    Ok(UnicastState::Driven(driver))
 }
 
 /// Spawns a task that makes the call, and waits until the call has begun or failed to begin.
 async fn send(
-    mut call: UnicastCallState<'static>,
+    mut call: UnicastState<'static>,
     mut payload: Box<dyn ArgsAndReply>,
     method: CalledMethod,
-    runtime: Option<Arc<CallingNodeState>>,
+    own_node: Option<Arc<CallingNodeState>>,
 ) -> Result<(), CallError> {
     let (begun, has_begun) = oneshot::channel();
-    let counts = runtime.as_ref().map(|runtime| runtime.background.counts());
+    let counts = own_node.as_ref().map(|own_node| own_node.background.counts());
     let mut one_way = CastCountGuard::new(counts, method);
     let task = async move {
         let mut begun = Some(begun);
@@ -136,8 +131,8 @@ async fn send(
             }
         });
     };
-    match runtime {
-        Some(runtime) => runtime.background.run(task),
+    match own_node {
+        Some(own_node) => own_node.background.run(task),
         None => spawn(task.boxed()),
     }
     // The node has been shut down meanwhile, and the task with it.

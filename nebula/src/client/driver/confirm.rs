@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
-use super::{UnicastCallDriver, UnicastCallDriverFuture};
+use super::{CallDriver, CandidateSearch};
 use crate::client::candidates::cancelled;
 use crate::client::error::CallError;
 use crate::client::outside::in_runtime;
@@ -15,14 +15,14 @@ const PINGED: (usize, usize) = (3, 32);
 /// The timeout of these pings.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 
-impl UnicastCallDriver {
+impl CallDriver {
     /// Continues with the next candidate that answers a ping. The cause that ended one node may
     /// have ended others. Attempts on them would cost time, and each would count as lost while it
     /// ran the call, which it never received.
-    pub(crate) fn confirm<'a>(mut self: Box<Self>) -> UnicastCallDriverFuture<'a> {
-        let node = self.runtime.clone();
+    pub(crate) fn confirm<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
+        let node = self.own_node.clone();
         let confirm = async move {
-            if let (Some(runtime), Some(order)) = (&self.runtime, &mut self.order) {
+            if let (Some(own_node), Some(order)) = (&self.own_node, &mut self.order) {
                 let nodes = &self.candidates.nodes;
                 let token = self.plan.cancellation.as_ref();
                 let (mut silent, mut most) = (Vec::new(), PINGED.0);
@@ -37,7 +37,7 @@ impl UnicastCallDriver {
                         () = cancelled(token) => {
                             return Err(CallError::Cancelled(self.log.take(&self.plan.method)));
                         }
-                        alive = runtime.mesh.answering(&ids, patience) => alive,
+                        alive = own_node.mesh.answering(&ids, patience) => alive,
                     };
                     if !alive.is_empty() {
                         next.sort_by_key(|at| !id(at).is_some_and(|id| alive.contains(&id)));

@@ -18,10 +18,10 @@ pub(crate) const MAX_KEPT: usize = 64;
 ///
 /// Two logs are equal if their attempts are equal.
 #[derive(Clone, Default)]
-pub struct AttemptLog(Option<Box<AttemptLogInner>>);
+pub struct AttemptLog(Option<Box<KeptAttempts>>);
 
 #[derive(Clone, Default)]
-struct AttemptLogInner {
+struct KeptAttempts {
     attempts: Vec<Attempt>,
     /// Attempts over the bound.
     left_out: usize,

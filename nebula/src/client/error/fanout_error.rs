@@ -284,12 +284,12 @@ mod tests {
     use crate::client::error::attempt::Executed;
     use crate::client::error::attempt_log::AttemptLog;
     use crate::client::error::attempt_log::tests::attempt;
-    use crate::client::reply::replies::RequiredAndActualSuccesses;
+    use crate::client::reply::replies::QuorumTally;
     use crate::client::reply::tests::node;
 
     struct NotDebug;
 
-    fn replies(tally: Option<RequiredAndActualSuccesses>) -> Replies<NotDebug, String> {
+    fn replies(tally: Option<QuorumTally>) -> Replies<NotDebug, String> {
         let results = [
             Ok(NotDebug),
             Err(CallError::Deadline(AttemptLog::from(attempt("n2@h", Executed::Unknown)))),
@@ -323,10 +323,8 @@ mod tests {
 
     #[test]
     fn quorum_error_names_failed_nodes_and_lists_all_in_the_long_form() {
-        let error = QuorumError::NotReached(replies(Some(RequiredAndActualSuccesses {
-            required: 3,
-            successes: 1,
-        })));
+        let error =
+            QuorumError::NotReached(replies(Some(QuorumTally { required: 3, successes: 1 })));
         let sentence = "a quorum of 3 was not reached: 1 of 4 nodes succeeded; n2@h (no answer in \
                         time), n4@h (read only); 1 answered, but not with a success";
         assert_eq!(error.to_string(), sentence);
@@ -338,10 +336,7 @@ mod tests {
                  \n  n3@h after 5.0ms: answered\n  n4@h after 5.0ms: read only"
             )
         );
-        let late = QuorumError::Deadline(replies(Some(RequiredAndActualSuccesses {
-            required: 3,
-            successes: 2,
-        })));
+        let late = QuorumError::Deadline(replies(Some(QuorumTally { required: 3, successes: 2 })));
         assert_eq!(
             late.to_string(),
             "the deadline passed before a quorum of 3: 2 of 4 nodes succeeded; n2@h (no answer in \
@@ -351,10 +346,7 @@ mod tests {
 
     #[test]
     fn first_error_names_failed_nodes_when_none_succeeded() {
-        let error = FirstError::NoSuccess(replies(Some(RequiredAndActualSuccesses {
-            required: 1,
-            successes: 0,
-        })));
+        let error = FirstError::NoSuccess(replies(Some(QuorumTally { required: 1, successes: 0 })));
         assert_eq!(
             error.to_string(),
             "no node gave a success: 0 of 4 nodes succeeded; n2@h (no answer in time), n4@h (read \

@@ -43,7 +43,7 @@ impl<'a, M: Method> All<'a, M> {
                 machine: machine.ok()?,
                 call,
                 span,
-                tally: SuccessAndFailureFlags::default(),
+                tally: OutcomeTally::default(),
             })
         };
         let steps =
@@ -74,19 +74,19 @@ impl<M: Method> fmt::Debug for All<'_, M> {
 
 fn outcome<T, E>(replies: &Result<Replies<T, E>, NoTarget>) -> &'static str {
     let Ok(replies) = replies else { return "failed" };
-    let mut tally = SuccessAndFailureFlags::default();
+    let mut tally = OutcomeTally::default();
     tally.take(replies.iter());
     tally.outcome()
 }
 
 /// Whether nodes succeeded, and whether nodes failed.
 #[derive(Clone, Copy, Default)]
-struct SuccessAndFailureFlags {
+struct OutcomeTally {
     some_ok: bool,
     some_failed: bool,
 }
 
-impl SuccessAndFailureFlags {
+impl OutcomeTally {
     fn take<'e, T: 'e, E: 'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry<T, E>>) {
         for entry in entries {
             match entry.result {
@@ -111,7 +111,7 @@ struct StreamedAll<M: Method> {
     machine: MachineOf<M>,
     call: FanoutCall,
     span: Option<CallObservers>,
-    tally: SuccessAndFailureFlags,
+    tally: OutcomeTally,
 }
 
 /// Waits for the next results. Returns the entries that are known then, and the call if it goes on.
@@ -119,7 +119,8 @@ async fn step<M: Method>(
     all: Option<StreamedAll<M>>,
 ) -> Option<(Vec<Entry<Value<M>, Error<M>>>, Option<StreamedAll<M>>)> {
     let (mut all, mut any) = (all?, None);
-    let next = in_runtime(all.call.runtime.clone(), all.call.step::<M>(&mut all.machine, &mut any));
+    let next =
+        in_runtime(all.call.own_node.clone(), all.call.step::<M>(&mut all.machine, &mut any));
     let goes_on = within(all.span.as_mut(), next).await;
     let mut entries: Vec<_> = all.machine.drain().collect();
     if goes_on {
@@ -153,7 +154,7 @@ mod tests {
             elapsed: Duration::ZERO,
         };
         let of = |came: &[bool]| {
-            let mut tally = SuccessAndFailureFlags::default();
+            let mut tally = OutcomeTally::default();
             came.iter().for_each(|ok| tally.take(&[entry(*ok)]));
             tally.outcome()
         };

@@ -15,7 +15,7 @@ pub(crate) enum AttemptDeadline {
 impl AttemptDeadline {
     fn at(&self) -> Instant {
         match self {
-            Self::Local(lease) => lease.deadline(),
+            Self::Local(control) => control.deadline(),
             Self::Remote(first, moved) => *first + moved.by(),
         }
     }
@@ -23,7 +23,7 @@ impl AttemptDeadline {
     /// Whether the deadline has passed. After that, no handler can extend it.
     fn is_expired(&self, now: Instant) -> bool {
         match self {
-            Self::Local(lease) => lease.expire(),
+            Self::Local(control) => control.expire(),
             Self::Remote(..) => self.at() <= now,
         }
     }
@@ -31,9 +31,9 @@ impl AttemptDeadline {
 
 /// The deadlines of the attempts that are still open, by the index of their target.
 #[derive(Debug, Default)]
-pub(crate) struct OpenAttemptDeadlines(Vec<Option<AttemptDeadline>>);
+pub(crate) struct OpenDeadlines(Vec<Option<AttemptDeadline>>);
 
-impl OpenAttemptDeadlines {
+impl OpenDeadlines {
     /// The earliest of the open deadlines; `None` when no attempt is open.
     pub(super) fn next(&self) -> Option<Instant> {
         self.0.iter().flatten().map(AttemptDeadline::at).min()
@@ -56,7 +56,7 @@ impl OpenAttemptDeadlines {
     }
 }
 
-impl FromIterator<AttemptDeadline> for OpenAttemptDeadlines {
+impl FromIterator<AttemptDeadline> for OpenDeadlines {
     fn from_iter<I: IntoIterator<Item = AttemptDeadline>>(deadlines: I) -> Self {
         Self(deadlines.into_iter().map(Some).collect())
     }
@@ -75,14 +75,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn next_deadline_is_the_earliest_of_the_open_attempts() {
         let start = Instant::now();
-        let lease = CallControl::new(DeadlineBudget::new(start + 100 * MS, 900 * MS, 9));
+        let control = CallControl::new(DeadlineBudget::new(start + 100 * MS, 900 * MS, 9));
         let there = |ms| AttemptDeadline::Remote(start + ms * MS, DeadlineExtension::default());
-        let mut deadlines: OpenAttemptDeadlines =
-            [AttemptDeadline::Local(lease.clone()), there(100), there(100), there(300)]
+        let mut deadlines: OpenDeadlines =
+            [AttemptDeadline::Local(control.clone()), there(100), there(100), there(300)]
                 .into_iter()
                 .collect();
         assert_eq!(deadlines.next(), Some(start + 100 * MS));
-        lease.extend(100 * MS).unwrap();
+        control.extend(100 * MS).unwrap();
         deadlines.close(2);
         deadlines.close(9);
         tokio::time::sleep(100 * MS).await;
@@ -92,6 +92,6 @@ mod tests {
         tokio::time::sleep(200 * MS).await;
         assert_eq!(deadlines.take_expired(Instant::now()), [0, 3]);
         assert_eq!(deadlines.next(), None);
-        assert!(lease.extend(MS).is_err(), "what is told to be over is over");
+        assert!(control.extend(MS).is_err(), "what is told to be over is over");
     }
 }

@@ -14,12 +14,12 @@ use crate::cluster::conflict::hash_of;
 
 /// The different topologies by which the voters count.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct VoterTopologyMismatch {
+pub(crate) struct TopologyMismatch {
     ours: Option<TopologyHash>,
     theirs: Vec<(NodeRef, TopologyHash)>,
 }
 
-impl VoterTopologyMismatch {
+impl TopologyMismatch {
     /// Compares the topologies of a vote that the node `itself` holds by the topology `ours`.
     /// `None` if it and all targets that have a topology have the same one.
     pub(crate) fn among(
@@ -51,13 +51,13 @@ impl VoterTopologyMismatch {
     }
 }
 
-impl<T, E> From<VoterTopologyMismatch> for QuorumError<T, E> {
-    fn from(VoterTopologyMismatch { ours, theirs }: VoterTopologyMismatch) -> Self {
+impl<T, E> From<TopologyMismatch> for QuorumError<T, E> {
+    fn from(TopologyMismatch { ours, theirs }: TopologyMismatch) -> Self {
         Self::TopologyMismatch { ours, theirs }
     }
 }
 
-impl fmt::Display for VoterTopologyMismatch {
+impl fmt::Display for TopologyMismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_mismatch(self.ours, &self.theirs, f)
     }
@@ -68,10 +68,10 @@ mod tests {
     use super::*;
     use crate::client::reply::tests::node;
 
-    fn compare(ours: Option<u8>, theirs: &[u8]) -> Option<VoterTopologyMismatch> {
+    fn compare(ours: Option<u8>, theirs: &[u8]) -> Option<TopologyMismatch> {
         let hash = |byte| TopologyHash::from_bytes([byte; 8]);
         let others = theirs.iter().zip(1..).map(|(byte, number)| (node(number), hash(*byte)));
-        VoterTopologyMismatch::compare(ours.map(hash), others)
+        TopologyMismatch::compare(ours.map(hash), others)
     }
 
     #[test]
@@ -81,7 +81,7 @@ mod tests {
         {
             assert_eq!(of(ours, theirs), None, "{ours:?} {theirs:?}");
         }
-        let nodes = |found: Option<VoterTopologyMismatch>| {
+        let nodes = |found: Option<TopologyMismatch>| {
             let theirs = found.unwrap().theirs.into_iter();
             theirs.map(|(node, _)| node.to_string()).collect::<Vec<_>>()
         };

@@ -33,8 +33,8 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::fanout::deadlines::OpenAttemptDeadlines;
-use crate::client::fanout::disagreement::VoterTopologyMismatch;
+use crate::client::fanout::deadlines::OpenDeadlines;
+use crate::client::fanout::disagreement::TopologyMismatch;
 use crate::client::outside::{in_runtime, spawn};
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
@@ -49,7 +49,7 @@ use crate::util::panics::panic_message;
 pub(crate) type SuccessPredicate<'a, M> = Box<dyn Fn(&Value<M>) -> bool + Send + 'a>;
 
 /// The index of a target, and the result of the attempt on it: its reply and the reply headers.
-type IndexedTargetResult = (usize, Result<(Box<dyn TypedArgsAndReply>, Headers), CallError>);
+type FanoutAttemptEnd = (usize, Result<(Box<dyn TypedArgsAndReply>, Headers), CallError>);
 
 /// The state machine of a call of the method `M`.
 type MachineOf<M> = FanoutMachine<Value<M>, Error<M>>;
@@ -63,21 +63,21 @@ pub(crate) struct FanoutCall {
     /// Whether that number is known, and not only counted from the nodes seen so far.
     is_certain: bool,
     /// The topologies of the voters, if they differ.
-    disagreement: Option<VoterTopologyMismatch>,
+    disagreement: Option<TopologyMismatch>,
     /// The reason why there is no target, if there is none.
     why: CandidateReport,
     started: Instant,
     /// The deadline of each open attempt.
-    deadlines: OpenAttemptDeadlines,
+    deadlines: OpenDeadlines,
     /// The time at which all of them must have ended, with all extensions.
     latest: Instant,
     /// Whether open attempts are cancelled or finished once the result is decided.
     stragglers: Stragglers,
     /// None for a client without a node.
-    runtime: Option<Arc<CallingNodeState>>,
+    own_node: Option<Arc<CallingNodeState>>,
     /// The results of the attempts. Nothing is sent before the first poll; dropping it cancels the
     /// open attempts.
-    results: BoxStream<'static, IndexedTargetResult>,
+    results: BoxStream<'static, FanoutAttemptEnd>,
 }
 
 /// Makes a call of this `kind` inside its span: finds the targets, and lets `run` ask them.
@@ -180,7 +180,7 @@ impl FanoutCall {
 
     fn accept(
         &mut self,
-        (index, result): IndexedTargetResult,
+        (index, result): FanoutAttemptEnd,
         arrived: &mut Vec<TargetResult<Box<dyn TypedArgsAndReply>>>,
     ) {
         self.deadlines.close(index);
@@ -196,7 +196,7 @@ impl FanoutCall {
     fn silent(&self, target: &NodeRef, outcome: Outcome) -> AttemptLog {
         let is_local = target
             .node()
-            .is_none_or(|id| self.runtime.as_ref().is_some_and(|runtime| runtime.id() == id));
+            .is_none_or(|id| self.own_node.as_ref().is_some_and(|own_node| own_node.id() == id));
         let path = if is_local { Path::Local } else { Path::Direct };
         let how = (Phase::Run, outcome, Executed::Unknown);
         Attempt::ended(target, path, self.started.elapsed(), how).into()
@@ -212,8 +212,8 @@ impl FanoutCall {
         // Each ends by its own deadline; the latest possible deadline is a safeguard.
         let rest = timeout_at(self.latest, self.results.for_each(|_| std::future::ready(())));
         let rest = async move { rest.await.unwrap_or_default() };
-        match &self.runtime {
-            Some(runtime) => runtime.background.run(rest),
+        match &self.own_node {
+            Some(own_node) => own_node.background.run(rest),
             None => spawn(rest.boxed()),
         }
     }

@@ -2,7 +2,7 @@ use std::fmt;
 
 use futures_util::future::BoxFuture;
 
-use super::{FanoutCall, SuccessPredicate, VoterTopologyMismatch, fan_out};
+use super::{FanoutCall, SuccessPredicate, TopologyMismatch, fan_out};
 use crate::client::call_spec::UnsentCall;
 use crate::client::error::fanout_error::QuorumError;
 use crate::client::reply::votes::Votes;
@@ -54,7 +54,7 @@ impl<'a, M: Method> IntoFuture for Quorum<'a, M> {
 impl FanoutCall {
     /// Returns the number of successes that are needed. Removes all targets if that number cannot
     /// be determined.
-    fn required(&mut self, threshold: &dyn Required) -> Result<usize, VoterTopologyMismatch> {
+    fn required(&mut self, threshold: &dyn Required) -> Result<usize, TopologyMismatch> {
         let (service, method) = (self.why.service(), self.why.method());
         if threshold.counts_configured()
             && let Some(disagreement) = self.disagreement.take()

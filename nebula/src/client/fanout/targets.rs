@@ -9,20 +9,20 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use macula::rpc::DeadlineExtension;
 use tokio::time::Instant;
 
-use super::deadlines::{AttemptDeadline, OpenAttemptDeadlines};
-use super::disagreement::VoterTopologyMismatch;
-use super::{FanoutCall, IndexedTargetResult};
+use super::deadlines::{AttemptDeadline, OpenDeadlines};
+use super::disagreement::TopologyMismatch;
+use super::{FanoutAttemptEnd, FanoutCall};
 use crate::client::attempt::RunningAttempt;
-use crate::client::attempt::arguments::EncodedArgsCache;
+use crate::client::attempt::arguments::EncodedArgs;
 use crate::client::attempt::remote::AttemptOptions;
 use crate::client::call_spec::CallSpec;
-use crate::client::candidates::{CandidateSet, CandidateWaitCondition, NoCandidatesReason};
+use crate::client::candidates::{Candidates, NoCandidates, WaitUntil};
 use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
-use crate::client::plan::{CallTimingAndHeaders, ResolvedOptions, ResolvedTargetFilter};
+use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNodeState;
-use crate::client::shared::NodeOrLocalService;
+use crate::client::shared::ClientHome;
 use crate::cluster::Selector;
 use crate::service::info::Stragglers;
 use crate::service::payload::{ArgsAndReply, TypedArgsAndReply};
@@ -35,33 +35,26 @@ impl FanoutCall {
         payload: Box<dyn TypedArgsAndReply>,
         vote: bool,
     ) -> Self {
-        let (start, mut may_begin) = CallTimingAndHeaders::of(&spec);
-        let mut plan = ResolvedOptions::new(&spec, start, spec.types(&*payload));
+        let (start, mut may_begin) = CallStart::now(&spec);
+        let mut plan = CallPlan::new(&spec, start, spec.types(&*payload));
         let mut call = Self::new(&plan, spec.stragglers());
         match &spec.shared.place {
-            NodeOrLocalService::Alone(served) => {
+            ClientHome::Alone(served) => {
                 plan.local = Some(Arc::clone(served));
                 (call.targets, call.configured) = (vec![NodeRef::in_process()], 1);
             }
-            NodeOrLocalService::Node { runtime, local } => {
-                plan.local = spec.method.find_in(local).map(|(served, _)| served.keep());
+            ClientHome::Node { own_node, local } => {
+                plan.local = spec.method.find_in(local).map(|(served, _)| served.into_arc());
                 // The check, the targets and the configured number must use the same topology.
-                plan.topology = plan.topology.or_else(|| runtime.declared());
+                plan.topology = plan.topology.or_else(|| own_node.declared());
                 let found = match &may_begin {
-                    Ok(()) => {
-                        CandidateSet::find(
-                            runtime,
-                            &mut plan,
-                            CandidateWaitCondition::AllCandidates,
-                        )
-                        .await
-                    }
+                    Ok(()) => Candidates::find(own_node, &mut plan, WaitUntil::AllCandidates).await,
                     // A call that must not begin does not wait.
-                    Err(_) => CandidateSet::now(runtime, &plan),
+                    Err(_) => Candidates::now(own_node, &plan),
                 };
-                let found = CandidateSet::pick(found, runtime, &mut plan, spec.take_pick());
-                call.runtime = Some(Arc::clone(runtime));
-                call.set_targets(runtime, &plan, found, vote);
+                let found = Candidates::pick(found, own_node, &mut plan, spec.take_pick());
+                call.own_node = Some(Arc::clone(own_node));
+                call.set_targets(own_node, &plan, found, vote);
             }
         }
         if may_begin.is_ok() && Instant::now() >= plan.term.deadline() {
@@ -74,7 +67,7 @@ impl FanoutCall {
     }
 
     /// Creates a call without targets.
-    fn new(plan: &ResolvedOptions, stragglers: Stragglers) -> Self {
+    fn new(plan: &CallPlan, stragglers: Stragglers) -> Self {
         Self {
             targets: Vec::new(),
             configured: 0,
@@ -82,10 +75,10 @@ impl FanoutCall {
             disagreement: None,
             why: plan.why(),
             started: plan.started,
-            deadlines: OpenAttemptDeadlines::default(),
+            deadlines: OpenDeadlines::default(),
             latest: plan.term.deadline() + plan.term.room(),
             stragglers,
-            runtime: None,
+            own_node: None,
             results: stream::empty().boxed(),
         }
     }
@@ -94,32 +87,30 @@ impl FanoutCall {
     /// each name once.
     fn set_targets(
         &mut self,
-        runtime: &CallingNodeState,
-        plan: &ResolvedOptions,
-        found: Result<CandidateSet, NoCandidatesReason>,
+        own_node: &CallingNodeState,
+        plan: &CallPlan,
+        found: Result<Candidates, NoCandidates>,
         vote: bool,
     ) {
         let mut candidates = found.unwrap_or_else(|none| {
             self.why = none.into_why(plan);
-            let joined = runtime.mesh.joining().borrow().joined;
-            let complete = joined && runtime.mesh.view().is_complete();
-            CandidateSet { complete, ..CandidateSet::default() }
+            let joined = own_node.mesh.joining().borrow().joined;
+            let complete = joined && own_node.mesh.view().is_complete();
+            Candidates { complete, ..Candidates::default() }
         });
         let any = Selector::any();
         let selector = match &plan.targets {
-            ResolvedTargetFilter::AnyNode => Some(&any),
-            ResolvedTargetFilter::Selector(selector) => Some(selector),
-            ResolvedTargetFilter::Node(_)
-            | ResolvedTargetFilter::PickPending
-            | ResolvedTargetFilter::Picked(_) => None,
+            TargetFilter::AnyNode => Some(&any),
+            TargetFilter::Selector(selector) => Some(selector),
+            TargetFilter::Node(_) | TargetFilter::PickPending | TargetFilter::Picked(_) => None,
         };
         let topology = plan.topology.as_deref().filter(|_| selector.is_some());
         let named = topology.zip(selector).map(|(own, selector)| own.topology.configured(selector));
         if vote && let Some(selector) = selector {
-            candidates.keep_voters(runtime, topology.map(|own| &*own.topology), selector);
-            let (ours, view) = (topology.map(|own| own.hash), runtime.mesh.view());
+            candidates.keep_voters(own_node, topology.map(|own| &*own.topology), selector);
+            let (ours, view) = (topology.map(|own| own.hash), own_node.mesh.view());
             self.disagreement =
-                VoterTopologyMismatch::among(ours, &candidates.nodes, &runtime.id(), &view);
+                TopologyMismatch::among(ours, &candidates.nodes, &own_node.id(), &view);
             let is_there = |name: &str| candidates.nodes.iter().any(|node| *node.name == *name);
             for missing in named.iter().flatten().filter(|name| !is_there(name)) {
                 self.why.add(missing, "is not there, or not for this call");
@@ -130,9 +121,9 @@ impl FanoutCall {
             (Some(named), _) => named.len(),
             (None, Some(selector)) => {
                 let method = plan.method.wire_id();
-                runtime.live.seen_serving(&runtime.mesh, method, selector).max(live)
+                own_node.live.seen_serving(&own_node.mesh, method, selector).max(live)
             }
-            (None, None) if matches!(plan.targets, ResolvedTargetFilter::Node(_)) => 1,
+            (None, None) if matches!(plan.targets, TargetFilter::Node(_)) => 1,
             (None, None) => live,
         };
         // Without a topology, the other nodes are known only once their records have arrived.
@@ -143,15 +134,14 @@ impl FanoutCall {
     /// Returns this error for every target, and sends nothing.
     fn refuse(self, error: &CallError) -> Self {
         let targets = 0..self.targets.len();
-        let all: Vec<IndexedTargetResult> =
-            targets.map(|index| (index, Err(error.clone()))).collect();
+        let all: Vec<FanoutAttemptEnd> = targets.map(|index| (index, Err(error.clone()))).collect();
         Self { results: stream::iter(all).boxed(), ..self }
     }
 
     /// Starts one attempt on each target.
-    fn start(self, plan: &Arc<ResolvedOptions>, mut payload: Box<dyn TypedArgsAndReply>) -> Self {
-        let (mut args, mut deadlines) = (EncodedArgsCache::default(), Vec::new());
-        let results: FuturesUnordered<BoxFuture<'static, IndexedTargetResult>> =
+    fn start(self, plan: &Arc<CallPlan>, mut payload: Box<dyn TypedArgsAndReply>) -> Self {
+        let (mut args, mut deadlines) = (EncodedArgs::default(), Vec::new());
+        let results: FuturesUnordered<BoxFuture<'static, FanoutAttemptEnd>> =
             FuturesUnordered::new();
         for (index, node) in self.targets.iter().enumerate() {
             let moved = DeadlineExtension::default();
@@ -163,10 +153,10 @@ impl FanoutCall {
                 moved: Some(moved.clone()),
                 task: None,
             };
-            let (runtime, values): (_, (_, &mut dyn ArgsAndReply)) =
-                (self.runtime.as_ref(), (&mut args, &mut *payload));
+            let (own_node, values): (_, (_, &mut dyn ArgsAndReply)) =
+                (self.own_node.as_ref(), (&mut args, &mut *payload));
             let mut deadline = AttemptDeadline::Remote(plan.term.deadline(), moved);
-            results.push(match RunningAttempt::start(runtime, plan, node, values, options) {
+            results.push(match RunningAttempt::start(own_node, plan, node, values, options) {
                 Ok(attempt) => {
                     if let RunningAttempt::Local(attempt) = &attempt {
                         deadline = AttemptDeadline::Local(attempt.control.clone());
@@ -174,7 +164,7 @@ impl FanoutCall {
                     ask(index, attempt, payload.empty(), Arc::clone(plan)).boxed()
                 }
                 Err(reason) => {
-                    let unsent = plan.unsent(self.runtime.as_deref(), reason);
+                    let unsent = plan.unsent(self.own_node.as_deref(), reason);
                     ready((index, Err(CallError::Protocol(unsent)))).boxed()
                 }
             });
@@ -189,8 +179,8 @@ async fn ask(
     index: usize,
     mut attempt: RunningAttempt,
     mut values: Box<dyn TypedArgsAndReply>,
-    plan: Arc<ResolvedOptions>,
-) -> IndexedTargetResult {
+    plan: Arc<CallPlan>,
+) -> FanoutAttemptEnd {
     let result = match poll_fn(|task| attempt.poll(&plan, &mut *values, task)).await {
         Ok(headers) => Ok((values, headers)),
         Err(failed) => Err(failed.into_call_error(&plan.method, AttemptLog::default())),

@@ -32,7 +32,7 @@ impl Method for Next {
 /// Creates a call to two nodes with these deadlines and results.
 fn call(
     deadlines: [Instant; 2],
-    results: impl Stream<Item = IndexedTargetResult> + Send + 'static,
+    results: impl Stream<Item = FanoutAttemptEnd> + Send + 'static,
 ) -> FanoutCall {
     let latest = deadlines[1];
     let deadlines =
@@ -47,13 +47,13 @@ fn call(
         deadlines: deadlines.collect(),
         latest,
         stragglers: Stragglers::Cancel,
-        runtime: None,
+        own_node: None,
         results: results.boxed(),
     }
 }
 
 /// Returns the result of an attempt that replied with its index.
-fn replied(index: usize) -> IndexedTargetResult {
+fn replied(index: usize) -> FanoutAttemptEnd {
     let mut values = CallValues::<Next>::new((), ());
     values.read_reply(CallCodec::Postcard, &[index as u8]).unwrap();
     (index, Ok((Box::new(values), Headers::new())))

@@ -37,20 +37,20 @@ const METHODS: usize = 1024;
 /// ```
 #[derive(Debug)]
 pub struct ClientMetrics {
-    methods: RwLock<MethodHistogramTable>,
+    methods: RwLock<SeriesByMethod>,
 }
 
 #[derive(Debug, Default)]
-struct MethodHistogramTable {
+struct SeriesByMethod {
     /// The series of each method, by service and method.
-    named: BTreeMap<Box<str>, BTreeMap<Box<str>, Vec<LabeledDurationHistogram>>>,
+    named: BTreeMap<Box<str>, BTreeMap<Box<str>, Vec<DurationSeries>>>,
     /// The number of methods in `named`.
     count: usize,
-    unnamed: Vec<LabeledDurationHistogram>,
+    unnamed: Vec<DurationSeries>,
 }
 
 #[derive(Debug)]
-struct LabeledDurationHistogram {
+struct DurationSeries {
     kind: Box<str>,
     outcome: Box<str>,
     seconds: Histogram,
@@ -80,7 +80,7 @@ impl ClientMetrics {
         let names = if is_named { (call.service(), call.method()) } else { ("", "") };
         // This runs the code of the recorder, so no lock may be held, even if the histogram turns
         // out to be registered already.
-        let series = LabeledDurationHistogram::register(names, call);
+        let series = DurationSeries::register(names, call);
         let seconds = series.seconds.clone();
         let mut methods = self.methods.write();
         let all = match is_named {
@@ -97,8 +97,8 @@ impl ClientMetrics {
     }
 }
 
-impl MethodHistogramTable {
-    fn series(&self, service: &str, method: &str) -> Option<&Vec<LabeledDurationHistogram>> {
+impl SeriesByMethod {
+    fn series(&self, service: &str, method: &str) -> Option<&Vec<DurationSeries>> {
         self.named.get(service)?.get(method)
     }
 
@@ -136,7 +136,7 @@ impl Interceptor for ClientMetrics {
     }
 }
 
-impl LabeledDurationHistogram {
+impl DurationSeries {
     fn register((service, method): (&str, &str), call: &FinishedCall<'_>) -> Self {
         let (kind, outcome) = (call.kind(), call.outcome());
         let seconds = histogram!(
@@ -178,9 +178,8 @@ mod tests {
 
     fn labelled(metrics: &ClientMetrics) -> Vec<(String, usize)> {
         let methods = metrics.methods.read();
-        let row = |(method, series): (&str, &Vec<LabeledDurationHistogram>)| {
-            (method.to_owned(), series.len())
-        };
+        let row =
+            |(method, series): (&str, &Vec<DurationSeries>)| (method.to_owned(), series.len());
         let named = methods.named.values().flatten().map(|(method, series)| (&**method, series));
         [("", &methods.unnamed)].into_iter().chain(named).map(row).collect()
     }

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use crate::client::reply::metadata::ReplyMetadataSink;
+use crate::client::reply::metadata::ReplyMetadataSlot;
 
 /// A call that has ended, as its caller sees it.
 #[derive(Clone, Copy, Debug)]
@@ -9,7 +9,7 @@ pub struct FinishedCall<'c> {
     pub(crate) kind: &'c str,
     pub(crate) outcome: &'c str,
     pub(crate) elapsed: Duration,
-    pub(crate) metadata: Option<&'c ReplyMetadataSink>,
+    pub(crate) metadata: Option<&'c ReplyMetadataSlot>,
 }
 
 impl FinishedCall<'_> {

@@ -54,7 +54,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use tokio::time::Instant;
 
-use crate::client::reply::metadata::ReplyMetadataSink;
+use crate::client::reply::metadata::ReplyMetadataSlot;
 use crate::service::plugin::Refusal;
 use crate::util::panics::panic_message;
 
@@ -155,7 +155,7 @@ pub(crate) struct InterceptedCall {
     kind: &'static str,
     began: Instant,
     /// The node and headers of its reply, if it goes to one node.
-    metadata: ReplyMetadataSink,
+    metadata: ReplyMetadataSlot,
 }
 
 impl InterceptedCall {

@@ -21,14 +21,14 @@ use tokio::time::Instant;
 
 use self::json::JsonPayload;
 use self::nearest::nearest;
-use crate::client::call_spec::{CallSpec, ExplicitCallTarget};
+use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, Outcome};
-use crate::client::future::UnicastCallState;
+use crate::client::future::UnicastState;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
 use crate::client::reply::FullReply;
-use crate::client::reply::metadata::ReplyMetadataSink;
+use crate::client::reply::metadata::ReplyMetadataSlot;
 use crate::client::runtime::CallingNodeState;
 use crate::client::shared::SharedHandleData;
 use crate::client::streams::streaming::Streaming;
@@ -42,7 +42,7 @@ use crate::status::Status;
 /// [`Node::call_json`](crate::Node::call_json), whose arguments and results are JSON text.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct RawCall<'a, V: Wire = Value> {
-    runtime: &'a Arc<CallingNodeState>,
+    own_node: &'a Arc<CallingNodeState>,
     method: CalledMethod,
     args: V,
     /// Whether the arguments are a list or have names.
@@ -53,13 +53,13 @@ pub struct RawCall<'a, V: Wire = Value> {
 
 impl<'a> RawCall<'a> {
     pub(crate) fn new(
-        runtime: &'a Arc<CallingNodeState>,
+        own_node: &'a Arc<CallingNodeState>,
         service: &str,
         method: &str,
         args: Value,
     ) -> Self {
         let is_complete = args.is_array() || args.is_object();
-        Self::with(runtime, (service, method), args, is_complete)
+        Self::with(own_node, (service, method), args, is_complete)
     }
 
     /// The status that stands for an own error, if it was replaced: see [`public_errors`](Self::public_errors).
@@ -80,25 +80,25 @@ impl<'a> RawCall<'a> {
 
 impl<'a> RawCall<'a, Box<RawValue>> {
     pub(crate) fn text(
-        runtime: &'a Arc<CallingNodeState>,
+        own_node: &'a Arc<CallingNodeState>,
         service: &str,
         method: &str,
         args: Box<RawValue>,
     ) -> Self {
         let is_complete = args.get().starts_with(['[', '{']);
-        Self::with(runtime, (service, method), args, is_complete)
+        Self::with(own_node, (service, method), args, is_complete)
     }
 }
 
 impl<'a, V: Wire> RawCall<'a, V> {
     fn with(
-        runtime: &'a Arc<CallingNodeState>,
+        own_node: &'a Arc<CallingNodeState>,
         (service, method): (&str, &str),
         args: V,
         is_complete: bool,
     ) -> Self {
-        let method = CalledMethod::named(service, method, runtime.contracts.find(service, method));
-        Self { runtime, method, args, is_complete, options: Options::default(), to: None }
+        let method = CalledMethod::named(service, method, own_node.contracts.find(service, method));
+        Self { own_node, method, args, is_complete, options: Options::default(), to: None }
     }
 
     /// Sets the timeout of the call, measured from its first poll: 24 hours at most (more is cut to
@@ -204,15 +204,15 @@ impl<'a, V: Wire> RawCall<'a, V> {
     /// The error of a call that is not made, for this reason.
     fn unsent(&self, reason: &str) -> CallError {
         let outcome = Outcome::Unwritable(reason.into());
-        let unsent = Attempt::unsent(Some(&self.runtime.node_ref()), Duration::ZERO, outcome);
+        let unsent = Attempt::unsent(Some(&self.own_node.node_ref()), Duration::ZERO, outcome);
         CallError::Protocol(unsent.into())
     }
 
     async fn make(
         self,
         request: RawRequest,
-    ) -> Result<(JsonPayload<V>, ReplyMetadataSink), CallError> {
-        let Self { runtime, method, args, options, to, .. } = self;
+    ) -> Result<(JsonPayload<V>, ReplyMetadataSlot), CallError> {
+        let Self { own_node, method, args, options, to, .. } = self;
         let wants_stream = request == RawRequest::Stream;
         let mut options = match request {
             RawRequest::Describe => options.header(HEADER, DESCRIBE),
@@ -222,16 +222,16 @@ impl<'a, V: Wire> RawCall<'a, V> {
             options = options.header(STREAM_HEADER, "items");
         }
         let metadata = options.ask_metadata();
-        let shared = SharedHandleData::by_name(runtime, &method);
-        let target = to.map_or(ExplicitCallTarget::Unsaid, ExplicitCallTarget::Node);
+        let shared = SharedHandleData::by_name(own_node, &method);
+        let target = to.map_or(CallTarget::Unsaid, CallTarget::Node);
         let spec =
             CallSpec { options, target, wants_stream, ..CallSpec::new(&shared, method.clone()) };
-        let (mut call, mut payload) = (UnicastCallState::New(spec), JsonPayload::new(args));
+        let (mut call, mut payload) = (UnicastState::New(spec), JsonPayload::new(args));
         match poll_fn(|task| call.poll(&mut payload, task)).await {
             Ok(()) => Ok((payload, metadata)),
             Err(CallError::NoProvider(why)) => {
                 let (service, method) = method.names();
-                let suggestion = nearest(runtime, service, method).into_iter();
+                let suggestion = nearest(own_node, service, method).into_iter();
                 Err(CallError::NoProvider(suggestion.fold(why, |why, name| why.suggestion(&name))))
             }
             Err(error) => Err(error),

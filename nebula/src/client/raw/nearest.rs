@@ -14,13 +14,13 @@ type KnownMethodNames = SortedMap<String, BTreeSet<String>>;
 
 /// Returns the known name that is at most two letters away: of the method, or of the service if
 /// that has no such method.
-pub(super) fn nearest(runtime: &CallingNodeState, service: &str, method: &str) -> Option<String> {
+pub(super) fn nearest(own_node: &CallingNodeState, service: &str, method: &str) -> Option<String> {
     let mut known = KnownMethodNames::new();
-    for info in runtime.contracts.all() {
+    for info in own_node.contracts.all() {
         let names = info.methods().iter().map(|method| method.method_name().to_owned());
         known.entry(info.service_name().to_owned()).or_default().extend(names);
     }
-    let view = runtime.mesh.view();
+    let view = own_node.mesh.view();
     for record in view.nodes().iter().filter_map(|node| node.record.as_ref()) {
         for service in &record.services {
             let names = service.methods.iter().map(|method| method.name.clone());

@@ -10,9 +10,9 @@ use crate::client::reply::{FullReply, NodeRef};
 /// The place where a call to one node stores the node that replied and the reply headers. Only
 /// calls for which they were requested have one. All clones belong to one call.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReplyMetadataSink(Arc<OnceLock<(NodeRef, Headers)>>);
+pub(crate) struct ReplyMetadataSlot(Arc<OnceLock<(NodeRef, Headers)>>);
 
-impl ReplyMetadataSink {
+impl ReplyMetadataSlot {
     /// Stores the reply headers of this node.
     pub(crate) fn put(&self, node: NodeRef, headers: Headers) {
         // A call has one reply.

@@ -17,22 +17,19 @@ use crate::client::reply::{Entry, NodeRef, ReplyHeadersByNode};
 #[must_use = "each node's failure is in here"]
 pub struct Replies<T, E = Infallible> {
     entries: Vec<Entry<T, E>>,
-    pub(crate) tally: Option<RequiredAndActualSuccesses>,
+    pub(crate) tally: Option<QuorumTally>,
     pub(crate) reply_headers: ReplyHeadersByNode,
 }
 
 /// The required number of successes, and the actual one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RequiredAndActualSuccesses {
+pub(crate) struct QuorumTally {
     pub(crate) required: usize,
     pub(crate) successes: usize,
 }
 
 impl<T, E> Replies<T, E> {
-    pub(crate) fn new(
-        entries: Vec<Entry<T, E>>,
-        tally: Option<RequiredAndActualSuccesses>,
-    ) -> Self {
+    pub(crate) fn new(entries: Vec<Entry<T, E>>, tally: Option<QuorumTally>) -> Self {
         Self { entries, tally, reply_headers: ReplyHeadersByNode::default() }
     }
 

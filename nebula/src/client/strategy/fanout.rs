@@ -17,7 +17,7 @@ use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 use crate::client::error::fanout_error::{FirstError, QuorumError};
-use crate::client::reply::replies::{Replies, RequiredAndActualSuccesses};
+use crate::client::reply::replies::{QuorumTally, Replies};
 use crate::client::reply::votes::Votes;
 use crate::client::reply::{Entry, NodeRef, Reply, ReplyHeadersByNode};
 
@@ -168,8 +168,7 @@ impl<T, E> FanoutMachine<T, E> {
         mut log: impl FnMut(usize, &NodeRef) -> AttemptLog,
     ) -> Replies<T, E> {
         let successes = self.successes.len();
-        let tally =
-            self.required.map(|required| RequiredAndActualSuccesses { required, successes });
+        let tally = self.required.map(|required| QuorumTally { required, successes });
         let silence =
             if self.decision.is_some() { CallError::Cancelled } else { CallError::Deadline };
         let mut entries = self.others;

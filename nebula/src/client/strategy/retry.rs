@@ -36,7 +36,7 @@ const BACKOFF_CAP: Duration = Duration::from_millis(500);
 
 /// The properties of a failed attempt that decide on another one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct FailedAttemptRetryInfo {
+pub(crate) struct RetryFacts {
     /// Whether the method ran in this attempt.
     pub(crate) executed: Executed,
     /// Whether the same node is worth another attempt. That is false for a node that denies the
@@ -140,7 +140,7 @@ impl FailoverMachine {
     }
 
     /// Records a failed attempt, whatever the next step.
-    pub(crate) fn note(&mut self, failed: FailedAttemptRetryInfo) {
+    pub(crate) fn note(&mut self, failed: RetryFacts) {
         self.again |= failed.again;
         self.lost += u32::from(failed.lost);
         self.busy = match (self.busy, failed.busy) {
@@ -154,7 +154,7 @@ impl FailoverMachine {
     /// the reply.
     pub(crate) fn after_failure(
         &mut self,
-        failed: FailedAttemptRetryInfo,
+        failed: RetryFacts,
         is_waiting: bool,
         remaining: Duration,
         budget: &RetryBudget,
@@ -173,7 +173,7 @@ impl FailoverMachine {
     /// call.
     pub(crate) fn on_failure(
         &mut self,
-        failed: FailedAttemptRetryInfo,
+        failed: RetryFacts,
         remaining: Duration,
         budget: &RetryBudget,
         rng: &mut impl Rng,

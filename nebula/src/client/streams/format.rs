@@ -8,7 +8,7 @@ use bytes::Bytes;
 #[cfg(feature = "json")]
 use macula::rpc::ItemBuffer;
 
-use super::source::{ItemFormat, ReadItem};
+use super::source::{DecodedItem, ItemFormat};
 use crate::service::codec::CallCodec;
 use crate::service::shape::ShapeOf;
 use crate::service::streams::item::read_item;
@@ -17,9 +17,9 @@ use crate::service::streams::output::{EncodeItems, HandlerItems};
 use crate::service::wire::Wire;
 
 /// Items of the type `R`, whose shape is `S`.
-pub(super) struct Typed<S, R>(PhantomData<fn() -> (S, R)>);
+pub(super) struct TypedItems<S, R>(PhantomData<fn() -> (S, R)>);
 
-impl<S: ShapeOf<R>, R: Send + 'static> ItemFormat for Typed<S, R> {
+impl<S: ShapeOf<R>, R: Send + 'static> ItemFormat for TypedItems<S, R> {
     type Here = HandlerItems<S, R>;
     type Value = S::Value;
     type Error = S::Error;
@@ -29,21 +29,21 @@ impl<S: ShapeOf<R>, R: Send + 'static> ItemFormat for Typed<S, R> {
         items.downcast().ok().map(|items| *items)
     }
 
-    fn poll_here(here: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<ReadItem<Self>>> {
+    fn poll_here(here: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<DecodedItem<Self>>> {
         here.items.poll_recv(task).map(|item| item.map(|item| Ok(S::split(item))))
     }
 
-    fn read(item: &Bytes, codec: CallCodec) -> ReadItem<Self> {
+    fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
         read_item::<S, R>(item, codec).map(S::split)
     }
 }
 
 /// Items as JSON, for callers that do not know the types: as a value or as its text.
 #[cfg(feature = "json")]
-pub(crate) struct Json<V>(PhantomData<fn() -> V>);
+pub(crate) struct JsonItems<V>(PhantomData<fn() -> V>);
 
 #[cfg(feature = "json")]
-impl<V: Wire> ItemFormat for Json<V> {
+impl<V: Wire> ItemFormat for JsonItems<V> {
     type Here = Box<dyn EncodeItems>;
     type Value = V;
     type Error = V;
@@ -52,7 +52,7 @@ impl<V: Wire> ItemFormat for Json<V> {
         Some(items)
     }
 
-    fn poll_here(here: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<ReadItem<Self>>> {
+    fn poll_here(here: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<DecodedItem<Self>>> {
         let mut items = ItemBuffer::default();
         let encoded = here.poll_encode(CallCodec::Json, &mut items, task);
         let mut read = || {
@@ -62,7 +62,7 @@ impl<V: Wire> ItemFormat for Json<V> {
         encoded.map(|encoded| encoded.map(|encoded| encoded.and_then(|()| read())))
     }
 
-    fn read(item: &Bytes, codec: CallCodec) -> ReadItem<Self> {
+    fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
         use crate::service::streams::item::split;
 
         let (_, value) = split(item, codec).map_err(|error| error.to_string())?;

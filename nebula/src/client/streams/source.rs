@@ -11,7 +11,7 @@ use futures_util::{FutureExt, Stream};
 use macula::rpc::{DeadlineBudget, ReplyItems, RpcError};
 use tokio::time::Instant;
 
-use crate::client::attempt::failed::{AttemptDetails, FailedAttempt};
+use crate::client::attempt::failed::{FailedAttempt, FailureContext};
 use crate::client::error::CallError;
 use crate::client::error::attempt::{Executed, Path};
 use crate::client::error::attempt_log::AttemptLog;
@@ -35,17 +35,17 @@ pub(crate) struct OpenedStream {
 /// Where the items of a stream come from.
 pub(crate) enum OpenedItems {
     /// From a handler in this process, which goes on while the items are read.
-    Here { items: Box<dyn EncodeItems>, call: LocalHandler },
+    Here { items: Box<dyn EncodeItems>, call: SendingHandler },
     /// From another node, in this encoding.
     Remote { items: Box<ReplyItems>, codec: CallCodec },
 }
 
 /// A handler in this process that sends items.
-pub(crate) type LocalHandler = BoxFuture<'static, Result<(), Box<Failure>>>;
+pub(crate) type SendingHandler = BoxFuture<'static, Result<(), Box<Failure>>>;
 
 /// The call that has opened a stream.
 pub(crate) struct StreamOrigin {
-    pub(crate) runtime: Option<Arc<CallingNodeState>>,
+    pub(crate) own_node: Option<Arc<CallingNodeState>>,
     pub(crate) method: CalledMethod,
     pub(crate) node: NodeRef,
     pub(crate) path: Path,
@@ -55,7 +55,7 @@ pub(crate) struct StreamOrigin {
 impl StreamOrigin {
     /// The error of a stream that ends with this failure. Its method has certainly run.
     fn failed(&self, failure: Failure) -> CallError {
-        let asked = AttemptDetails {
+        let asked = FailureContext {
             node: self.node.clone(),
             path: self.path,
             elapsed: self.began.elapsed(),
@@ -79,17 +79,18 @@ pub(super) trait ItemFormat: 'static {
     /// Takes the items of a handler; `None` if they are of another method.
     fn here(items: Box<dyn EncodeItems>) -> Option<Self::Here>;
     /// The next item of a handler.
-    fn poll_here(items: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<ReadItem<Self>>>;
+    fn poll_here(items: &mut Self::Here, task: &mut Context<'_>)
+    -> Poll<Option<DecodedItem<Self>>>;
     /// Decodes an item of another node.
-    fn read(item: &Bytes, codec: CallCodec) -> ReadItem<Self>;
+    fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self>;
 }
 
 /// An item or the method's own error in its place, or else the reason why it cannot be read.
-pub(super) type ReadItem<F> =
+pub(super) type DecodedItem<F> =
     Result<Result<<F as ItemFormat>::Value, <F as ItemFormat>::Error>, String>;
 
 /// The items of a stream, read in the format `F`.
-pub(super) struct ReadItems<F: ItemFormat> {
+pub(super) struct ReplyStream<F: ItemFormat> {
     source: ItemSource<F>,
     origin: StreamOrigin,
     idle: IdleTimer,
@@ -99,7 +100,7 @@ enum ItemSource<F: ItemFormat> {
     /// The handler may have ended before its last items are read.
     Here {
         items: F::Here,
-        handler: MaybeDone<LocalHandler>,
+        handler: MaybeDone<SendingHandler>,
     },
     Remote {
         items: Box<ReplyItems>,
@@ -108,7 +109,7 @@ enum ItemSource<F: ItemFormat> {
     Over,
 }
 
-impl<F: ItemFormat> ReadItems<F> {
+impl<F: ItemFormat> ReplyStream<F> {
     pub(super) fn new(opened: OpenedStream) -> Self {
         let OpenedStream { items, origin, idle } = opened;
         let source = match items {
@@ -124,7 +125,7 @@ impl<F: ItemFormat> ReadItems<F> {
     fn poll_item(
         &mut self,
         task: &mut Context<'_>,
-    ) -> Poll<Result<Option<ReadItem<F>>, Box<Failure>>> {
+    ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
         match &mut self.source {
             ItemSource::Over => Poll::Ready(Ok(None)),
             ItemSource::Remote { items, codec } => {
@@ -132,7 +133,7 @@ impl<F: ItemFormat> ReadItems<F> {
                 Poll::Ready(Ok(item.map(|item| F::read(&item, *codec))))
             }
             ItemSource::Here { items, handler } => {
-                let _entered = enter(self.origin.runtime.as_deref());
+                let _entered = enter(self.origin.own_node.as_deref());
                 poll_handler::<F>(items, handler, task)
             }
         }
@@ -140,7 +141,7 @@ impl<F: ItemFormat> ReadItems<F> {
 
     /// Resolves when no item has come for too long.
     fn poll_idle(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
-        let _entered = enter(self.origin.runtime.as_deref());
+        let _entered = enter(self.origin.own_node.as_deref());
         // Each item resets the timer.
         self.idle.poll(0, task).map(|()| RpcError::Idle.into())
     }
@@ -149,9 +150,9 @@ impl<F: ItemFormat> ReadItems<F> {
 /// The next item of a handler in this process. The handler goes on only while its items are read.
 fn poll_handler<F: ItemFormat>(
     items: &mut F::Here,
-    handler: &mut MaybeDone<LocalHandler>,
+    handler: &mut MaybeDone<SendingHandler>,
     task: &mut Context<'_>,
-) -> Poll<Result<Option<ReadItem<F>>, Box<Failure>>> {
+) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
     loop {
         let item = F::poll_here(items, task);
         if let Poll::Ready(Some(item)) = item {
@@ -171,7 +172,7 @@ fn poll_handler<F: ItemFormat>(
     }
 }
 
-impl<F: ItemFormat> Stream for ReadItems<F> {
+impl<F: ItemFormat> Stream for ReplyStream<F> {
     type Item = Result<F::Value, CallError<F::Error>>;
 
     fn poll_next(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -193,4 +194,4 @@ impl<F: ItemFormat> Stream for ReadItems<F> {
 }
 
 // No part of it is pinned in place.
-impl<F: ItemFormat> Unpin for ReadItems<F> {}
+impl<F: ItemFormat> Unpin for ReplyStream<F> {}

@@ -7,9 +7,9 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 
 #[cfg(feature = "json")]
-use super::format::Json;
-use super::format::Typed;
-use super::source::{OpenedStream, ReadItems};
+use super::format::JsonItems;
+use super::format::TypedItems;
+use super::source::{OpenedStream, ReplyStream};
 use crate::client::error::CallError;
 use crate::service::shape::ShapeOf;
 #[cfg(feature = "json")]
@@ -71,7 +71,7 @@ impl<T, E> Streaming<T, E> {
         S: ShapeOf<R, Value = T, Error = E>,
         R: Send + 'static,
     {
-        Self { items: Some(Box::pin(ReadItems::<Typed<S, R>>::new(opened))) }
+        Self { items: Some(Box::pin(ReplyStream::<TypedItems<S, R>>::new(opened))) }
     }
 
     /// A stream without items: what a handler returns when it has sent all of them.
@@ -84,7 +84,7 @@ impl<T, E> Streaming<T, E> {
 impl<V: Wire> Streaming<V, V> {
     /// The items of a stream that a call by name has opened.
     pub(crate) fn open_json(opened: OpenedStream) -> Self {
-        Self { items: Some(Box::pin(ReadItems::<Json<V>>::new(opened))) }
+        Self { items: Some(Box::pin(ReplyStream::<JsonItems<V>>::new(opened))) }
     }
 
     /// A stream of one item.

@@ -75,8 +75,7 @@ fn cx() -> Context {
 
 async fn run_call(method: u16, args: Vec<u8>) -> Result<Vec<u8>, HandlerError> {
     let served = ServedService::new(Arc::new(Numbers));
-    let call =
-        DecodedInboundCall::decode(served, method, cx(), CallEncoding::OldRelease, &args.into())?;
+    let call = DecodedCall::decode(served, method, cx(), CallEncoding::OldRelease, &args.into())?;
     let answer = match call.start() {
         Handled::Done(answer) => answer,
         Handled::Running(running) => running.await,

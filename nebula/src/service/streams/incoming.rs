@@ -76,7 +76,7 @@ pub struct Incoming<T> {
     /// `None` after the end.
     items: Option<BoxStream<'static, Result<T, String>>>,
     /// The calls whose handlers read: more than one if a handler has passed the stream on.
-    calls: Vec<CallWithInput>,
+    calls: Vec<ReadingCall>,
     /// Whether the deadlines of these calls are lifted.
     has_begun: bool,
     /// The reads since the task was last charged for them.
@@ -88,14 +88,14 @@ pub struct Incoming<T> {
 }
 
 /// A call whose handler reads a stream.
-struct CallWithInput {
+struct ReadingCall {
     control: CallControl,
     progress: Arc<InputProgress>,
     /// Resolves when the call is over, and its handler was dropped. Made when the reader first waits.
     over: Option<BoxFuture<'static, ()>>,
 }
 
-impl CallWithInput {
+impl ReadingCall {
     fn poll_over(&mut self, task: &mut Task<'_>) -> Poll<()> {
         let control = &self.control;
         let over = || {
@@ -219,7 +219,7 @@ impl<T: Send + 'static> Incoming<T> {
     /// The handler of this call reads the stream.
     pub(super) fn read_by(mut self, control: CallControl, progress: Arc<InputProgress>) -> Self {
         self.has_begun = false;
-        self.calls.push(CallWithInput { control, progress, over: None });
+        self.calls.push(ReadingCall { control, progress, over: None });
         self
     }
 

@@ -76,7 +76,7 @@ fn local_first_and_closest_prefer_the_local_node() {
 /// The measurements of a run: the sum of the durations of all calls, the 99th percentile, and the
 /// highest load of one server.
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct LoadSpread {
     calls: usize,
     sum: Time,
     p99: Time,
@@ -89,13 +89,13 @@ fn policies_by_load_and_distance_are_not_slower_than_random() {
     let name = "scenarios::spread::policies_by_load_and_distance_are_not_slower_than_random";
     let policies = [Policy::Random, Policy::LeastLoaded, Policy::LocalFirst, Policy::Closest];
     let figures = seeds::each(name, 50, |seed| {
-        let mut figures = [Measured { calls: 0, sum: 0, p99: 0, longest: 0 }; 4];
+        let mut figures = [LoadSpread { calls: 0, sum: 0, p99: 0, longest: 0 }; 4];
         for (figure, policy) in figures.iter_mut().zip(policies) {
             let all = steady(seed, Plan::usual(CallMode::Unicast(policy)), SECOND / 2)?;
             // At first no loads are known.
             let times = all.times(SECOND / 5, Time::MAX);
             let longest = all.longest;
-            *figure = Measured {
+            *figure = LoadSpread {
                 longest,
                 calls: times.len(),
                 sum: times.iter().sum(),
@@ -104,7 +104,7 @@ fn policies_by_load_and_distance_are_not_slower_than_random() {
         }
         Ok(figures)
     });
-    let sums = |of: fn(&Measured) -> Time| -> Vec<Time> {
+    let sums = |of: fn(&LoadSpread) -> Time| -> Vec<Time> {
         (0..4).map(|at| figures.iter().map(|seed| of(&seed[at])).sum()).collect()
     };
     let calls = sums(|one| one.calls as Time);

@@ -21,23 +21,23 @@ const HOSTS: [&str; 3] = ["", "@h1", "@h2"];
 /// A node in the model. Its number stands for its key: after a restart with another key it is a new
 /// node.
 #[derive(Clone, Debug)]
-struct Known {
+struct KnownNode {
     name: usize,
     host: usize,
     tags: BTreeSet<usize>,
     connected: bool,
 }
 
-type Table = BTreeMap<usize, Known>;
+type Table = BTreeMap<usize, KnownNode>;
 
-fn name(known: &Known) -> String {
+fn name(known: &KnownNode) -> String {
     format!("{}{}", NAMES[known.name], HOSTS[known.host])
 }
 
-fn anew(rng: &mut SmallRng) -> Known {
+fn anew(rng: &mut SmallRng) -> KnownNode {
     let tags = (0..TAGS.len()).filter(|_| rng.random_range(0..2) == 0).collect();
     let (name, host) = (rng.random_range(0..NAMES.len()), rng.random_range(0..HOSTS.len()));
-    Known { name, host, tags, connected: rng.random_range(0..4) > 0 }
+    KnownNode { name, host, tags, connected: rng.random_range(0..4) > 0 }
 }
 
 fn changes(table: &mut Table, next: &mut usize, rng: &mut SmallRng) {
@@ -48,7 +48,7 @@ fn changes(table: &mut Table, next: &mut usize, rng: &mut SmallRng) {
             // The node restarts with another key, and perhaps other tags.
             let former = table.remove(&any).unwrap();
             let tags = anew(rng).tags;
-            table.insert(*next, Known { tags, ..former });
+            table.insert(*next, KnownNode { tags, ..former });
             *next += 1;
         }
         (3, Some(any)) => table.get_mut(&any).unwrap().tags = anew(rng).tags,
@@ -65,7 +65,7 @@ fn changes(table: &mut Table, next: &mut usize, rng: &mut SmallRng) {
 
 /// Builds the snapshot of a table, from facts in random order.
 fn snapshot(table: &Table, rng: &mut SmallRng) -> Nodes {
-    let info = |(number, known): (&usize, &Known)| {
+    let info = |(number, known): (&usize, &KnownNode)| {
         let tags = known.tags.iter().map(|tag| TAGS[*tag].to_owned()).collect();
         let facts = NodeFacts::new(id(*number), name(known));
         NodeInfo::new(NodeFacts { tags, connected: known.connected, ..facts })
@@ -79,7 +79,7 @@ fn snapshot(table: &Table, rng: &mut SmallRng) -> Nodes {
 
 /// A random selector, and the set of nodes in the table that it selects.
 fn expression(depth: u32, table: &Table, rng: &mut SmallRng) -> (Selector, BTreeSet<usize>) {
-    let of = |mean: &dyn Fn(&Known) -> bool| -> BTreeSet<usize> {
+    let of = |mean: &dyn Fn(&KnownNode) -> bool| -> BTreeSet<usize> {
         table.iter().filter(|(_, known)| mean(known)).map(|(number, _)| *number).collect()
     };
     let leaf = depth == 0 || rng.random_range(0..5) == 0;

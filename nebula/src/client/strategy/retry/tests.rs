@@ -10,20 +10,13 @@ fn rng() -> SmallRng {
     SmallRng::seed_from_u64(7)
 }
 
-fn failed(executed: Executed) -> FailedAttemptRetryInfo {
-    FailedAttemptRetryInfo {
-        executed,
-        again: true,
-        busy: None,
-        refused: false,
-        waits: false,
-        lost: false,
-    }
+fn failed(executed: Executed) -> RetryFacts {
+    RetryFacts { executed, again: true, busy: None, refused: false, waits: false, lost: false }
 }
 
 /// An attempt on an overloaded node that requested this time before the next one.
-fn busy(time: Duration) -> FailedAttemptRetryInfo {
-    FailedAttemptRetryInfo {
+fn busy(time: Duration) -> RetryFacts {
+    RetryFacts {
         executed: Executed::No,
         again: false,
         busy: Some(time),
@@ -34,8 +27,8 @@ fn busy(time: Duration) -> FailedAttemptRetryInfo {
 }
 
 /// An attempt on a node that will refuse the call again.
-fn refusing() -> FailedAttemptRetryInfo {
-    FailedAttemptRetryInfo {
+fn refusing() -> RetryFacts {
+    RetryFacts {
         executed: Executed::No,
         again: false,
         busy: None,
@@ -96,7 +89,7 @@ fn every_candidate_is_tried_before_starting_over() {
 
 #[test]
 fn call_starts_over_only_when_a_node_neither_refused_it_nor_was_overloaded() {
-    let after = |first: FailedAttemptRetryInfo, second: FailedAttemptRetryInfo| {
+    let after = |first: RetryFacts, second: RetryFacts| {
         let (mut call, budget, mut rng) = (FailoverMachine::new(2, true), large_budget(), rng());
         assert_eq!(call.on_failure(first, LONG, &budget, &mut rng), RetryDecision::TryNext);
         call.on_failure(second, LONG, &budget, &mut rng)
@@ -177,7 +170,7 @@ fn no_attempt_starts_after_the_deadline() {
     };
     let second = Duration::from_secs(1);
     assert_eq!(on_failure(2, failed(Executed::No), Duration::ZERO), RetryDecision::GiveUp);
-    let both = FailedAttemptRetryInfo { busy: Some(second), ..failed(Executed::No) };
+    let both = RetryFacts { busy: Some(second), ..failed(Executed::No) };
     assert_eq!(on_failure(1, both, second), RetryDecision::GiveUp);
     assert_waits(on_failure(1, both, 2 * second), second, 10);
 }
@@ -214,7 +207,7 @@ fn an_empty_budget_stops_retries_and_traffic_refills_it() {
 #[test]
 fn next_node_takes_nothing_from_the_retry_budget_when_the_previous_one_refused() {
     let (budget, mut rng) = (RetryBudget::new(0, 1), rng());
-    let refused = FailedAttemptRetryInfo { refused: true, ..failed(Executed::No) };
+    let refused = RetryFacts { refused: true, ..failed(Executed::No) };
     let mut call = FailoverMachine::new(4, false);
     for _ in 0..3 {
         assert_eq!(call.on_failure(refused, LONG, &budget, &mut rng), RetryDecision::TryNext);
@@ -233,9 +226,9 @@ fn next_node_takes_nothing_from_the_retry_budget_when_the_previous_one_refused()
 #[test]
 fn waiting_for_a_provider_takes_nothing_from_the_retry_budget() {
     let budget = RetryBudget::new(0, 1);
-    let refused = FailedAttemptRetryInfo { refused: true, waits: true, ..failed(Executed::No) };
+    let refused = RetryFacts { refused: true, waits: true, ..failed(Executed::No) };
     // A node that stops the call does nothing for it any more.
-    let stopped = FailedAttemptRetryInfo { executed: Executed::Unknown, ..refused };
+    let stopped = RetryFacts { executed: Executed::Unknown, ..refused };
     for (failure, candidates) in [(refused, 1), (stopped, 1), (stopped, 3)] {
         let (mut call, mut rng) = (FailoverMachine::new(candidates, true), rng());
         for _ in 0..9 {
@@ -276,10 +269,10 @@ fn backoff_spreads_over_its_whole_range() {
     }
 }
 
-fn any_failure() -> impl Strategy<Value = FailedAttemptRetryInfo> {
+fn any_failure() -> impl Strategy<Value = RetryFacts> {
     let executed = prop_oneof![Just(Executed::No), Just(Executed::Yes), Just(Executed::Unknown)];
     let busy = proptest::option::of((0_u64..2000).prop_map(Duration::from_millis));
-    (executed, any::<bool>(), busy).prop_map(|(executed, again, busy)| FailedAttemptRetryInfo {
+    (executed, any::<bool>(), busy).prop_map(|(executed, again, busy)| RetryFacts {
         executed,
         again,
         busy,
@@ -371,7 +364,7 @@ fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
                 2 | 3 => Executed::Unknown,
                 _ => Executed::No,
             };
-            let failure = FailedAttemptRetryInfo {
+            let failure = RetryFacts {
                 executed,
                 again: rng.random_range(0..4) > 0,
                 busy: None,
@@ -402,7 +395,7 @@ fn hedged_calls_respect_candidates_retry_budget_and_attempt_limit() {
 
 #[test]
 fn call_is_sent_to_no_third_node_when_two_were_lost_with_it() {
-    let lost = FailedAttemptRetryInfo { lost: true, ..failed(Executed::Unknown) };
+    let lost = RetryFacts { lost: true, ..failed(Executed::Unknown) };
     let (budget, mut rng) = (RetryBudget::default(), SmallRng::seed_from_u64(1));
     let mut machine = FailoverMachine::new(8, true);
     let mut next = |failed| machine.on_failure(failed, Duration::from_secs(5), &budget, &mut rng);
