@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll, Waker, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
-use macula::rpc::{self, CallControl, DeadlineBudget, Handled, HandlerError, Headers, Incoming};
+use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming};
 use tokio::time::Instant;
 
 use super::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use super::description::{DESCRIBE, ServiceDescription};
-use super::info::ServiceInfo;
+use super::info::{MethodInfo, ServiceInfo};
 use super::payload::TypedArgsAndReply;
 use super::reply_samples::{self, SAMPLES};
 use super::running::{RunningCall, Unfinished, decode, poll_in_place};
@@ -115,13 +114,13 @@ impl ExportedService {
         let encoding = self.encoding(&mut call, key)?;
         let position = self.indices.get(call.method).copied().unwrap_or(u16::MAX);
         let method = served.info().at(position);
-        let streams = method.filter(|method| method.has_streams());
-        if let Some(method) = streams.filter(|_| encoding.codec().is_json())
+        if let Some(method) =
+            method.filter(|method| method.has_streams() && encoding.codec().is_json())
             && let Some(reason) = method.refuses_call_by_name(call.headers.remove(STREAM_HEADER))
         {
             return Err(HandlerError::Malformed(reason.to_owned()));
         }
-        let streams = streams.map(|method| (call.lease.clone(), method.idle_timeout()));
+
         let caller = self.callers.get(call.caller.node);
         let term = DeadlineBudget::fixed(call.lease.deadline());
         let cx = Context::new(Some(caller), term, Some(call.lease), call.headers);
@@ -131,11 +130,7 @@ impl ExportedService {
                 .map_err(|error| HandlerError::Malformed(error.to_string()))?,
             None => call.body,
         };
-        let call = DecodedCall::decode(served.into_arc(), position, cx, encoding, &body)?;
-        Ok(match streams {
-            None => call.start(),
-            Some((control, idle)) => call.start_streaming(control, idle),
-        })
+        start_call(served.into_arc(), position, cx, encoding, &body)
     }
 
     /// Returns the current service, if it accepts calls.
@@ -226,70 +221,62 @@ impl CallEncoding {
     }
 }
 
-/// A call of another node. Its arguments are decoded before it starts, so that a call with invalid
-/// arguments has certainly not run.
-struct DecodedCall {
+/// Starts a call of another node, and completes it if it does not wait for anything. Its arguments
+/// are decoded first, so that a call with invalid arguments has certainly not run.
+#[inline]
+fn start_call(
     served: Arc<ServedService>,
     position: u16,
-    cx: Context,
+    mut cx: Context,
     encoding: CallEncoding,
-    values: Box<dyn TypedArgsAndReply>,
+    args: &Bytes,
+) -> Result<Handled, HandlerError> {
+    let mut values = decode(&served, position, encoding.codec(), args).map_err(|failure| {
+        if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
+            span.refused();
+        }
+        failure.into_handler_error()
+    })?;
+    if let Some(method) = served.info().at(position).filter(|method| method.has_streams()) {
+        return Ok(start_streaming(served, method, cx, encoding, values));
+    }
+    if wanted() {
+        let call = RunningCall::new(served, position, cx, false);
+        return Ok(Handled::Running(answer(Box::new(call), encoding, values)));
+    }
+    let (scope, task) = (cx.scope(), &mut task::Context::from_waker(Waker::noop()));
+    match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
+        Ok(headers) => Ok(Handled::Done(encode(encoding, &*values, headers))),
+        Err(Unfinished::Failed(failure)) => Err(failure.into_handler_error()),
+        Err(Unfinished::Pending(call)) => Ok(Handled::Running(answer(call, encoding, values))),
+    }
 }
 
-impl DecodedCall {
-    fn decode(
-        served: Arc<ServedService>,
-        position: u16,
-        mut cx: Context,
-        encoding: CallEncoding,
-        args: &Bytes,
-    ) -> Result<Self, HandlerError> {
-        match decode(&served, position, encoding.codec(), args) {
-            Ok(values) => Ok(Self { served, position, cx, encoding, values }),
-            Err(error) => {
-                if let Some(span) = ServerSpan::new(&served, position, &mut cx) {
-                    span.refused();
-                }
-                Err(error.into_handler_error())
-            }
+/// Runs a call whose method takes or returns a stream.
+fn start_streaming(
+    served: Arc<ServedService>,
+    method: &MethodInfo,
+    mut cx: Context,
+    encoding: CallEncoding,
+    mut values: Box<dyn TypedArgsAndReply>,
+) -> Handled {
+    let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
+    values.receive_input(&control, codec);
+    let items = HandlerOutput::for_node(&mut cx, codec);
+    let stop = StopRule::new(&served, position, values.input());
+    let call = RunningCall::new(served, position, cx, false);
+    let mut call =
+        StreamingCall { control, call, values, items, idle: method.idle_timeout(), stop };
+    let mut running: rpc::HandlerFuture = Box::pin(async move {
+        match call.run().await? {
+            Some(headers) => encode(encoding, &*call.values, headers),
+            None => Ok(Bytes::new().into()),
         }
-    }
-
-    /// Starts the call, and completes it if it does not wait for anything.
-    fn start(self) -> Handled {
-        let Self { served, position, cx, encoding, mut values } = self;
-        if wanted() {
-            let call = RunningCall::new(served, position, cx, false);
-            return Handled::Running(answer(Box::new(call), encoding, values));
-        }
-        let (scope, task) = (cx.scope(), &mut task::Context::from_waker(Waker::noop()));
-        match poll_in_place((&served, position, false), || cx, scope, &mut *values, task) {
-            Ok(headers) => Handled::Done(encode(encoding, &*values, headers)),
-            Err(Unfinished::Failed(error)) => Handled::Done(Err(error.into_handler_error())),
-            Err(Unfinished::Pending(call)) => Handled::Running(answer(call, encoding, values)),
-        }
-    }
-
-    /// Runs a call whose method takes or returns a stream.
-    fn start_streaming(self, control: CallControl, idle: Option<Duration>) -> Handled {
-        let Self { served, position, mut cx, encoding, mut values } = self;
-        let codec = encoding.codec();
-        values.receive_input(&control, codec);
-        let items = HandlerOutput::for_node(&mut cx, codec);
-        let stop = StopRule::new(&served, position, values.input());
-        let call = RunningCall::new(served, position, cx, false);
-        let mut call = StreamingCall { control, call, values, items, idle, stop };
-        let mut running: rpc::HandlerFuture = Box::pin(async move {
-            match call.run().await? {
-                Some(headers) => encode(encoding, &*call.values, headers),
-                None => Ok(Bytes::new().into()),
-            }
-        });
-        // A short stream that is ready needs no task.
-        match running.as_mut().poll(&mut task::Context::from_waker(Waker::noop())) {
-            Poll::Ready(ended) => Handled::Done(ended),
-            Poll::Pending => Handled::Running(running),
-        }
+    });
+    // A short stream that is ready needs no task.
+    match running.as_mut().poll(&mut task::Context::from_waker(Waker::noop())) {
+        Poll::Ready(ended) => Handled::Done(ended),
+        Poll::Pending => Handled::Running(running),
     }
 }
 

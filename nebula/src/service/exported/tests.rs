@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use super::*;
 use crate::service::args::Args;
-use crate::service::info::MethodInfo;
 use crate::service::input::{DispatchResult, Input, Started};
 use crate::service::method::{Method, Service};
 use crate::service::payload::CallValues;
@@ -75,8 +74,7 @@ fn cx() -> Context {
 
 async fn run_call(method: u16, args: Vec<u8>) -> Result<Vec<u8>, HandlerError> {
     let served = ServedService::new(Arc::new(Numbers));
-    let call = DecodedCall::decode(served, method, cx(), CallEncoding::OldRelease, &args.into())?;
-    let answer = match call.start() {
+    let answer = match start_call(served, method, cx(), CallEncoding::OldRelease, &args.into())? {
         Handled::Done(answer) => answer,
         Handled::Running(running) => running.await,
     };
