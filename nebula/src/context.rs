@@ -41,8 +41,8 @@ pub struct Context {
     /// The deadline and the limits of its extensions when the call began.
     term: DeadlineBudget,
     control: OnceLock<CallControl>,
-    /// Whether this is a clone that was made on a thread that does not run the handler. Its control
-    /// is its own and has no effect on the call.
+    /// Whether this is a clone that was made on a thread that does not run the handler. Its
+    /// control is its own and has no effect on the call.
     off_thread: bool,
     /// Whether a plugin may drop the handler and reply in its place while the call goes on.
     expendable: bool,
@@ -184,8 +184,8 @@ impl Context {
         self.control().cancelled().clone()
     }
 
-    /// The control of the call, or a new one with the original deadline if this thread has no access
-    /// to it.
+    /// The control of the call, or a new one with the original deadline if this thread has no
+    /// access to it.
     pub(crate) fn control(&self) -> CallControl {
         match self.shared_control() {
             Some(control) => control.clone(),

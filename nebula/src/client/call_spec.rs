@@ -66,7 +66,7 @@ impl<'a> CallSpec<'a> {
         self.shared.defaults(&self.method)
     }
 
-    /// Returns the kind of the types of the method.
+    /// Returns the fingerprint of the types of the method.
     pub(crate) fn types(&self, payload: &dyn ArgsAndReply) -> MethodTypesFingerprint {
         *self.defaults().types.get_or_init(|| payload.types())
     }

@@ -191,10 +191,8 @@ impl CallDriver {
             {
                 return Poll::Ready(NextStep::End(Err(error)));
             }
-            let next = match self
-                .poll_attempts(payload, task)
-                .or_else(|| self.leave_silent_node(payload).map(Err))
-            {
+            let ended = self.poll_attempts(payload, task);
+            let next = match ended.or_else(|| self.leave_silent_node(payload).map(Err)) {
                 Some(Ok(())) => Some(NextStep::End(Ok(()))),
                 Some(Err(error)) => {
                     let can_repeat = self.args.kept.is_some() || has_args(payload);

@@ -56,7 +56,7 @@ pub(crate) struct CallPlan {
     pub(crate) topology: Option<Arc<TopologyWithHash>>,
     /// The data of earlier calls of the method.
     pub(crate) history: Option<Arc<MethodHistory>>,
-    /// The kind of the method's types.
+    /// The fingerprint of the method's types.
     pub(crate) types: MethodTypesFingerprint,
     /// The headers that are sent with the arguments.
     pub(crate) headers: Headers,

@@ -1,10 +1,12 @@
 //! The future of a started handler, with its type erased.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 use std::any::Any;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context as Task, Poll, ready};
 
 use pin_project_lite::pin_project;
 
@@ -18,7 +20,7 @@ pub(crate) trait ErasedHandlerFuture: Send {
     /// values that the handler was started with.
     fn poll(
         self: Pin<&mut Self>,
-        task: &mut Context<'_>,
+        task: &mut Task<'_>,
         values: &mut dyn TypedArgsAndReply,
     ) -> Poll<Result<(), Box<Failure>>>;
 }
@@ -44,7 +46,7 @@ impl<M: Method, F: Future<Output = M::Reply> + Send> ErasedHandlerFuture
 {
     fn poll(
         self: Pin<&mut Self>,
-        task: &mut Context<'_>,
+        task: &mut Task<'_>,
         values: &mut dyn TypedArgsAndReply,
     ) -> Poll<Result<(), Box<Failure>>> {
         let returned = ready!(self.project().future.poll(task));

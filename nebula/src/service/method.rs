@@ -30,7 +30,7 @@ pub trait Method: Sized + Send + Sync + 'static {
 
 /// One service. Its generated client is its marker.
 pub trait Service: Sized + Send + Sync + 'static {
-    /// Its names and methods.
+    /// The description of the contract: its names, methods and attributes.
     const INFO: &'static ServiceInfo;
 }
 

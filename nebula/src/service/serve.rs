@@ -32,7 +32,7 @@ pub trait Provides<S>: Described<S> + Send + Sync + 'static {
 /// As a supertrait of [`Provides`] it ensures that `S` is a service, without a bound on `S`. With a
 /// bound, the compiler would report two errors for a value that implements two services.
 pub trait Described<S> {
-    /// Its names and methods.
+    /// The description of the contract: its names, methods and attributes.
     fn info() -> &'static ServiceInfo;
 }
 
@@ -155,7 +155,7 @@ where
 
 /// A service implementation with its type erased.
 pub trait Dispatch: Send + Sync + 'static {
-    /// Its names and methods.
+    /// The description of the contract: its names, methods and attributes.
     fn info(&self) -> &'static ServiceInfo;
     /// The type of the generated client. It distinguishes two contracts with the same name.
     fn contract(&self) -> TypeId;

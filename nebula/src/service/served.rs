@@ -97,7 +97,7 @@ impl ServedService {
         &self.chain
     }
 
-    /// Its names and methods.
+    /// The description of the contract: its names, methods and attributes.
     pub(crate) fn info(&self) -> &'static ServiceInfo {
         self.info
     }

@@ -55,7 +55,6 @@ fn cast(
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
         consume_budget().await;
-
         let mut span = span_of(&mut spec, &mut *payload, "cast");
         let begun = within(span.as_mut(), begin(&mut spec, &mut *payload)).await;
         if let (Err(_), Some(span)) = (&begun, &mut span) {

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::client::reply::tests::node;
 
-    fn compare(ours: Option<u8>, theirs: &[u8]) -> Option<TopologyMismatch> {
+    fn of(ours: Option<u8>, theirs: &[u8]) -> Option<TopologyMismatch> {
         let hash = |byte| TopologyHash::from_bytes([byte; 8]);
         let others = theirs.iter().zip(1..).map(|(byte, number)| (node(number), hash(*byte)));
         TopologyMismatch::compare(ours.map(hash), others)

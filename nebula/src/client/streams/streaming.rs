@@ -1,7 +1,7 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context as Task, Poll};
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
@@ -96,7 +96,7 @@ impl<V: Wire> Streaming<V, V> {
 impl<T, E> Stream for Streaming<T, E> {
     type Item = Result<T, CallError<E>>;
 
-    fn poll_next(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, task: &mut Task<'_>) -> Poll<Option<Self::Item>> {
         match &mut self.items {
             Some(items) => items.as_mut().poll_next(task),
             None => Poll::Ready(None),
