@@ -19,6 +19,11 @@ pub(crate) fn catch_panic<T, E: fmt::Display>(
     }
 }
 
+/// Describes a panic as the reason why a hook or a task has failed.
+pub(crate) fn panicked(panic: Box<dyn Any + Send>) -> String {
+    format!("it panicked: {}", panic_message(panic))
+}
+
 /// The message of a panic, truncated so that it can be sent and logged.
 pub(crate) fn panic_message(panic: Box<dyn Any + Send>) -> String {
     let text = if let Some(text) = panic.downcast_ref::<&str>() {
