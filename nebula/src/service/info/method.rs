@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{ProviderWaitLimit, Stragglers};
+use super::{ProviderWaitLimit, Stragglers, shared_attributes};
 use crate::cluster::Policy;
 use crate::util::fnv::{method_id, signature_key};
 
@@ -78,6 +78,8 @@ impl MethodInfo {
         }
     }
 
+    shared_attributes!();
+
     /// Sets the index of the method within its service, which the dispatcher matches on.
     pub const fn index(mut self, index: u16) -> Self {
         self.index = index;
@@ -124,67 +126,6 @@ impl MethodInfo {
     /// Marks the method as idempotent: it can safely run twice.
     pub const fn idempotent(mut self) -> Self {
         self.idempotent = true;
-        self
-    }
-
-    /// Sets the default timeout of calls, in milliseconds.
-    pub const fn timeout_ms(mut self, milliseconds: u64) -> Self {
-        self.timeout_ms = Some(milliseconds);
-        self
-    }
-
-    /// Limits how many handlers of the method run at once on a node.
-    pub const fn max_concurrent(mut self, bodies: u32) -> Self {
-        self.max_concurrent = Some(bodies);
-        self
-    }
-
-    /// Limits how many calls of the method wait in the queue of a node.
-    pub const fn queue(mut self, calls: u32) -> Self {
-        self.queue = Some(calls);
-        self
-    }
-
-    /// Limits how often a handler may extend the deadline of its call, unless the call or its
-    /// client sets another limit.
-    pub const fn max_extensions(mut self, extensions: u32) -> Self {
-        self.max_extensions = Some(extensions);
-        self
-    }
-
-    /// Sets the default selector of calls, in the short form (`"&db !@backup"`).
-    pub const fn on(mut self, selector: &'static str) -> Self {
-        self.on = Some(selector);
-        self
-    }
-
-    /// Sets the policy by which a call to one node chooses the node.
-    pub const fn policy(mut self, policy: Policy) -> Self {
-        self.policy = Some(policy);
-        self
-    }
-
-    /// Lets calls wait until their deadline while no provider is known.
-    pub const fn wait_for_provider(mut self) -> Self {
-        self.wait = Some(ProviderWaitLimit::ToDeadline);
-        self
-    }
-
-    /// Lets calls fail at once while no provider is known.
-    pub const fn no_wait(mut self) -> Self {
-        self.wait = Some(ProviderWaitLimit::No);
-        self
-    }
-
-    /// Cancels calls that are still running after a decision.
-    pub const fn stragglers_cancel(mut self) -> Self {
-        self.stragglers = Some(Stragglers::Cancel);
-        self
-    }
-
-    /// Lets calls that are still running after a decision finish.
-    pub const fn stragglers_finish(mut self) -> Self {
-        self.stragglers = Some(Stragglers::Finish);
         self
     }
 
@@ -323,47 +264,5 @@ impl MethodInfo {
             Some(milliseconds) => Some(Duration::from_millis(milliseconds)),
             None => None,
         }
-    }
-
-    pub(crate) const fn provider_wait(&self) -> Option<ProviderWaitLimit> {
-        self.wait
-    }
-
-    /// The handling of calls that are still running after a decision, if it is set.
-    pub const fn stragglers(&self) -> Option<Stragglers> {
-        self.stragglers
-    }
-
-    /// The number of times a handler may extend the deadline of its call, if it is set.
-    pub const fn extensions(&self) -> Option<u32> {
-        self.max_extensions
-    }
-
-    /// The default timeout of its calls.
-    pub const fn default_timeout(&self) -> Option<Duration> {
-        match self.timeout_ms {
-            Some(milliseconds) => Some(Duration::from_millis(milliseconds)),
-            None => None,
-        }
-    }
-
-    /// The number of its handlers that may run at once on a node, if it is set.
-    pub const fn concurrency(&self) -> Option<u32> {
-        self.max_concurrent
-    }
-
-    /// The number of its calls that may wait in the queue of a node, if it is set.
-    pub const fn queue_len(&self) -> Option<u32> {
-        self.queue
-    }
-
-    /// Its default selector in the short form.
-    pub const fn selector(&self) -> Option<&'static str> {
-        self.on
-    }
-
-    /// The policy by which its calls choose a node, if it is set.
-    pub const fn chosen_by(&self) -> Option<Policy> {
-        self.policy
     }
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{MethodInfo, ProviderWaitLimit, Stragglers, parse_selector};
+use super::{MethodInfo, ProviderWaitLimit, Stragglers, parse_selector, shared_attributes};
 use crate::cluster::{Policy, Selector};
 
 /// The static description of a service.
@@ -61,6 +61,8 @@ impl ServiceInfo {
         }
     }
 
+    shared_attributes!();
+
     /// Sets the documentation.
     pub const fn documented(mut self, docs: &'static str) -> Self {
         self.docs = docs;
@@ -94,69 +96,6 @@ impl ServiceInfo {
     /// Sets the version that is shown to operators.
     pub const fn version(mut self, version: &'static str) -> Self {
         self.version = Some(version);
-        self
-    }
-
-    /// Sets the default selector of its calls, in the short form.
-    pub const fn on(mut self, selector: &'static str) -> Self {
-        self.on = Some(selector);
-        self
-    }
-
-    /// Sets the default timeout of calls, in milliseconds.
-    pub const fn timeout_ms(mut self, milliseconds: u64) -> Self {
-        self.timeout_ms = Some(milliseconds);
-        self
-    }
-
-    /// Limits how many handlers of all methods together run at once on a node.
-    pub const fn max_concurrent(mut self, bodies: u32) -> Self {
-        self.max_concurrent = Some(bodies);
-        self
-    }
-
-    /// Limits how many calls wait in the queue of a node.
-    pub const fn queue(mut self, calls: u32) -> Self {
-        self.queue = Some(calls);
-        self
-    }
-
-    /// Sets the policy by which calls to one node choose the node.
-    pub const fn policy(mut self, policy: Policy) -> Self {
-        self.policy = Some(policy);
-        self
-    }
-
-    /// Lets calls wait until their deadline while no provider is known, unless their method is set
-    /// otherwise.
-    pub const fn wait_for_provider(mut self) -> Self {
-        self.wait = Some(ProviderWaitLimit::ToDeadline);
-        self
-    }
-
-    /// Lets calls fail at once while no provider is known, unless their method is set otherwise.
-    pub const fn no_wait(mut self) -> Self {
-        self.wait = Some(ProviderWaitLimit::No);
-        self
-    }
-
-    /// Cancels calls that are still running after a decision, unless their method is set otherwise.
-    pub const fn stragglers_cancel(mut self) -> Self {
-        self.stragglers = Some(Stragglers::Cancel);
-        self
-    }
-
-    /// Lets calls that are still running after a decision finish, unless their method is set
-    /// otherwise.
-    pub const fn stragglers_finish(mut self) -> Self {
-        self.stragglers = Some(Stragglers::Finish);
-        self
-    }
-
-    /// Limits how often a handler may extend the deadline of its call, unless its method sets
-    /// another limit.
-    pub const fn max_extensions(mut self, extensions: u32) -> Self {
-        self.max_extensions = Some(extensions);
         self
     }
 
@@ -198,48 +137,6 @@ impl ServiceInfo {
     /// The version that is shown to operators.
     pub const fn version_text(&self) -> Option<&'static str> {
         self.version
-    }
-
-    /// Its default selector in the short form.
-    pub const fn selector(&self) -> Option<&'static str> {
-        self.on
-    }
-
-    /// The default timeout of its calls.
-    pub const fn default_timeout(&self) -> Option<Duration> {
-        match self.timeout_ms {
-            Some(milliseconds) => Some(Duration::from_millis(milliseconds)),
-            None => None,
-        }
-    }
-
-    /// The number of handlers of all its methods that may run at once on a node, if it is set.
-    pub const fn concurrency(&self) -> Option<u32> {
-        self.max_concurrent
-    }
-
-    /// The number of its calls that may wait in the queue of a node, if it is set.
-    pub const fn queue_len(&self) -> Option<u32> {
-        self.queue
-    }
-
-    /// The policy by which its calls choose a node, if it is set.
-    pub const fn chosen_by(&self) -> Option<Policy> {
-        self.policy
-    }
-
-    pub(crate) const fn provider_wait(&self) -> Option<ProviderWaitLimit> {
-        self.wait
-    }
-
-    /// The handling of calls that are still running after a decision, if it is set.
-    pub const fn stragglers(&self) -> Option<Stragglers> {
-        self.stragglers
-    }
-
-    /// The number of times a handler may extend the deadline of its call, if it is set.
-    pub const fn extensions(&self) -> Option<u32> {
-        self.max_extensions
     }
 
     /// Returns this description with another name and with the renamed methods.
