@@ -11,21 +11,19 @@ use super::info::{MethodInfo, ServiceInfo};
 /// precedence over the contract of the first client. The number of entries is bounded by the number
 /// of service names in the program.
 #[derive(Debug)]
-pub(crate) struct ContractRegistry(Mutex<ServedAndCalledContracts>);
+pub(crate) struct ContractRegistry(Mutex<KnownContracts>);
 
 #[derive(Debug, Default)]
-struct ServedAndCalledContracts {
-    served: ContractsByName,
-    called: ContractsByName,
+struct KnownContracts {
+    served: SortedMap<&'static str, &'static ServiceInfo>,
+    called: SortedMap<&'static str, &'static ServiceInfo>,
 }
-
-type ContractsByName = SortedMap<&'static str, &'static ServiceInfo>;
 
 impl ContractRegistry {
     /// Creates the registry with the contracts of the services of a node.
     pub(crate) fn new(served: impl Iterator<Item = &'static ServiceInfo>) -> Self {
         let served = served.map(|info| (info.service_name(), info)).collect();
-        Self(Mutex::new(ServedAndCalledContracts { served, called: ContractsByName::new() }))
+        Self(Mutex::new(KnownContracts { served, called: SortedMap::new() }))
     }
 
     /// Adds the contract of a client.

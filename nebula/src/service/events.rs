@@ -12,6 +12,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::service::lifecycle::ServiceStatus;
+use crate::util::wait::or_pending;
 
 /// The number of service events that are buffered for a slow receiver.
 const CAPACITY: usize = 256;
@@ -75,9 +76,10 @@ impl Events {
     /// [missed](NodeEvent::Missed) events and continues with the oldest event that is left.
     pub async fn next(&mut self) -> Option<NodeEvent> {
         loop {
+            let member = or_pending(self.members.as_mut().map(broadcast::Receiver::recv));
             tokio::select! {
                 biased;
-                member = next_member_event(&mut self.members) => match member {
+                member = member => match member {
                     Ok(MemberEvent::Up(node)) => return Some(NodeEvent::Up(node)),
                     Ok(MemberEvent::Down(node)) => return Some(NodeEvent::Down(node)),
                     Ok(_) => {}
@@ -99,21 +101,13 @@ impl Events {
     }
 }
 
-async fn next_member_event(
-    members: &mut Option<broadcast::Receiver<MemberEvent>>,
-) -> Result<MemberEvent, RecvError> {
-    match members {
-        Some(members) => members.recv().await,
-        None => std::future::pending().await,
-    }
-}
-
 /// The channel for the events of all services of a node. It is created with the first receiver.
 #[derive(Debug, Default)]
-pub(crate) struct ServiceEventBus(Mutex<ServiceEventBusState>);
+pub(crate) struct ServiceEventBus(Mutex<EventChannel>);
 
+/// The channel of the bus, which exists only while it has receivers.
 #[derive(Debug, Default)]
-enum ServiceEventBusState {
+enum EventChannel {
     #[default]
     Idle,
     Subscribed(broadcast::Sender<ServiceEvent>),
@@ -124,49 +118,37 @@ impl ServiceEventBus {
     fn subscribe(&self) -> broadcast::Receiver<ServiceEvent> {
         let mut state = self.0.lock();
         match &*state {
-            ServiceEventBusState::Subscribed(sender) => sender.subscribe(),
-            ServiceEventBusState::Idle => {
+            EventChannel::Subscribed(sender) => sender.subscribe(),
+            EventChannel::Idle => {
                 let (sender, receiver) = broadcast::channel(CAPACITY);
-                *state = ServiceEventBusState::Subscribed(sender);
+                *state = EventChannel::Subscribed(sender);
                 receiver
             }
-            ServiceEventBusState::Closed => broadcast::channel(1).1,
+            EventChannel::Closed => broadcast::channel(1).1,
         }
     }
 
-    fn send(&self, event: impl FnOnce() -> ServiceEvent) {
+    /// Sends an event if the two statuses of this service differ.
+    pub(crate) fn send(
+        &self,
+        service: &Arc<str>,
+        old: Arc<ServiceStatus>,
+        new: Arc<ServiceStatus>,
+    ) {
+        if (ServiceStatus { since: old.since, ..ServiceStatus::clone(&new) }) == *old {
+            return;
+        }
+        let event = ServiceEvent { service: Arc::clone(service), old, new, at: SystemTime::now() };
         let mut state = self.0.lock();
-        if let ServiceEventBusState::Subscribed(sender) = &*state
-            && sender.send(event()).is_err()
+        if let EventChannel::Subscribed(sender) = &*state
+            && sender.send(event).is_err()
         {
-            *state = ServiceEventBusState::Idle;
+            *state = EventChannel::Idle;
         }
     }
 
     /// Closes the channel when the node has stopped.
     pub(crate) fn close(&self) {
-        *self.0.lock() = ServiceEventBusState::Closed;
-    }
-}
-
-/// Sends the events of one service.
-#[derive(Debug)]
-pub(crate) struct ServiceEventSender {
-    service: Arc<str>,
-    bus: Arc<ServiceEventBus>,
-}
-
-impl ServiceEventSender {
-    pub(crate) fn new(service: &Arc<str>, bus: &Arc<ServiceEventBus>) -> Self {
-        Self { service: Arc::clone(service), bus: Arc::clone(bus) }
-    }
-
-    /// Sends an event if the two statuses differ.
-    pub(crate) fn send(&self, old: Arc<ServiceStatus>, new: Arc<ServiceStatus>) {
-        let same = ServiceStatus { since: old.since, ..ServiceStatus::clone(&new) } == *old;
-        if !same {
-            let (service, at) = (Arc::clone(&self.service), SystemTime::now());
-            self.bus.send(|| ServiceEvent { service, old, new, at });
-        }
+        *self.0.lock() = EventChannel::Closed;
     }
 }

@@ -105,38 +105,25 @@ impl ServiceInstance {
             status: None,
         }
     }
-}
 
-/// The properties of a service on this node that do not change while it runs.
-#[derive(Debug)]
-pub(crate) struct LocalServiceProfile {
-    pub(crate) info: &'static ServiceInfo,
-    pub(crate) node_name: Box<str>,
-    pub(crate) version: String,
-    pub(crate) class: String,
-    pub(crate) metadata: BTreeMap<String, String>,
-    /// In milliseconds since the Unix epoch.
-    pub(crate) started: u64,
-}
-
-impl LocalServiceProfile {
-    /// The instance with this status.
-    pub(crate) fn instance(&self, node: NodeId, status: Arc<ServiceStatus>) -> ServiceInstance {
-        let methods = self.info.methods().iter().map(|method| InstanceMethod {
+    /// Makes an instance on this node of a contract, without version, class, metadata and status.
+    /// `started` is in milliseconds since the Unix epoch.
+    pub(crate) fn bare(info: &ServiceInfo, node: NodeId, node_name: &str, started: u64) -> Self {
+        let methods = info.methods().iter().map(|method| InstanceMethod {
             name: method.method_name().to_owned(),
             key: SignatureKey::from_bytes(method.key()),
         });
-        ServiceInstance {
-            service: self.info.service_name().to_owned(),
+        Self {
+            service: info.service_name().to_owned(),
             node,
-            node_name: self.node_name.to_string(),
-            version: self.version.clone(),
-            class: self.class.clone(),
+            node_name: node_name.to_owned(),
+            version: String::new(),
+            class: String::new(),
             methods: methods.collect(),
-            started: system_time(self.started),
-            metadata: self.metadata.clone(),
+            started: system_time(started),
+            metadata: BTreeMap::new(),
             local: true,
-            status: Some(status),
+            status: None,
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The state of a node that its services share.
 
 use std::any::Any;
-use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use tokio::sync::watch;
 
 use super::contracts::ContractRegistry;
 use super::instance::ServiceError;
-use super::services::{LocalServiceRegistry, ServiceNameReservation};
+use super::services::{LocalServiceRegistry, NameReservation};
 use super::slot::ServiceSlotMap;
 use crate::cluster::callers::CallerDirectory;
 use crate::service::events::ServiceEventBus;
@@ -38,10 +37,7 @@ pub(crate) struct ServicesSharedState {
 
 impl ServicesSharedState {
     /// Reserves a name for a service.
-    pub(crate) fn reserve(
-        &self,
-        name: &Arc<str>,
-    ) -> Result<ServiceNameReservation<'_>, ServiceError> {
+    pub(crate) fn reserve(&self, name: &Arc<str>) -> Result<NameReservation<'_>, ServiceError> {
         match self.mesh.is_draining() {
             true => Err(ServiceError::NodeStopped),
             false => self.services.reserve(name),
@@ -51,13 +47,5 @@ impl ServicesSharedState {
     /// Reports a change of a service of this node.
     pub(crate) fn service_changed(&self) {
         self.changes.send_replace(());
-    }
-}
-
-impl fmt::Debug for ServicesSharedState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServicesSharedState")
-            .field("node", &self.mesh.name())
-            .finish_non_exhaustive()
     }
 }

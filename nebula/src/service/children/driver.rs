@@ -1,77 +1,71 @@
 //! Contains the task that supervises the children of one plugin.
 
 use std::collections::VecDeque;
-use std::fmt;
+use std::future::ready;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{self, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use macula::text::Safe;
-use tokio::task::JoinHandle;
+use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::intensity::RestartLimiter;
-use super::spec::{ChildSpec, Children};
-use super::supervisor::{
-    ChildEndReaction, ChildResult, RestartLimitExceeded, SupervisorStateMachine,
-};
-use crate::service::lifecycle::after;
-use crate::util::panics::panic_message;
+use super::spec::{ChildResult, ChildSpec, Children, MOST};
+use super::supervisor::{ChildEndReaction, Supervisor};
+use crate::util::panics::panicked;
+use crate::util::wait::{deadline_after, or_pending};
 
 /// The timeout for an aborted child, which may block its thread and never end.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Called when the supervisor gives up.
-type RestartLimitCallback = Box<dyn FnOnce(RestartLimitExceeded) + Send>;
-
-/// Starts all children and spawns the task that supervises them.
-pub(super) fn spawn(
-    children: Children,
-    intensity: RestartLimiter,
-    owner: Arc<str>,
-    gave_up: RestartLimitCallback,
-) -> ChildrenHandle {
-    let Children { children, strategy, grace, .. } = children;
-    let names = children.iter().map(|child| (Arc::clone(&child.name), child.restart));
-    let supervisor = SupervisorStateMachine::new(names, strategy, intensity);
-    let count = children.len();
-    let slots = children.into_iter().map(|child| ChildSlot { child, run: 0, stop: None }).collect();
-    let tasks = FuturesUnordered::new();
-    let gave_up = Some(gave_up);
-    let (backlog, stop_now) = (VecDeque::new(), CancellationToken::new());
-    let root_token = stop_now.clone();
-    let until = None;
-    let mut driver = PluginChildrenSupervisor {
-        owner,
-        supervisor,
-        slots,
-        tasks,
-        backlog,
-        grace,
-        root_token,
-        until,
-        gave_up,
-    };
-    for position in 0..count {
-        driver.start(position);
+impl Children {
+    /// Spawns all children for the plugin `owner`, and the task that supervises them. `gave_up`
+    /// receives the reason if the limit of restarts is exceeded. Fails, and starts none, if there
+    /// are too many children.
+    pub(crate) fn start(
+        self,
+        owner: impl Into<Arc<str>>,
+        gave_up: impl FnOnce(String) + Send + 'static,
+    ) -> Result<ChildrenHandle, String> {
+        let Self { children, strategy, most, within, grace } = self;
+        let count = children.len();
+        if count > MOST {
+            return Err(format!("{count} children are too many: a plugin may have {MOST}"));
+        }
+        let names = children.iter().map(|child| (Arc::clone(&child.name), child.restart));
+        let supervisor = Supervisor::new(names, strategy, RestartLimiter::new(most, within));
+        let slots = children.into_iter().map(|child| ChildSlot { child, run: 0, stop: None });
+        let (stop, stop_now) = (CancellationToken::new(), CancellationToken::new());
+        let mut driver = SupervisorTask {
+            owner: owner.into(),
+            supervisor,
+            slots: slots.collect(),
+            tasks: FuturesUnordered::new(),
+            backlog: VecDeque::new(),
+            grace,
+            root_token: stop_now.clone(),
+            until: None,
+            gave_up: Some(Box::new(gave_up)),
+        };
+        (0..count).for_each(|position| driver.start(position));
+        let task = (count > 0).then(|| tokio::spawn(driver.run(stop.clone()).boxed()));
+        Ok(ChildrenHandle { stop, stop_now, task: task.map(AbortOnDropHandle::new) })
     }
-    let stop = CancellationToken::new();
-    let task = (count > 0).then(|| AbortOnDrop(tokio::spawn(driver.run(stop.clone()).boxed())));
-    ChildrenHandle { stop, stop_now, task }
 }
 
 /// A handle of running children. Dropping it aborts them.
+#[derive(Debug)]
 pub(crate) struct ChildrenHandle {
     stop: CancellationToken,
     /// Cancels all remaining children at once.
     stop_now: CancellationToken,
-    task: Option<AbortOnDrop<()>>,
+    task: Option<AbortOnDropHandle<()>>,
 }
 
 impl ChildrenHandle {
@@ -81,25 +75,21 @@ impl ChildrenHandle {
     pub(crate) async fn stop(mut self, limit: Duration) {
         self.stop.cancel();
         let Some(task) = &mut self.task else { return };
-        if timeout(limit, &mut task.0).await.is_err() {
+        if timeout(limit, &mut *task).await.is_err() {
             self.stop_now.cancel();
-            let _ = (&mut task.0).await;
+            let _ = task.await;
         }
     }
 }
 
-impl fmt::Debug for ChildrenHandle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ChildrenHandle").finish_non_exhaustive()
-    }
-}
-
-struct PluginChildrenSupervisor {
+/// Starts and stops the children of one plugin, as its [`Supervisor`] decides.
+struct SupervisorTask {
     /// The plugin, for the log.
     owner: Arc<str>,
-    supervisor: SupervisorStateMachine,
+    supervisor: Supervisor,
     slots: Vec<ChildSlot>,
-    tasks: FuturesUnordered<ChildRunFuture>,
+    /// The current runs. Dropping one aborts it.
+    tasks: FuturesUnordered<BoxFuture<'static, EndedChildRun>>,
     /// Runs that ended while the driver waited for another one.
     backlog: VecDeque<EndedChildRun>,
     grace: Duration,
@@ -107,7 +97,7 @@ struct PluginChildrenSupervisor {
     root_token: CancellationToken,
     /// The deadline of the remaining children, once all are stopped at once.
     until: Option<Instant>,
-    gave_up: Option<RestartLimitCallback>,
+    gave_up: Option<Box<dyn FnOnce(String) + Send>>,
 }
 
 /// A child and its current run, if there is one.
@@ -115,13 +105,8 @@ struct ChildSlot {
     child: ChildSpec,
     /// The number of the current run. The end of an earlier run is ignored.
     run: u64,
-    stop: Option<ChildTaskHandle>,
-}
-
-/// The means to stop a run.
-struct ChildTaskHandle {
-    token: CancellationToken,
-    abort: tokio::task::AbortHandle,
+    /// The means to stop the current run.
+    stop: Option<(CancellationToken, AbortHandle)>,
 }
 
 /// The end of a run.
@@ -131,7 +116,7 @@ struct EndedChildRun {
     end: ChildResult,
 }
 
-impl PluginChildrenSupervisor {
+impl SupervisorTask {
     async fn run(mut self, stop: CancellationToken) {
         loop {
             if !stop.is_cancelled()
@@ -147,7 +132,7 @@ impl PluginChildrenSupervisor {
                 Some(ended) = self.tasks.next(), if !self.tasks.is_empty() => {
                     self.backlog.push_back(ended);
                 }
-                () = due(next) => {
+                () = or_pending(next.map(sleep_until)) => {
                     for position in self.supervisor.due(Instant::now()) {
                         self.start(position);
                     }
@@ -164,13 +149,16 @@ impl PluginChildrenSupervisor {
         slot.run += 1;
         let token = self.root_token.child_token();
         let made = catch_unwind(AssertUnwindSafe(|| (slot.child.run)(token.clone())));
-        let body = made.unwrap_or_else(|panic| {
-            let message = panicked(panic_message(panic));
-            async { Err(message) }.boxed()
+        let body = made.unwrap_or_else(|panic| ready(Err(panicked(panic))).boxed());
+        let caught = AssertUnwindSafe(body).catch_unwind();
+        let task = tokio::spawn(caught.map(|ended| ended.map_err(panicked).flatten()).boxed());
+        slot.stop = Some((token, task.abort_handle()));
+        let run = slot.run;
+        let ended = AbortOnDropHandle::new(task).map(move |joined| {
+            let end = joined.unwrap_or_else(|_| Err("it was aborted".into()));
+            EndedChildRun { position, run, end }
         });
-        let task = tokio::spawn(catch_panic(body).boxed());
-        slot.stop = Some(ChildTaskHandle { token, abort: task.abort_handle() });
-        self.tasks.push(ChildRunFuture { position, run: slot.run, task: AbortOnDrop(task) });
+        self.tasks.push(ended.boxed());
     }
 
     /// Executes the reaction of the supervisor to the end of a child, unless the child was stopped.
@@ -206,7 +194,7 @@ impl PluginChildrenSupervisor {
     /// [`ABORT_TIMEOUT`].
     async fn stop(&mut self, position: usize) {
         let Some(slot) = self.slots.get_mut(position) else { return };
-        let Some(ChildTaskHandle { token, abort }) = slot.stop.take() else { return };
+        let Some((token, abort)) = slot.stop.take() else { return };
         let (run, name) = (slot.run, Arc::clone(&slot.child.name));
         token.cancel();
         let grace = self.grace();
@@ -227,7 +215,7 @@ impl PluginChildrenSupervisor {
         if !self.root_token.is_cancelled() {
             return self.grace;
         }
-        let until = *self.until.get_or_insert_with(|| after(self.grace));
+        let until = *self.until.get_or_insert_with(|| deadline_after(self.grace));
         until.saturating_duration_since(Instant::now())
     }
 
@@ -242,48 +230,6 @@ impl PluginChildrenSupervisor {
             }
             self.backlog.push_back(ended);
         }
-    }
-}
-
-/// One run of a child. Dropping it aborts the run.
-struct ChildRunFuture {
-    position: usize,
-    run: u64,
-    task: AbortOnDrop<ChildResult>,
-}
-
-impl Future for ChildRunFuture {
-    type Output = EndedChildRun;
-
-    fn poll(mut self: Pin<&mut Self>, task: &mut task::Context<'_>) -> Poll<EndedChildRun> {
-        let joined = task::ready!(self.task.0.poll_unpin(task));
-        let end = joined.unwrap_or_else(|_| Err("it was aborted".into()));
-        Poll::Ready(EndedChildRun { position: self.position, run: self.run, end })
-    }
-}
-
-/// A task that is aborted when this handle is dropped.
-struct AbortOnDrop<T>(JoinHandle<T>);
-
-impl<T> Drop for AbortOnDrop<T> {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-async fn catch_panic(body: BoxFuture<'static, ChildResult>) -> ChildResult {
-    let ended = AssertUnwindSafe(body).catch_unwind().await;
-    ended.unwrap_or_else(|panic| Err(panicked(panic_message(panic))))
-}
-
-fn panicked(message: String) -> String {
-    format!("it panicked: {message}")
-}
-
-async fn due(at: Option<Instant>) {
-    match at {
-        Some(at) => sleep_until(at).await,
-        None => std::future::pending().await,
     }
 }
 

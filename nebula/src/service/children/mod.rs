@@ -20,4 +20,3 @@ mod supervisor;
 
 pub(crate) use driver::ChildrenHandle;
 pub use spec::{Children, Outcome, Restart, Strategy};
-pub(crate) use supervisor::RestartLimitExceeded;

@@ -8,10 +8,6 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::{self, ChildrenHandle};
-use super::intensity::RestartLimiter;
-use super::supervisor::{ChildResult, RestartLimitExceeded};
-
 /// The maximum number of children of a plugin.
 pub(crate) const MOST: usize = 1024;
 /// The default limit of restarts, as in OTP.
@@ -83,9 +79,8 @@ impl<T> FnReturnType for fn() -> T {
     type Type = T;
 }
 
-/// Creates the future of one run of a child.
-type ChildFutureFactory =
-    Box<dyn FnMut(CancellationToken) -> BoxFuture<'static, ChildResult> + Send>;
+/// The result of a child: success, or an error message.
+pub(super) type ChildResult = Result<(), String>;
 
 /// The supervised tasks of a plugin. They are started in this order after its start hook, and
 /// stopped in reverse order after its stop hook.
@@ -112,16 +107,17 @@ type ChildFutureFactory =
 pub struct Children {
     pub(super) children: Vec<ChildSpec>,
     pub(super) strategy: Strategy,
-    most: u32,
-    within: Duration,
+    pub(super) most: u32,
+    pub(super) within: Duration,
     pub(super) grace: Duration,
 }
 
-/// A child.
+/// A child as it was added: its name, its policy and its code.
 pub(super) struct ChildSpec {
     pub(super) name: Arc<str>,
     pub(super) restart: Restart,
-    pub(super) run: ChildFutureFactory,
+    /// Creates the future of one run.
+    pub(super) run: Box<dyn FnMut(CancellationToken) -> BoxFuture<'static, ChildResult> + Send>,
 }
 
 impl Children {
@@ -143,8 +139,7 @@ impl Children {
     where
         F: Future<Output: Outcome> + Send + 'static,
     {
-        let run: ChildFutureFactory =
-            Box::new(move |stop| run(stop).map(Outcome::into_end).boxed());
+        let run = Box::new(move |stop| run(stop).map(Outcome::into_end).boxed());
         self.children.push(ChildSpec { name: name.into(), restart, run });
         self
     }
@@ -187,20 +182,6 @@ impl Children {
     pub fn is_empty(&self) -> bool {
         self.children.is_empty()
     }
-
-    /// Spawns all children for the plugin `owner`. Must be called in a tokio runtime. `gave_up` is
-    /// called at most once.
-    pub(crate) fn start(
-        self,
-        owner: impl Into<Arc<str>>,
-        gave_up: impl FnOnce(RestartLimitExceeded) + Send + 'static,
-    ) -> Result<ChildrenHandle, TooManyChildrenError> {
-        if self.len() > MOST {
-            return Err(TooManyChildrenError { count: self.len() });
-        }
-        let intensity = RestartLimiter::new(self.most, self.within);
-        Ok(driver::spawn(self, intensity, owner.into(), Box::new(gave_up)))
-    }
 }
 
 impl Default for Children {
@@ -214,11 +195,4 @@ impl fmt::Debug for Children {
         let names = self.children.iter().map(|child| (&child.name, child.restart));
         f.debug_map().entries(names).finish()
     }
-}
-
-/// A plugin has too many children. None was started.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("{count} children are too many: a plugin may have {MOST}")]
-pub(crate) struct TooManyChildrenError {
-    count: usize,
 }

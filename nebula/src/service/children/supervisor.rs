@@ -1,7 +1,6 @@
 //! Decides what happens after a child has ended.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::fmt;
 use std::sync::Arc;
 
 use macula::sorted::SortedMap;
@@ -9,43 +8,24 @@ use macula::text::Safe;
 use tokio::time::Instant;
 
 use super::intensity::RestartLimiter;
-use super::spec::{Restart, Strategy};
-
-/// The result of a child: success, or an error message.
-pub(crate) type ChildResult = Result<(), String>;
-
-/// The limit of restarts is exceeded, and the supervisor has given up.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct RestartLimitExceeded {
-    /// The child that failed last.
-    pub(crate) child: Arc<str>,
-    /// Its error message.
-    pub(crate) message: String,
-    limit: String,
-}
-
-impl fmt::Display for RestartLimitExceeded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { child, message, limit } = self;
-        write!(f, "child `{}` ended: {}; {limit}", Safe(child), Safe(message))
-    }
-}
+use super::spec::{ChildResult, Restart, Strategy};
 
 /// The reaction to the end of a child.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum ChildEndReaction {
     /// The other children continue without it.
     Nothing,
-    /// Stop these children now, in this order. [`SupervisorStateMachine::due`] returns the children to restart.
+    /// Stop these children now, in this order. [`Supervisor::due`] returns the children to restart.
     Stop(Vec<usize>),
-    /// The limit is exceeded: no child is restarted.
-    GiveUp(RestartLimitExceeded),
+    /// The limit is exceeded: no child is restarted. The text names the child that ended last.
+    GiveUp(String),
 }
 
 /// The state of the children, which are identified by their position in the start order.
 #[derive(Debug)]
-pub(crate) struct SupervisorStateMachine {
-    children: Vec<NamedRestartPolicy>,
+pub(crate) struct Supervisor {
+    /// The name and the policy of each child.
+    children: Vec<(Arc<str>, Restart)>,
     strategy: Strategy,
     intensity: RestartLimiter,
     gave_up: bool,
@@ -53,22 +33,14 @@ pub(crate) struct SupervisorStateMachine {
     waiting: SortedMap<usize, Instant>,
 }
 
-#[derive(Debug)]
-struct NamedRestartPolicy {
-    name: Arc<str>,
-    restart: Restart,
-}
-
-impl SupervisorStateMachine {
+impl Supervisor {
     /// Creates a supervisor of running children.
     pub(crate) fn new(
         children: impl IntoIterator<Item = (Arc<str>, Restart)>,
         strategy: Strategy,
         intensity: RestartLimiter,
     ) -> Self {
-        let children =
-            children.into_iter().map(|(name, restart)| NamedRestartPolicy { name, restart });
-        let (children, waiting) = (children.collect(), SortedMap::new());
+        let (children, waiting) = (children.into_iter().collect(), SortedMap::new());
         Self { children, strategy, intensity, gave_up: false, waiting }
     }
 
@@ -79,8 +51,10 @@ impl SupervisorStateMachine {
         end: &ChildResult,
         now: Instant,
     ) -> ChildEndReaction {
-        let Some(child) = self.children.get(position) else { return ChildEndReaction::Nothing };
-        let again = match child.restart {
+        let Some((name, restart)) = self.children.get(position) else {
+            return ChildEndReaction::Nothing;
+        };
+        let again = match restart {
             Restart::Never => false,
             Restart::OnFailure => end.is_err(),
             Restart::Always => true,
@@ -91,16 +65,9 @@ impl SupervisorStateMachine {
         let Some(wait) = self.intensity.restart(now) else {
             self.gave_up = true;
             self.waiting.clear();
-            let message = match end {
-                Ok(()) => "it came to an end".into(),
-                Err(message) => message.clone(),
-            };
-            let child = Arc::clone(&child.name);
-            return ChildEndReaction::GiveUp(RestartLimitExceeded {
-                child,
-                message,
-                limit: self.intensity.limit(),
-            });
+            let why = Safe(end.as_ref().err().map_or("it came to an end", String::as_str));
+            let (name, limit) = (Safe(name), self.intensity.limit());
+            return ChildEndReaction::GiveUp(format!("child `{name}` ended: {why}; {limit}"));
         };
         let affected = match self.strategy {
             Strategy::OneForOne => position..position + 1,
@@ -109,7 +76,7 @@ impl SupervisorStateMachine {
         };
         // A child with `Restart::Never` is not restarted with the others.
         let again = affected.clone().filter(|other| {
-            self.children.get(*other).is_some_and(|child| child.restart != Restart::Never)
+            self.children.get(*other).is_some_and(|(_, restart)| *restart != Restart::Never)
         });
         self.waiting.extend(again.map(|other| (other, now + wait)));
         ChildEndReaction::Stop(affected.rev().filter(|other| *other != position).collect())
@@ -147,11 +114,11 @@ mod tests {
         Instant::now()
     }
 
-    fn supervisor(restarts: &[Restart], strategy: Strategy) -> SupervisorStateMachine {
+    fn supervisor(restarts: &[Restart], strategy: Strategy) -> Supervisor {
         let children = restarts.iter().enumerate();
         let children =
             children.map(|(position, restart)| (Arc::from(format!("child {position}")), *restart));
-        SupervisorStateMachine::new(children, strategy, RestartLimiter::new(3, 5 * SECOND))
+        Supervisor::new(children, strategy, RestartLimiter::new(3, 5 * SECOND))
     }
 
     fn failed() -> ChildResult {
@@ -216,7 +183,7 @@ mod tests {
         }
         let ChildEndReaction::GiveUp(gave_up) = supervisor.ended(1, &Ok(()), now) else { panic!() };
         let said = "child `child 1` ended: it came to an end; more than 3 restarts within 5s";
-        assert_eq!(gave_up.to_string(), said);
+        assert_eq!(gave_up, said);
         assert_eq!(supervisor.next(), None);
         assert_eq!(supervisor.ended(0, &failed(), now + 60 * SECOND), ChildEndReaction::Nothing);
     }

@@ -51,6 +51,10 @@ use crate::service::served::ServedService;
 #[must_use = "a service does nothing until it is started: `.start_on(&node).await?`"]
 pub struct Service {
     make: ImplementationSource,
+    /// The contract, under its own name.
+    info: &'static ServiceInfo,
+    /// The type of the generated client.
+    contract: TypeId,
     name: Option<String>,
     version: Option<String>,
     class: String,
@@ -77,26 +81,7 @@ enum ImplementationSource {
     /// An implementation that the node already serves.
     Served(Arc<ServedService>),
     /// A factory that runs at the start. The lock only makes [`Service`] `Sync`.
-    Factory(&'static ServiceInfo, TypeId, Mutex<ImplementationFactory>),
-}
-
-impl ImplementationSource {
-    fn info(&self) -> &'static ServiceInfo {
-        match self {
-            Self::Value(service) => service.info(),
-            Self::Served(served) => served.info(),
-            Self::Factory(info, ..) => info,
-        }
-    }
-
-    /// The type of the generated client.
-    fn contract(&self) -> TypeId {
-        match self {
-            Self::Value(service) => service.contract(),
-            Self::Served(served) => served.contract(),
-            Self::Factory(_, contract, _) => *contract,
-        }
-    }
+    Factory(Mutex<ImplementationFactory>),
 }
 
 impl Service {
@@ -107,7 +92,11 @@ impl Service {
     }
 
     pub(crate) fn of_erased(service: Arc<dyn Dispatch>) -> Self {
-        Self::of(ImplementationSource::Value(service))
+        Self::with_defaults(
+            service.info(),
+            service.contract(),
+            ImplementationSource::Value(service),
+        )
     }
 
     /// Creates a service whose implementation is built at the start. `make` receives the [`Host`],
@@ -116,14 +105,18 @@ impl Service {
         make: impl FnOnce(&Host) -> T + Send + 'static,
     ) -> Self {
         let make: ImplementationFactory = Box::new(|host| make(host).erase());
-        Self::of(ImplementationSource::Factory(S::INFO, TypeId::of::<S>(), Mutex::new(make)))
+        Self::with_defaults(
+            S::INFO,
+            TypeId::of::<S>(),
+            ImplementationSource::Factory(Mutex::new(make)),
+        )
     }
 
     /// Returns the names and methods of the service, under its configured name.
     pub(crate) fn info(&self) -> Result<&'static ServiceInfo, BadServiceName> {
         match &self.name {
-            Some(name) => self.make.info().named(self.make.contract(), name),
-            None => Ok(self.make.info()),
+            Some(name) => self.info.named(self.contract, name),
+            None => Ok(self.info),
         }
     }
 
@@ -137,9 +130,15 @@ impl Service {
         self.paused
     }
 
-    fn of(make: ImplementationSource) -> Self {
+    fn with_defaults(
+        info: &'static ServiceInfo,
+        contract: TypeId,
+        make: ImplementationSource,
+    ) -> Self {
         Self {
             make,
+            info,
+            contract,
             name: None,
             version: None,
             class: String::new(),
@@ -316,7 +315,7 @@ impl Service {
 impl fmt::Debug for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Service")
-            .field("name", &self.name.as_deref().unwrap_or(self.make.info().service_name()))
+            .field("name", &self.name.as_deref().unwrap_or(self.info.service_name()))
             .field("plugins", &self.plugins)
             .finish_non_exhaustive()
     }

@@ -2,35 +2,30 @@
 
 use std::sync::Arc;
 
-use super::entry::PluginEntry;
-use super::manage::{ChangeLockGuard, HOOK};
+use super::entry::InstalledPlugin;
+use super::manage::HOOK;
 use super::{Instance, ServiceError};
 use crate::service::config::Patch;
 use crate::service::config::{ConfigChange, LayerValues, SectionId};
 use crate::service::lifecycle::managed::FailureReporter;
-use crate::service::plugin::erased::PluginLink;
+use crate::service::plugin::erased::HostedPlugin;
 use crate::service::plugin::{Hooks, Updated};
 
 impl Instance {
     /// Overrides values of the configuration. Each plugin whose section changes is notified, and
     /// restarted if it requests that. If a plugin refuses the change, the change is rolled back and
     /// the plugins that accepted it are notified again.
-    pub(super) async fn reconfigure(&self, patch: Patch) -> Result<(), ServiceError> {
-        let change_guard = self.lock_changes().await?;
-        self.change_config(change_guard, ConfigChange::Layer(LayerValues::runtime(patch)?)).await
-    }
-
-    /// Removes all updates that were made at run time.
-    pub(super) async fn reset_config(&self) -> Result<(), ServiceError> {
-        let change_guard = self.lock_changes().await?;
-        self.change_config(change_guard, ConfigChange::Reset).await
-    }
-
-    async fn change_config(
-        &self,
-        change_guard: ChangeLockGuard<'_>,
-        change: ConfigChange,
+    ///
+    /// Without a patch, this removes all values that were overridden at run time.
+    pub(super) async fn reconfigure(
+        self: Arc<Self>,
+        patch: Option<Patch>,
     ) -> Result<(), ServiceError> {
+        let change_guard = self.lock_changes().await?;
+        let change = match patch {
+            Some(patch) => ConfigChange::Layer(LayerValues::runtime(patch)?),
+            None => ConfigChange::Reset,
+        };
         let changed = self.apply_config(change).await;
         drop(change_guard);
         self.refresh_unchecked().await;
@@ -41,7 +36,7 @@ impl Instance {
         let planned = self.config.plan(vec![change])?;
         let changed = planned.changed().to_vec();
         let committed = self.config.commit(planned)?;
-        let Some(reporter) = self.plugin_set().reporter.clone() else { return Ok(()) };
+        let Some(reporter) = self.plugin_set.lock().reporter.clone() else { return Ok(()) };
         // The lowest plugin is notified first.
         let mut notified = self.entries();
         notified.reverse();
@@ -81,8 +76,8 @@ impl Instance {
     /// others are notified, and restarted if they request it now and did not before.
     async fn revert(
         &self,
-        notified: &[Arc<PluginEntry>],
-        asked: &[Arc<PluginEntry>],
+        notified: &[Arc<InstalledPlugin>],
+        asked: &[Arc<InstalledPlugin>],
         started: usize,
         reporter: &FailureReporter,
     ) -> Result<(), ServiceError> {
@@ -110,8 +105,8 @@ impl Instance {
         Ok(())
     }
 
-    async fn updated(&self, entry: &PluginEntry) -> Result<Updated, String> {
-        let PluginLink { plugin, host } = &entry.link;
+    async fn updated(&self, entry: &InstalledPlugin) -> Result<Updated, String> {
+        let HostedPlugin { plugin, host } = &entry.link;
         let updated = self.hook_scope().call(HOOK, async { plugin.updated(host).await }).await?;
         updated.map_err(|error| format!("{error:#}"))
     }

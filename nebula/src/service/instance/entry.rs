@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use macula::sync::Mutex;
 
-use crate::service::children::{ChildrenHandle, RestartLimitExceeded};
-use crate::service::lifecycle::hooks::HookOwnerId;
+use crate::service::children::ChildrenHandle;
+use crate::service::lifecycle::hooks::HookScope;
 use crate::service::lifecycle::managed::FailureReporter;
 use crate::service::plugin::Hooks;
-use crate::service::plugin::erased::PluginLink;
+use crate::service::plugin::erased::HostedPlugin;
 
-/// A plugin of one service.
-pub(super) struct PluginEntry {
-    pub(super) link: PluginLink,
+/// A plugin of one service, which can be started and stopped.
+pub(super) struct InstalledPlugin {
+    pub(super) link: HostedPlugin,
     state: Mutex<PluginState>,
 }
 
@@ -27,8 +27,8 @@ enum PluginState {
     Gone,
 }
 
-impl PluginEntry {
-    pub(super) fn new(link: PluginLink) -> Arc<Self> {
+impl InstalledPlugin {
+    pub(super) fn new(link: HostedPlugin) -> Arc<Self> {
         Arc::new(Self { link, state: Mutex::new(PluginState::Down) })
     }
 
@@ -44,11 +44,11 @@ impl PluginEntry {
     /// There is no await between the end of the hook and the update of the state.
     pub(super) async fn start(
         &self,
-        hook_scope: HookOwnerId,
+        hook_scope: HookScope,
         limit: Duration,
         reporter: &FailureReporter,
     ) -> Result<(), String> {
-        let PluginLink { plugin, host } = &self.link;
+        let HostedPlugin { plugin, host } = &self.link;
         let children = match self.has(Hooks::START) {
             true => {
                 let started = hook_scope.call(limit, async { plugin.start(host).await }).await?;
@@ -59,9 +59,9 @@ impl PluginEntry {
         let (name, reporter) = (Arc::clone(self.name()), reporter.clone());
         let reports_failures = Arc::new(AtomicBool::new(true));
         let is_reporting = Arc::clone(&reports_failures);
-        let gave_up = move |why: RestartLimitExceeded| {
+        let gave_up = move |why: String| {
             if is_reporting.load(SeqCst) {
-                reporter.failed(format!("the plugin `{name}`"), why.to_string());
+                reporter.failed(format!("the plugin `{name}`"), why);
             }
         };
         match children.start(Arc::clone(self.name()), gave_up) {
@@ -75,22 +75,22 @@ impl PluginEntry {
             }
             Err(error) => {
                 self.stop_plugin(hook_scope, limit).await;
-                Err(error.to_string())
+                Err(error)
             }
         }
     }
 
     /// Stops the plugin and then its children, if it is started. The hook has a timeout of `limit`;
     /// each child then has its own grace period.
-    pub(super) async fn stop(&self, hook_scope: HookOwnerId, limit: Duration) {
+    pub(super) async fn stop(&self, hook_scope: HookScope, limit: Duration) {
         // Taken before the first await, so that it is stopped only once.
         let Some(children) = self.take() else { return };
         self.stop_plugin(hook_scope, limit).await;
         children.stop(limit).await;
     }
 
-    async fn stop_plugin(&self, hook_scope: HookOwnerId, limit: Duration) {
-        let PluginLink { plugin, host } = &self.link;
+    async fn stop_plugin(&self, hook_scope: HookScope, limit: Duration) {
+        let HostedPlugin { plugin, host } = &self.link;
         if !self.has(Hooks::STOP) {
             return;
         }

@@ -14,12 +14,10 @@ use crate::service::config::SectionId;
 use crate::service::config::{Patch, Watched};
 use crate::service::extensions::Extensions;
 use crate::service::instances::ServiceInstance;
-use crate::service::lifecycle::handle::LifecycleHandle;
 use crate::service::lifecycle::{
     DesiredState, LifecycleError, NotReady, ServiceState, ServiceStatus,
 };
 use crate::service::plugin::Plugin;
-use crate::service::plugin::erased::ErasedPlugin;
 use crate::util::panics::panic_message;
 
 /// A service on a node of this process: reads its state and changes it at run time. Clones refer to
@@ -29,60 +27,55 @@ use crate::util::panics::panic_message;
 /// wait for hooks return an error; spawn a task for them.
 #[derive(Clone)]
 pub struct ServiceHandle {
-    instance: Arc<Instance>,
-    lifecycle: LifecycleHandle,
+    pub(super) instance: Arc<Instance>,
 }
 
 impl ServiceHandle {
-    pub(super) fn new(instance: Arc<Instance>, lifecycle: LifecycleHandle) -> Self {
-        Self { instance, lifecycle }
-    }
-
     /// Ends it at once, in any state and without calling hooks, because its node is gone.
     pub(crate) fn abandon(&self) {
-        self.lifecycle.abandon("its node is gone");
+        self.instance.lifecycle().abandon("its node is gone");
         self.instance.abandon();
     }
 
     /// Waits until the service runs, or is paused if it starts paused.
     pub(super) async fn started(&self) -> Result<(), ServiceError> {
-        Ok(self.lifecycle.start().await?)
+        Ok(self.instance.lifecycle().start().await?)
     }
 
     /// Returns the name of the service.
     pub fn name(&self) -> &str {
-        self.instance.name()
+        &self.instance.name
     }
 
     /// Returns its version, class, metadata, methods and state. Never waits.
     pub fn info(&self) -> ServiceInstance {
-        self.instance.profile.instance(self.instance.node_id, self.status())
+        ServiceInstance { status: Some(self.status()), ..self.instance.profile.clone() }
     }
 
     /// Returns the current status. Never waits.
     pub fn status(&self) -> Arc<ServiceStatus> {
-        self.lifecycle.status()
+        self.instance.cell.status()
     }
 
     /// Watches the status. A slow receiver sees the latest status, not each one.
     pub fn watch(&self) -> watch::Receiver<Arc<ServiceStatus>> {
-        self.lifecycle.watch()
+        self.instance.cell.watch()
     }
 
     /// Returns the actual state. Costs one atomic load.
     pub fn running(&self) -> ServiceState {
-        self.instance.cell().running()
+        self.instance.cell.running()
     }
 
     /// Returns the requested state. Costs one atomic load.
     pub fn admin(&self) -> DesiredState {
-        self.instance.cell().admin()
+        self.instance.cell.admin()
     }
 
     /// Returns whether the service accepts calls: it runs, does not drain, and all plugins are
     /// ready. Costs two atomic loads.
     pub fn accepts_calls(&self) -> bool {
-        self.instance.takes_calls()
+        !self.instance.core().is_closed()
     }
 
     /// Returns whether the service is in any state except failed.
@@ -92,7 +85,7 @@ impl ServiceHandle {
 
     /// Returns the parts that are not ready for calls, with reasons. An empty list means ready.
     pub async fn readiness(&self) -> Vec<NotReady> {
-        self.lifecycle.readiness().await
+        self.instance.lifecycle().readiness().await
     }
 
     /// Requests another state, with a reason, and waits until it is reached. The active state is
@@ -108,7 +101,7 @@ impl ServiceHandle {
         admin: DesiredState,
         reason: impl Into<Arc<str>>,
     ) -> Result<(), ServiceError> {
-        Ok(self.lifecycle.set_admin(admin, reason).await?)
+        Ok(self.instance.lifecycle().set_admin(admin, reason).await?)
     }
 
     /// Activates the service, so that it accepts calls. A paused service keeps what it has started.
@@ -149,7 +142,7 @@ impl ServiceHandle {
     /// Lists the parts that still have work after `within`. The service keeps draining: call this
     /// again.
     pub async fn drain(&self, within: Duration) -> Result<(), ServiceError> {
-        Ok(self.lifecycle.drain(within).await?)
+        Ok(self.instance.lifecycle().drain(within).await?)
     }
 
     /// Drains the service for its grace period, stops everything it has started, and removes it
@@ -174,23 +167,12 @@ impl ServiceHandle {
 
     // Boxed, since the body of an `async fn` is compiled again in each crate that awaits it.
     fn stop_boxed(&self) -> BoxFuture<'_, Result<(), ServiceError>> {
-        Box::pin(async move {
-            let (instance, lifecycle) = (Arc::clone(&self.instance), self.lifecycle.clone());
-            if instance.is_within_hook() {
-                return Err(LifecycleError::WithinHook.into());
-            }
-            // A task, so that the stop continues if the caller drops this future.
-            let stopping = tokio::spawn(
-                async move {
-                    let stopped = lifecycle.stop("stop").await;
-                    instance.remove_from_node().await;
-                    stopped
-                }
-                .boxed(),
-            );
-            let stopped = stopping.await;
-            Ok(stopped.unwrap_or(Err(LifecycleError::Stopped))?)
-        })
+        let instance = Arc::clone(&self.instance);
+        Box::pin(self.spawn_change(async move {
+            let stopped = instance.lifecycle().stop("stop").await;
+            instance.remove_from_node().await;
+            Ok(stopped?)
+        }))
     }
 
     /// Returns the current configuration, if it has this type. Never waits.
@@ -222,8 +204,7 @@ impl ServiceHandle {
     /// The values are invalid or for an unknown plugin, or a plugin refuses them. Nothing has
     /// changed.
     pub async fn reconfigure(&self, patch: impl Into<Patch>) -> Result<(), ServiceError> {
-        let (instance, patch) = (Arc::clone(&self.instance), patch.into());
-        self.spawn_operation(async move { instance.reconfigure(patch).await }).await
+        self.spawn_change(Arc::clone(&self.instance).reconfigure(Some(patch.into()))).await
     }
 
     /// Removes all values that [`reconfigure`](Self::reconfigure) has set.
@@ -232,13 +213,12 @@ impl ServiceHandle {
     ///
     /// As [`reconfigure`](Self::reconfigure).
     pub async fn reset_config(&self) -> Result<(), ServiceError> {
-        let instance = Arc::clone(&self.instance);
-        self.spawn_operation(async move { instance.reset_config().await }).await
+        self.spawn_change(Arc::clone(&self.instance).reconfigure(None)).await
     }
 
     /// Returns the names of the plugins, top first.
     pub fn plugins(&self) -> Vec<String> {
-        self.instance.plugin_names()
+        self.instance.entries().iter().map(|entry| entry.name().to_string()).collect()
     }
 
     /// Adds a plugin and the plugins that it needs. Returns false if a plugin of this name exists,
@@ -249,7 +229,7 @@ impl ServiceHandle {
     ///
     /// The plugin is refused or does not start. Nothing has changed.
     pub async fn add_plugin(&self, plugin: impl Plugin) -> Result<bool, ServiceError> {
-        self.add(Arc::new(plugin), None).await
+        self.spawn_change(Arc::clone(&self.instance).add(Arc::new(plugin), None)).await
     }
 
     /// Adds a plugin with values for its section of the configuration. These values are removed
@@ -264,16 +244,8 @@ impl ServiceHandle {
         plugin: impl Plugin,
         config: impl Into<Patch>,
     ) -> Result<bool, ServiceError> {
-        self.add(Arc::new(plugin), Some(config.into())).await
-    }
-
-    async fn add(
-        &self,
-        plugin: Arc<dyn ErasedPlugin>,
-        config: Option<Patch>,
-    ) -> Result<bool, ServiceError> {
-        let instance = Arc::clone(&self.instance);
-        self.spawn_operation(async move { instance.add(plugin, config).await }).await
+        let config = config.into();
+        self.spawn_change(Arc::clone(&self.instance).add(Arc::new(plugin), Some(config))).await
     }
 
     /// Removes a plugin and the plugins that are no longer needed. New calls do not pass through
@@ -285,8 +257,7 @@ impl ServiceHandle {
     ///
     /// There is no plugin of this name, or another plugin needs it. Nothing has changed.
     pub async fn remove_plugin(&self, name: impl Into<String>) -> Result<(), ServiceError> {
-        let (instance, name) = (Arc::clone(&self.instance), name.into());
-        self.spawn_operation(async move { instance.remove(&name).await }).await
+        self.spawn_change(Arc::clone(&self.instance).remove(name.into())).await
     }
 
     /// Replaces the plugin of the same name. The new plugin is started before the old one is
@@ -297,8 +268,7 @@ impl ServiceHandle {
     /// There is no plugin of this name, another plugin needs the old one and the new one has
     /// another type, or the new plugin is refused. Nothing has changed.
     pub async fn replace_plugin(&self, plugin: impl Plugin) -> Result<(), ServiceError> {
-        let (instance, plugin) = (Arc::clone(&self.instance), Arc::new(plugin));
-        self.spawn_operation(async move { instance.replace(plugin).await }).await
+        self.spawn_change(Arc::clone(&self.instance).replace(Arc::new(plugin))).await
     }
 
     /// Restarts one plugin with its children, and nothing else. If calls pass through the plugin,
@@ -310,8 +280,7 @@ impl ServiceHandle {
     ///
     /// There is no plugin of this name, or it does not start and the service has failed.
     pub async fn restart_plugin(&self, name: impl Into<String>) -> Result<(), ServiceError> {
-        let (instance, name) = (Arc::clone(&self.instance), name.into());
-        self.spawn_operation(async move { instance.restart_plugin(&name).await }).await
+        self.spawn_change(Arc::clone(&self.instance).restart_plugin(name.into())).await
     }
 
     /// Returns the extensions: values that survive pauses and restarts and are dropped with the
@@ -320,16 +289,16 @@ impl ServiceHandle {
         &self.instance.extensions
     }
 
-    /// Runs an operation in a task, so that it completes even if the caller drops its future.
-    async fn spawn_operation<T: Send + 'static>(
+    /// Runs a change in a task, so that it completes even if the caller drops its future.
+    async fn spawn_change<T: Send + 'static>(
         &self,
-        operation: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
+        change: impl Future<Output = Result<T, ServiceError>> + Send + 'static,
     ) -> Result<T, ServiceError> {
         // Checked here, since the spawned task is outside the scope of the hook.
-        if self.instance.is_within_hook() {
+        if self.instance.hook_scope().within_hook() {
             return Err(LifecycleError::WithinHook.into());
         }
-        match tokio::spawn(operation.boxed()).await {
+        match tokio::spawn(change.boxed()).await {
             Ok(done) => done,
             Err(ended) => match ended.try_into_panic() {
                 // Plugins can panic when they describe themselves, which is before any change.

@@ -6,25 +6,22 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::join;
+use tokio::sync::MutexGuard;
 
-use super::entry::PluginEntry;
+use super::entry::InstalledPlugin;
 use super::{Instance, PluginSet, ServiceError};
 use crate::service::config::Patch;
 use crate::service::config::{
     ConfigChange, LayerValues, SectionDefinition, SectionDefinitions, SectionId,
 };
 use crate::service::lifecycle::LifecycleError;
-use crate::service::lifecycle::hooks::HookOwnerId;
 use crate::service::lifecycle::managed::FailureReporter;
 use crate::service::plugin::erased::ErasedPlugin;
-use crate::service::plugin::erased::PluginLink;
+use crate::service::plugin::erased::HostedPlugin;
 use crate::service::plugin::order::resolve;
 
 /// The timeout of each hook in an operation, except start hooks.
 pub(super) const HOOK: Duration = Duration::from_secs(60);
-
-/// Held by an operation that changes the service, so that only one runs at a time.
-pub(super) type ChangeLockGuard<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 impl Instance {
     /// Returns the configuration sections of these plugins. The sections of known plugins are
@@ -51,72 +48,58 @@ impl Instance {
 
     /// Adds a plugin. Returns false if a plugin of this name exists.
     pub(super) async fn add(
-        self: &Arc<Self>,
+        self: Arc<Self>,
         plugin: Arc<dyn ErasedPlugin>,
         config: Option<Patch>,
     ) -> Result<bool, ServiceError> {
         let name: Arc<str> = plugin.name().into();
         let change_guard = self.lock_changes().await?;
-        if self.entries().iter().any(|entry| *entry.name() == name) {
+        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
+        if entries.iter().any(|entry| *entry.name() == name) {
             return Ok(false);
         }
-        let change = |plugin_set: &PluginSet| {
-            let requested = plugin_set.requested.iter().cloned();
-            Ok(requested.chain([plugin]).collect())
-        };
-        let patch = config.map(|config| (name, config));
-        self.rearrange(change_guard, change, patch).await?;
+        requested.push(plugin);
+        self.rearrange(change_guard, requested, config.map(|config| (name, config))).await?;
         Ok(true)
     }
 
     /// Removes a plugin that no other plugin needs.
-    pub(super) async fn remove(self: &Arc<Self>, name: &str) -> Result<(), ServiceError> {
-        let change = |plugin_set: &PluginSet| {
-            let gone = &find_entry(plugin_set, name)?.link.plugin;
-            check_not_needed(plugin_set, gone, None)?;
-            Ok(plugin_set
-                .requested
-                .iter()
-                .filter(|kept| !Arc::ptr_eq(kept, gone))
-                .cloned()
-                .collect())
-        };
+    pub(super) async fn remove(self: Arc<Self>, name: String) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
-        self.rearrange(change_guard, change, None).await
+        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
+        let gone = &find_entry(&entries, &name)?.link.plugin;
+        check_not_needed(&entries, gone, None)?;
+        requested.retain(|kept| !Arc::ptr_eq(kept, gone));
+        self.rearrange(change_guard, requested, None).await
     }
 
     /// Replaces the plugin of the same name.
     pub(super) async fn replace(
-        self: &Arc<Self>,
+        self: Arc<Self>,
         plugin: Arc<dyn ErasedPlugin>,
     ) -> Result<(), ServiceError> {
-        let change = |plugin_set: &PluginSet| {
-            let gone = &find_entry(plugin_set, &plugin.name())?.link.plugin;
-            check_not_needed(plugin_set, gone, Some(&plugin))?;
-            let mut requested = plugin_set.requested.clone();
-            match requested.iter_mut().find(|requested| Arc::ptr_eq(requested, gone)) {
-                Some(place) => *place = Arc::clone(&plugin),
-                // The old plugin was only a dependency; the new one is requested explicitly.
-                None => requested.push(Arc::clone(&plugin)),
-            }
-            Ok(requested)
-        };
         let change_guard = self.lock_changes().await?;
-        self.rearrange(change_guard, change, None).await
+        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
+        let gone = &find_entry(&entries, &plugin.name())?.link.plugin;
+        check_not_needed(&entries, gone, Some(&plugin))?;
+        match requested.iter_mut().find(|requested| Arc::ptr_eq(requested, gone)) {
+            Some(place) => *place = plugin,
+            // The old plugin was only a dependency; the new one is requested explicitly.
+            None => requested.push(plugin),
+        }
+        self.rearrange(change_guard, requested, None).await
     }
 
-    /// Replaces the plugins of the service by those that `change` returns and their dependencies.
+    /// Replaces the plugins of the service by the `requested` ones and their dependencies.
     /// Plugins that it already has are kept. New plugins are started before calls pass through
     /// them; removed plugins are stopped once no new call passes through them.
     async fn rearrange(
         self: &Arc<Self>,
-        change_guard: ChangeLockGuard<'_>,
-        change: impl FnOnce(&PluginSet) -> Result<Vec<Arc<dyn ErasedPlugin>>, ServiceError>,
+        change_guard: MutexGuard<'_, ()>,
+        requested: Vec<Arc<dyn ErasedPlugin>>,
         patch: Option<(Arc<str>, Patch)>,
     ) -> Result<(), ServiceError> {
-        let plugin_set = self.plugin_set().clone();
-        let requested = change(&plugin_set)?;
-        let PluginSet { entries: before, reporter, .. } = plugin_set;
+        let PluginSet { entries: before, reporter, .. } = self.plugin_set.lock().clone();
         let installed: Vec<_> = before.iter().map(|entry| Arc::clone(&entry.link.plugin)).collect();
         let plugins = resolve(&requested, &installed)?;
         let entry_of = |plugin: &Arc<dyn ErasedPlugin>| {
@@ -129,7 +112,7 @@ impl Instance {
             changes.push(ConfigChange::Layer(LayerValues::plugin(&plugin, patch)?));
         }
         let planned = self.config.plan(changes)?;
-        let entries: Vec<Arc<PluginEntry>> = plugins
+        let entries: Vec<Arc<InstalledPlugin>> = plugins
             .iter()
             .map(|plugin| entry_of(plugin).unwrap_or_else(|| self.new_entry(plugin)))
             .collect();
@@ -142,7 +125,7 @@ impl Instance {
         let committed = self.config.commit(planned).inspect_err(|_| cancel_removal())?;
         // An existing plugin that is down has failed, and is restarted with the service.
         let is_new =
-            |entry: &&Arc<PluginEntry>| !before.iter().any(|known| Arc::ptr_eq(known, entry));
+            |entry: &&Arc<InstalledPlugin>| !before.iter().any(|known| Arc::ptr_eq(known, entry));
         let new: Vec<_> = entries.iter().filter(is_new).cloned().collect();
         if let Some(reporter) = reporter {
             for entry in new.iter().rev() {
@@ -159,7 +142,7 @@ impl Instance {
             }
         }
         {
-            let mut plugin_set = self.plugin_set();
+            let mut plugin_set = self.plugin_set.lock();
             (plugin_set.requested, plugin_set.entries) = (requested, entries.clone());
         }
         self.close_until_ready(&new);
@@ -180,13 +163,12 @@ impl Instance {
 
     /// Restarts one plugin, and nothing else. Does nothing if the plugin is not started. If it does
     /// not start again, no call is admitted until the whole service has restarted.
-    pub(super) async fn restart_plugin(self: &Arc<Self>, name: &str) -> Result<(), ServiceError> {
+    pub(super) async fn restart_plugin(self: Arc<Self>, name: String) -> Result<(), ServiceError> {
         let change_guard = self.lock_changes().await?;
-        let plugin_set = self.plugin_set().clone();
-        let entry = find_entry(&plugin_set, name)?;
-        let reporter = plugin_set.reporter.as_ref().filter(|_| entry.is_up());
-        let Some(reporter) = reporter else { return Ok(()) };
-        let restart_guard = self.begin_restart(std::slice::from_ref(entry), reporter);
+        let PluginSet { entries, reporter, .. } = self.plugin_set.lock().clone();
+        let entry = find_entry(&entries, &name)?;
+        let Some(reporter) = reporter.filter(|_| entry.is_up()) else { return Ok(()) };
+        let restart_guard = self.begin_restart(std::slice::from_ref(entry), &reporter);
         restart_guard.start_again(entry).await?;
         restart_guard.resume();
         drop(change_guard);
@@ -197,7 +179,7 @@ impl Instance {
     /// Starts one plugin.
     pub(super) async fn start_plugin(
         &self,
-        entry: &PluginEntry,
+        entry: &InstalledPlugin,
         reporter: &FailureReporter,
     ) -> Result<(), String> {
         let started = entry.start(self.hook_scope(), self.start_limit, reporter).await;
@@ -208,19 +190,20 @@ impl Instance {
         started
     }
 
-    pub(super) fn new_entry(self: &Arc<Self>, plugin: &Arc<dyn ErasedPlugin>) -> Arc<PluginEntry> {
+    pub(super) fn new_entry(
+        self: &Arc<Self>,
+        plugin: &Arc<dyn ErasedPlugin>,
+    ) -> Arc<InstalledPlugin> {
         let part = SectionId::Plugin(plugin.name().into());
-        PluginEntry::new(PluginLink { plugin: Arc::clone(plugin), host: self.host(part) })
+        InstalledPlugin::new(HostedPlugin { plugin: Arc::clone(plugin), host: self.host(part) })
     }
 
     /// Checks readiness again, because the hooks have changed. Do not hold the change lock
     /// meanwhile: the lifecycle may need it first.
     async fn refresh(&self) {
         let unchecked = self.unchecked.swap(false, SeqCst);
-        if let Some(lifecycle) = self.lifecycle.get() {
-            // A lifecycle that has ended calls no hooks.
-            let _ = lifecycle.refresh(unchecked).await;
-        }
+        // A lifecycle that has ended calls no hooks.
+        let _ = self.lifecycle().refresh(unchecked).await;
     }
 
     /// Checks readiness again if there are plugins whose readiness is unknown.
@@ -230,46 +213,34 @@ impl Instance {
         }
     }
 
-    /// Waits for the lock that allows to change the service.
-    pub(super) async fn lock_changes(&self) -> Result<ChangeLockGuard<'_>, ServiceError> {
-        if self.is_within_hook() {
-            return Err(LifecycleError::WithinHook.into());
-        }
+    /// Waits for the lock that allows to change the service, so that one operation runs at a time.
+    pub(super) async fn lock_changes(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
         let change_guard = self.change_lock.lock().await;
         match self.is_removed() {
             true => Err(LifecycleError::Stopped.into()),
             false => Ok(change_guard),
         }
     }
-
-    pub(super) fn hook_scope(&self) -> HookOwnerId {
-        HookOwnerId(Arc::as_ptr(&self.cell).addr())
-    }
-
-    /// Returns whether this is called in a hook of the service, which would deadlock if it waited.
-    pub(super) fn is_within_hook(&self) -> bool {
-        self.hook_scope().within_hook()
-    }
 }
 
 /// Returns the plugin of this name.
 fn find_entry<'c>(
-    plugin_set: &'c PluginSet,
+    entries: &'c [Arc<InstalledPlugin>],
     name: &str,
-) -> Result<&'c Arc<PluginEntry>, ServiceError> {
-    plugin_set.entries.iter().find(|entry| &**entry.name() == name).ok_or_else(|| {
-        let known = plugin_set.entries.iter().map(|entry| entry.name().to_string()).collect();
+) -> Result<&'c Arc<InstalledPlugin>, ServiceError> {
+    entries.iter().find(|entry| &**entry.name() == name).ok_or_else(|| {
+        let known = entries.iter().map(|entry| entry.name().to_string()).collect();
         ServiceError::UnknownPlugin { name: name.to_owned(), known }
     })
 }
 
 /// Returns an error if another plugin needs `gone` and `instead` does not replace it.
 fn check_not_needed(
-    plugin_set: &PluginSet,
+    entries: &[Arc<InstalledPlugin>],
     gone: &Arc<dyn ErasedPlugin>,
     instead: Option<&Arc<dyn ErasedPlugin>>,
 ) -> Result<(), ServiceError> {
-    let others = plugin_set.entries.iter().map(|entry| &entry.link.plugin);
+    let others = entries.iter().map(|entry| &entry.link.plugin);
     let mut others = others.filter(|other| !Arc::ptr_eq(other, gone));
     if others.clone().chain(instead).any(|other| other.kind() == gone.kind()) {
         return Ok(());

@@ -9,7 +9,7 @@ use super::Instance;
 use crate::service::lifecycle::ServiceStatus;
 use crate::service::lifecycle::managed::{FailureCause, FailureReporter, ManagedService, NotReady};
 use crate::service::plugin::Hooks;
-use crate::service::plugin::erased::PluginLink;
+use crate::service::plugin::erased::HostedPlugin;
 
 impl ManagedService for Instance {
     fn start(&self, reporter: FailureReporter) -> BoxFuture<'_, Result<(), FailureCause>> {
@@ -22,7 +22,7 @@ impl ManagedService for Instance {
             }
             // Plugins that are added from now on are started at once. Before this point the start
             // can still fail.
-            self.plugin_set().reporter = Some(reporter);
+            self.plugin_set.lock().reporter = Some(reporter);
             self.resume();
             Ok(())
         }
@@ -32,7 +32,7 @@ impl ManagedService for Instance {
     fn stop(&self, limit: Duration) -> BoxFuture<'_, ()> {
         async move {
             let _guard = self.change_lock.lock().await;
-            self.plugin_set().reporter = None;
+            self.plugin_set.lock().reporter = None;
             for entry in self.entries() {
                 entry.stop(self.hook_scope(), limit).await;
             }
@@ -41,9 +41,9 @@ impl ManagedService for Instance {
     }
 
     fn advertise(&self) {
-        let Some(core) = self.core.get() else { return };
+        let core = self.core();
         core.open();
-        if self.is_removed() || self.node().is_some_and(|node| node.services.is_closed()) {
+        if self.is_removed() || self.node.upgrade().is_some_and(|node| node.services.is_closed()) {
             // The service or its node is being removed: the gate stays closed.
             core.close();
             return;
@@ -53,10 +53,8 @@ impl ManagedService for Instance {
     }
 
     fn withdraw(&self) {
-        if let Some(core) = self.core.get()
-            && !cfg!(mutant = "paused_service_takes_calls")
-        {
-            core.close();
+        if !cfg!(mutant = "paused_service_takes_calls") {
+            self.core().close();
         }
         self.set_advertised(false);
         self.notify_node();
@@ -71,7 +69,7 @@ impl ManagedService for Instance {
         let (old, new) = (old.clone(), new.clone());
         async move {
             for entry in self.entries().iter().filter(|entry| entry.has(Hooks::STATUS)) {
-                let PluginLink { plugin, host } = &entry.link;
+                let HostedPlugin { plugin, host } = &entry.link;
                 let hook = async { plugin.status_changed(host, &old, &new).await };
                 // A failed hook does not keep the other hooks from being called.
                 if let Err(why) = self.hook_scope().call(limit, hook).await {
@@ -88,29 +86,24 @@ impl ManagedService for Instance {
     }
 
     fn ready(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>> {
-        self.check_hooks(Hooks::READY, limit, |PluginLink { plugin, host }| plugin.ready(host))
+        self.check_hooks(Hooks::READY, limit, |HostedPlugin { plugin, host }| plugin.ready(host))
             .boxed()
     }
 
     fn drained(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>> {
-        self.check_hooks(Hooks::DRAINED, limit, |PluginLink { plugin, host }| plugin.drained(host))
-            .boxed()
-    }
-
-    fn idle(&self) -> BoxFuture<'_, ()> {
-        async move {
-            if let Some(core) = self.core.get() {
-                core.idle().await;
-            }
-        }
+        self.check_hooks(Hooks::DRAINED, limit, |HostedPlugin { plugin, host }| {
+            plugin.drained(host)
+        })
         .boxed()
     }
 
+    fn idle(&self) -> BoxFuture<'_, ()> {
+        self.core().idle().boxed()
+    }
+
     fn load(&self) -> (usize, usize) {
-        self.core.get().map_or((0, 0), |core| {
-            let waiting = core.queued();
-            (core.load().saturating_sub(waiting), waiting)
-        })
+        let waiting = self.core().queued();
+        (self.core().load().saturating_sub(waiting), waiting)
     }
 }
 
@@ -120,7 +113,7 @@ impl Instance {
         &self,
         hook: Hooks,
         limit: Duration,
-        check: impl Fn(&PluginLink) -> BoxFuture<'_, Result<(), String>>,
+        check: impl Fn(&HostedPlugin) -> BoxFuture<'_, Result<(), String>>,
     ) -> Vec<NotReady> {
         let mut entries = self.entries();
         entries.retain(|entry| entry.has(hook));
@@ -131,24 +124,14 @@ impl Instance {
         join_all(checks).await.into_iter().flatten().collect()
     }
 
-    /// Notifies the node that a service has changed.
-    fn notify_node(&self) {
-        if let Some(node) = self.node.upgrade() {
-            node.service_changed();
-        }
-    }
-
     /// Advertises or withdraws the service in the cluster.
     fn set_advertised(&self, takes_calls: bool) {
-        if !self.global {
+        let Some(node) = self.node.upgrade() else { return };
+        // A draining node has withdrawn all its services.
+        if !self.global || node.mesh.is_draining() {
             return;
         }
-        let Some(mesh) = self.mesh() else { return };
-        if mesh.is_draining() {
-            // A draining node has withdrawn all its services.
-            return;
-        }
-        if let Err(error) = mesh.set_advertised(&self.name, takes_calls) {
+        if let Err(error) = node.mesh.set_advertised(&self.name, takes_calls) {
             tracing::error!(service = %self.name, %error, "others are not told of a service");
         }
     }

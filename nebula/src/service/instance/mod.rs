@@ -25,9 +25,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use macula::Mesh;
-use macula::identity::NodeId;
-use macula::sync::{Mutex, MutexGuard};
+use macula::sync::Mutex;
 
 use super::config::{ConfigCell, SectionId};
 use super::extensions::Extensions;
@@ -35,25 +33,26 @@ use super::info::ServiceInfo;
 use super::lifecycle::ServiceStatus;
 use super::lifecycle::cell::StatusCell;
 use super::lifecycle::handle::LifecycleHandle;
+use super::lifecycle::hooks::HookScope;
 use super::lifecycle::managed::FailureReporter;
 use super::plugin::chain::PluginChain;
-use super::plugin::erased::{ErasedPlugin, PluginLink};
+use super::plugin::erased::{ErasedPlugin, HostedPlugin};
 use super::plugin::{Hooks, Host, HostedService};
 use super::runtime::ServicesSharedState;
 use super::served::ServedService;
 use super::slot::ServiceSlot;
-use crate::service::instances::LocalServiceProfile;
+use crate::service::instances::ServiceInstance;
 pub use builder::Service;
-use entry::PluginEntry;
+use entry::InstalledPlugin;
 pub use error::ServiceError;
 pub use handle::ServiceHandle;
 
 /// One service on one node, from its start to its stop.
 pub(crate) struct Instance {
     name: Arc<str>,
-    profile: LocalServiceProfile,
+    /// What [`ServiceHandle::info`] shows, except the status.
+    profile: ServiceInstance,
     node: Weak<ServicesSharedState>,
-    node_id: NodeId,
     /// Whether the service is advertised in the cluster.
     global: bool,
     /// The slot of the node through which calls reach the service.
@@ -62,7 +61,8 @@ pub(crate) struct Instance {
     extensions: Arc<Extensions>,
     cell: Arc<StatusCell>,
     lifecycle: OnceLock<LifecycleHandle>,
-    /// The implementation with its admission gates. The plugin chain is in the slot.
+    /// The implementation with its admission gates. The plugin chain is in the slot. It is set
+    /// after the instance is created, because a factory reads the configuration through a [`Host`].
     core: OnceLock<Arc<ServedService>>,
     plugin_set: Mutex<PluginSet>,
     /// The timeout of each start hook.
@@ -81,43 +81,33 @@ struct PluginSet {
     /// The plugins that were added explicitly.
     requested: Vec<Arc<dyn ErasedPlugin>>,
     /// All plugins in their order, top first, with dependencies.
-    entries: Vec<Arc<PluginEntry>>,
+    entries: Vec<Arc<InstalledPlugin>>,
     /// Receives failures of the plugins. Set only while they are started.
     reporter: Option<FailureReporter>,
 }
 
 impl Instance {
-    pub(crate) fn name(&self) -> &Arc<str> {
-        &self.name
+    fn core(&self) -> &ServedService {
+        self.core.get().expect("it is set before the service has a lifecycle or a handle")
     }
 
-    pub(crate) fn node(&self) -> Option<Arc<ServicesSharedState>> {
-        self.node.upgrade()
+    fn lifecycle(&self) -> &LifecycleHandle {
+        self.lifecycle.get().expect("it is set before the service has a handle")
+    }
+
+    fn hook_scope(&self) -> HookScope {
+        self.cell.hook_scope()
     }
 
     /// Creates the view that a part of the service has of it.
     fn host(self: &Arc<Self>, part: SectionId) -> Host {
         let hosted = Arc::downgrade(self);
-        Host::new(hosted, (Arc::clone(&self.name), self.node_id), part)
-    }
-
-    fn cell(&self) -> &StatusCell {
-        &self.cell
-    }
-
-    /// Returns the names of its plugins, top first.
-    fn plugin_names(&self) -> Vec<String> {
-        self.plugin_set().entries.iter().map(|entry| entry.name().to_string()).collect()
+        Host::new(hosted, Arc::clone(&self.name), self.profile.node, part)
     }
 
     /// Removes the service from its node permanently, after the current change.
     async fn remove_from_node(&self) {
         let _guard = self.change_lock.lock().await;
-        self.remove_now();
-    }
-
-    /// Removes the service from its node. The caller must hold the change lock.
-    fn remove_now(&self) {
         // Only once, because another service may use the name afterwards.
         if self.removed.swap(true, SeqCst) && !cfg!(mutant = "service_leaves_twice") {
             return;
@@ -135,9 +125,7 @@ impl Instance {
         self.config.end();
         // The extensions are dropped before another service can use the name.
         self.extensions.clear();
-        if let Some(core) = self.core.get() {
-            core.release_owner();
-        }
+        self.core().release_owner();
         let Some(node) = self.node.upgrade() else { return };
         node.contracts.withdraw(&self.name);
         if self.global {
@@ -145,18 +133,11 @@ impl Instance {
         }
     }
 
-    /// Returns whether the service accepts calls.
-    fn takes_calls(&self) -> bool {
-        self.core.get().is_some_and(|core| !core.is_closed())
-    }
-
     /// Aborts everything that the service has started, without calling hooks, because its node is
     /// gone.
     fn abandon(&self) {
         self.removed.store(true, SeqCst);
-        if let Some(core) = self.core.get() {
-            core.close();
-        }
+        self.core().close();
         self.config.end();
         self.entries().iter().for_each(|entry| entry.abandon());
     }
@@ -167,43 +148,36 @@ impl Instance {
 
     /// Admits no calls until the readiness hooks of these plugins have been called. The plugins are
     /// started, and [`refresh`](Self::refresh) calls the hooks.
-    fn close_until_ready(&self, entries: &[Arc<PluginEntry>]) {
-        if let Some(core) = self.core.get().filter(|_| any_has(entries, &[Hooks::READY])) {
+    fn close_until_ready(&self, entries: &[Arc<InstalledPlugin>]) {
+        if any_has(entries, &[Hooks::READY]) {
             self.unchecked.store(true, SeqCst);
-            core.close();
+            self.core().close();
         }
     }
 
     /// Ends the hold on calls after all plugins have started. From now on the lifecycle alone
     /// decides whether calls are admitted.
     fn resume(&self) {
-        if let Some(core) = self.core.get() {
-            core.resume();
-        }
+        self.core().resume();
+        self.notify_node();
+    }
+
+    /// Notifies the node that a service has changed.
+    fn notify_node(&self) {
         if let Some(node) = self.node.upgrade() {
             node.service_changed();
         }
     }
 
-    fn mesh(&self) -> Option<Mesh> {
-        Some(self.node.upgrade()?.mesh.clone())
-    }
-
-    fn plugin_set(&self) -> MutexGuard<'_, PluginSet> {
-        self.plugin_set.lock()
-    }
-
     /// Returns all plugins, top first.
-    fn entries(&self) -> Vec<Arc<PluginEntry>> {
-        self.plugin_set().entries.clone()
+    fn entries(&self) -> Vec<Arc<InstalledPlugin>> {
+        self.plugin_set.lock().entries.clone()
     }
 
     /// Sets the plugins that new calls pass through.
-    fn set_chain(&self, entries: &[Arc<PluginEntry>]) {
-        if let Some(core) = self.core.get() {
-            let links: Vec<PluginLink> = entries.iter().map(|entry| entry.link.clone()).collect();
-            self.slot.put(core.with(PluginChain::new(&links)));
-        }
+    fn set_chain(&self, entries: &[Arc<InstalledPlugin>]) {
+        let links: Vec<HostedPlugin> = entries.iter().map(|entry| entry.link.clone()).collect();
+        self.slot.put(self.core().with(PluginChain::new(&links)));
     }
 }
 
@@ -230,7 +204,7 @@ impl HostedService for Instance {
 }
 
 /// Returns whether one of these plugins has one of these hooks.
-fn any_has(entries: &[Arc<PluginEntry>], hooks: &[Hooks]) -> bool {
+fn any_has(entries: &[Arc<InstalledPlugin>], hooks: &[Hooks]) -> bool {
     entries.iter().any(|entry| hooks.iter().any(|hook| entry.has(*hook)))
 }
 

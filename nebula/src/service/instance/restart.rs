@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::entry::PluginEntry;
+use super::entry::InstalledPlugin;
 use super::manage::HOOK;
 use super::{Instance, ServiceError, any_has};
 use crate::service::lifecycle::managed::{FailureReporter, SERVICE};
@@ -12,7 +12,7 @@ use crate::service::plugin::Hooks;
 /// through one of them. If it is dropped before all plugins have started again, the service fails.
 pub(super) struct PluginRestartGuard<'h> {
     instance: &'h Instance,
-    entries: &'h [Arc<PluginEntry>],
+    entries: &'h [Arc<InstalledPlugin>],
     reporter: &'h FailureReporter,
     is_complete: bool,
 }
@@ -21,12 +21,11 @@ impl Instance {
     /// Begins to restart these plugins. The caller must hold the change lock.
     pub(super) fn begin_restart<'h>(
         &'h self,
-        entries: &'h [Arc<PluginEntry>],
+        entries: &'h [Arc<InstalledPlugin>],
         reporter: &'h FailureReporter,
     ) -> PluginRestartGuard<'h> {
-        let passed = any_has(entries, &[Hooks::BEFORE, Hooks::AROUND, Hooks::AFTER]);
-        if let Some(core) = self.core.get().filter(|_| passed) {
-            core.hold();
+        if any_has(entries, &[Hooks::BEFORE, Hooks::AROUND, Hooks::AFTER]) {
+            self.core().hold();
         }
         PluginRestartGuard { instance: self, entries, reporter, is_complete: false }
     }
@@ -35,17 +34,15 @@ impl Instance {
     fn fail_service(&self, reporter: &FailureReporter, who: &str, message: &str) {
         // Plugins that are added from now on are started with the others, before calls pass through
         // them.
-        self.plugin_set().reporter = None;
-        if let Some(core) = self.core.get() {
-            core.hold();
-        }
+        self.plugin_set.lock().reporter = None;
+        self.core().hold();
         reporter.failed(who, message);
     }
 }
 
 impl PluginRestartGuard<'_> {
     /// Restarts one of the plugins, which may already be stopped.
-    pub(super) async fn start_again(&self, entry: &PluginEntry) -> Result<(), ServiceError> {
+    pub(super) async fn start_again(&self, entry: &InstalledPlugin) -> Result<(), ServiceError> {
         let Self { instance, reporter, .. } = self;
         entry.stop(instance.hook_scope(), HOOK).await;
         instance.start_plugin(entry, reporter).await.map_err(|message| {

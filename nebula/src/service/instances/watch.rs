@@ -7,13 +7,11 @@ use tokio::sync::watch;
 /// It keeps a handle of the node, and reads the services once for each change of the cluster.
 #[must_use = "nothing is watched until `changed` is awaited"]
 pub struct DiscoveryWatch<T> {
-    read: DiscoveryReadFn<T>,
+    /// Reads the current value, and whether the node had stopped before.
+    read: Box<dyn Fn() -> (T, bool) + Send + Sync>,
     changes: DiscoveryChangeReceiver,
     last: Option<T>,
 }
-
-/// Reads the current value, and whether the node had stopped before.
-type DiscoveryReadFn<T> = Box<dyn Fn() -> (T, bool) + Send + Sync>;
 
 /// The changes that may affect service discovery.
 pub(crate) struct DiscoveryChangeReceiver {

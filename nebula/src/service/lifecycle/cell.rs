@@ -3,16 +3,14 @@
 //! Guarantee: reading takes no lock. Calls do not read the status: the gates of the
 //! [service](crate::service::served) admit or refuse them.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
-use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
+use super::hooks::HookScope;
 use super::status::{DesiredState, ServiceState, ServiceStatus};
-use crate::service::events::ServiceEventSender;
 
 /// The layout of the packed byte: three bits of `ServiceState`, then two of `DesiredState`.
 const RUNNING: u8 = 0b111;
@@ -23,40 +21,31 @@ pub(crate) struct StatusCell {
     packed: AtomicU8,
     current: ArcSwap<ServiceStatus>,
     watch: watch::Sender<Arc<ServiceStatus>>,
-    /// Receive each change of the status.
-    listeners: Option<(watch::Sender<()>, ServiceEventSender)>,
+    /// Receives the old and the new status of each change.
+    listener: Box<dyn Fn(Arc<ServiceStatus>, Arc<ServiceStatus>) + Send + Sync>,
 }
 
 impl StatusCell {
     /// Creates a cell with an initial status.
-    pub(crate) fn new(status: ServiceStatus) -> Self {
+    pub(crate) fn new(
+        status: ServiceStatus,
+        listener: impl Fn(Arc<ServiceStatus>, Arc<ServiceStatus>) + Send + Sync + 'static,
+    ) -> Self {
         let status = Arc::new(status);
         Self {
             packed: AtomicU8::new(pack(&status)),
             current: ArcSwap::new(Arc::clone(&status)),
             watch: watch::Sender::new(status),
-            listeners: None,
+            listener: Box::new(listener),
         }
     }
 
-    /// Adds listeners that receive each change.
-    pub(crate) fn with_listeners(
-        self,
-        listeners: watch::Sender<()>,
-        events: ServiceEventSender,
-    ) -> Self {
-        Self { listeners: Some((listeners, events)), ..self }
-    }
-
-    /// Sets the status and notifies watchers and listeners.
+    /// Sets the status and notifies watchers and the listener.
     pub(crate) fn set(&self, status: Arc<ServiceStatus>) {
         self.packed.store(pack(&status), SeqCst);
         let old = self.current.swap(Arc::clone(&status));
         self.watch.send_replace(Arc::clone(&status));
-        if let Some((listeners, events)) = &self.listeners {
-            listeners.send_replace(());
-            events.send(old, status);
-        }
+        (self.listener)(old, status);
     }
 
     /// Returns the actual state.
@@ -82,18 +71,10 @@ impl StatusCell {
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<ServiceStatus>> {
         self.watch.subscribe()
     }
-}
 
-impl Default for StatusCell {
-    /// Creates the cell of a service that has not been started.
-    fn default() -> Self {
-        Self::new(ServiceStatus::fresh(SystemTime::now()))
-    }
-}
-
-impl fmt::Debug for StatusCell {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("StatusCell").field(&self.status()).finish()
+    /// The scope of the hooks of this service.
+    pub(crate) fn hook_scope(&self) -> HookScope {
+        HookScope(std::ptr::from_ref(self).addr())
     }
 }
 
@@ -103,13 +84,15 @@ fn pack(status: &ServiceStatus) -> u8 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::SystemTime;
+
     use super::*;
 
     #[test]
     fn all_reads_of_a_status_cell_return_the_last_stored_status() {
         // LC-19: the value read without a lock follows each transition.
         let fresh = ServiceStatus::fresh(SystemTime::UNIX_EPOCH);
-        let cell = StatusCell::new(fresh.clone());
+        let cell = StatusCell::new(fresh.clone(), |_, _| {});
         let mut watch = cell.watch();
         for admin in DesiredState::ALL {
             for running in ServiceState::ALL {

@@ -4,29 +4,22 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::hooks::HookOwnerId;
+use super::hooks::HookScope;
 use super::managed::{ManagedService, NotReady};
+use crate::util::wait::deadline_after;
 
 /// The first and the longest interval between calls of the drain hooks.
 const SOON: Duration = Duration::from_millis(10);
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The longest supported wait, so that adding it to an [`Instant`] cannot overflow.
-const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
-
-/// Returns the deadline after `time`, at most one year from now.
-pub(crate) fn after(time: Duration) -> Instant {
-    Instant::now() + time.min(YEAR)
-}
-
 /// Waits for the calls first and calls the drain hooks then, since a call may leave work behind.
 /// After `within` it returns the parts that still have work.
 pub(crate) async fn drained(
     managed: &dyn ManagedService,
-    scope: HookOwnerId,
+    scope: HookScope,
     within: Duration,
 ) -> Result<(), Vec<NotReady>> {
-    let until = after(within);
+    let until = deadline_after(within);
     let left = || until.saturating_duration_since(Instant::now());
     if scope.call(left(), async { managed.idle().await }).await.is_err()
         && let Some(left) = calls(managed.load())
@@ -46,11 +39,9 @@ pub(crate) async fn drained(
                 let before = waiting.iter().find(|before| before.who == now.who);
                 before.inspect(|before| now.reason.clone_from(&before.reason));
             }
+            return Err(still);
         }
         waiting = still;
-        if left().is_zero() {
-            return Err(waiting);
-        }
         sleep_until(until.min(Instant::now() + pause)).await;
         pause = (pause * 2).min(PERIOD);
     }

@@ -19,7 +19,7 @@ pub(crate) struct DualClockTime {
 
 /// An input of the state machine.
 #[derive(Clone, Debug)]
-pub(crate) enum StateMachineEvent {
+pub(crate) enum LifecycleEvent {
     /// The operator requests a state, with a reason.
     SetAdmin(DesiredState, Arc<str>),
     /// The operator requests a drain.
@@ -33,7 +33,7 @@ pub(crate) enum StateMachineEvent {
     ChildFailed(FailureCause),
     /// The readiness hooks have returned whether the service is ready.
     Ready(bool),
-    /// The time of [`StateMachine::retry_at`](super::reconcile::StateMachine::retry_at) is reached.
+    /// The time of [`LifecycleMachine::retry_at`](super::reconcile::LifecycleMachine::retry_at) is reached.
     RetryDue,
     /// The service must stop permanently, with a reason.
     Shutdown(Arc<str>),
@@ -41,7 +41,7 @@ pub(crate) enum StateMachineEvent {
 
 /// Asynchronous work of the driver.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum LifecycleOperation {
+pub(crate) enum LifecycleWork {
     Start,
     Stop,
     Drain,
@@ -49,13 +49,13 @@ pub(crate) enum LifecycleOperation {
 
 /// An instruction for the driver.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum StateMachineAction {
+pub(crate) enum LifecycleAction {
     /// Set the new status and call the status hooks with the old and the new one.
     Announce(Arc<ServiceStatus>, Arc<ServiceStatus>),
     /// Set the new status without calling hooks, because `running` has not changed.
     Publish(Arc<ServiceStatus>),
     /// Begin this work.
-    Begin(LifecycleOperation),
+    Begin(LifecycleWork),
     /// Cancel the current drain.
     Cancel,
     Advertise,

@@ -1,6 +1,5 @@
 //! Runs hooks of the application with a timeout, and catches their panics.
 
-use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,18 +8,19 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::timeout;
 
-use crate::util::panics::panic_message;
+use crate::util::panics::{panic_message, panicked};
 
 tokio::task_local! {
     /// The service whose hook the current task runs.
-    static CURRENT: HookOwnerId;
+    static CURRENT: HookScope;
 }
 
-/// Identifies a service within this process by the address of its status cell.
+/// The scope in which the hooks of one service run. It is identified by the address of the status
+/// cell of the service.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct HookOwnerId(pub(crate) usize);
+pub(crate) struct HookScope(pub(crate) usize);
 
-impl HookOwnerId {
+impl HookScope {
     /// Returns whether this is called in a hook of the service. Such a hook must not wait for other
     /// hooks. Tasks that a hook spawns are outside its scope.
     pub(crate) fn within_hook(self) -> bool {
@@ -64,10 +64,6 @@ impl<F> Drop for CatchPanicOnDrop<F> {
     }
 }
 
-fn panicked(panic: Box<dyn Any + Send>) -> String {
-    format!("it panicked: {}", panic_message(panic))
-}
-
 /// Calls a function, and logs its panic.
 pub(crate) fn log_panic(what: &str, work: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
@@ -83,7 +79,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hook_panics_and_timeouts_become_errors() {
-        let service = HookOwnerId(1);
+        let service = HookScope(1);
         assert_eq!(service.call(SECOND, async { 7 }).await, Ok(7));
         let panicked = service.call(SECOND, async { panic!("oh") }).await;
         assert_eq!(panicked, Err::<(), _>("it panicked: oh".into()));
@@ -104,7 +100,7 @@ mod tests {
             let _bad = Bad;
             std::future::pending::<()>().await;
         };
-        let service = HookOwnerId(1);
+        let service = HookScope(1);
         let hung = service.call(SECOND, bad()).await.unwrap_err();
         assert_eq!(hung, "it took longer than 1s and was given up");
         // Also if the caller drops the future before the timeout.
@@ -114,17 +110,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn within_hook_is_true_only_in_hooks_of_the_same_service() {
-        let inside = HookOwnerId(1).call(SECOND, async {
-            let spawned = tokio::spawn(async { HookOwnerId(1).within_hook() });
-            let other = HookOwnerId(2).call(SECOND, async { HookOwnerId(1).within_hook() }).await;
-            (
-                HookOwnerId(1).within_hook(),
-                HookOwnerId(2).within_hook(),
-                spawned.await.unwrap(),
-                other,
-            )
+        let inside = HookScope(1).call(SECOND, async {
+            let spawned = tokio::spawn(async { HookScope(1).within_hook() });
+            let other = HookScope(2).call(SECOND, async { HookScope(1).within_hook() }).await;
+            (HookScope(1).within_hook(), HookScope(2).within_hook(), spawned.await.unwrap(), other)
         });
         assert_eq!(inside.await, Ok((true, false, false, Ok(false))));
-        assert!(!HookOwnerId(1).within_hook());
+        assert!(!HookScope(1).within_hook());
     }
 }

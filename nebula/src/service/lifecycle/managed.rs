@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use macula::text::Safe;
-use tokio::sync::watch;
+use tokio::sync::mpsc;
 
 use super::status::ServiceStatus;
 
@@ -107,27 +107,18 @@ impl fmt::Display for NotReady {
 /// It belongs to one start. Reports after the following stop are ignored, so that an earlier run
 /// cannot make the current one fail.
 #[derive(Clone, Debug)]
-pub(crate) struct FailureReporter(watch::Sender<Option<FailureCause>>);
-
-/// The receiver of a [`FailureReporter`].
-pub(crate) type FailureReportReceiver = watch::Receiver<Option<FailureCause>>;
+pub(crate) struct FailureReporter(mpsc::Sender<FailureCause>);
 
 impl FailureReporter {
-    pub(crate) fn new() -> (Self, FailureReportReceiver) {
-        let (sender, receiver) = watch::channel(None);
+    pub(crate) fn new() -> (Self, mpsc::Receiver<FailureCause>) {
+        let (sender, receiver) = mpsc::channel(1);
         (Self(sender), receiver)
     }
 
     /// Reports a failure. Only the first report of a start counts, since later failures are usually
     /// its consequences.
     pub(crate) fn failed(&self, who: impl Into<Arc<str>>, message: impl Into<Arc<str>>) {
-        self.0.send_if_modified(|first| {
-            let news = first.is_none();
-            if news {
-                *first = Some(FailureCause::new(who, message));
-            }
-            news
-        });
+        let _ = self.0.try_send(FailureCause::new(who, message));
     }
 }
 
@@ -140,8 +131,8 @@ mod tests {
         let (reporter, mut reports) = FailureReporter::new();
         reporter.clone().failed("a", "gave up");
         reporter.failed("b", "lost a");
-        assert_eq!(reports.borrow_and_update().clone(), Some(FailureCause::new("a", "gave up")));
-        assert!(!reports.has_changed().unwrap());
+        assert_eq!(reports.try_recv(), Ok(FailureCause::new("a", "gave up")));
+        assert!(reports.is_empty());
         drop(reports);
         reporter.failed("c", "nobody listens");
     }

@@ -6,9 +6,8 @@
 //! [`handle`] contains the handle. The status is stored in a [`cell`], which is read without a
 //! lock.
 //!
-//! Limits: all hooks have timeouts ([`handle::Settings`]) and their panics are caught. The number
-//! of waiting commands is bounded. A hook that waits for its own service receives an error instead
-//! of a deadlock.
+//! Limits: all hooks have timeouts and their panics are caught. The number of waiting commands is
+//! bounded. A hook that waits for its own service receives an error instead of a deadlock.
 
 mod backoff;
 pub(crate) mod cell;
@@ -22,7 +21,7 @@ pub(crate) mod managed;
 mod reconcile;
 mod status;
 
-pub(crate) use drain::after;
+pub(crate) use driver::HookRunner;
 pub use error::LifecycleError;
 pub use managed::NotReady;
 pub use status::{DesiredState, Failure, ServiceState, ServiceStatus, UnknownStatus};

@@ -18,10 +18,9 @@
 //! Failed   ► Starting, Stopping
 //! ```
 //!
-//! Protocol: an [`StateMachineEvent`] updates the fields. Then the state machine takes steps until
-//! [`StateMachine::next`] returns [`StateMachineStep::Rest`], and returns the [`StateMachineAction`]s in the order of their
-//! execution. An asynchronous [`LifecycleOperation`] begins with an action and ends with an event. There is only one
-//! at a time.
+//! Protocol: a [`LifecycleEvent`] updates the fields. Then the state machine takes steps until it
+//! must wait, and returns the [`LifecycleAction`]s in the order of their execution. Asynchronous
+//! [`LifecycleWork`] begins with an action and ends with an event. There is only one at a time.
 //!
 //! Decisions:
 //! - A request during a start or a stop does not interrupt it. It becomes the target after the work
@@ -37,22 +36,19 @@
 //! Limits: the state has a constant size.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod step;
-
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use tokio::time::Instant;
 
 use super::backoff::{MAX_WAIT, backoff};
-use super::event::{DualClockTime, LifecycleOperation, StateMachineAction, StateMachineEvent};
+use super::event::{DualClockTime, LifecycleAction, LifecycleEvent, LifecycleWork};
 use super::managed::FailureCause;
 use super::status::{DesiredState, Failure, ServiceState, ServiceStatus};
-use step::StateMachineStep;
 
 /// The state of one service.
 #[derive(Debug)]
-pub(crate) struct StateMachine {
+pub(crate) struct LifecycleMachine {
     admin: DesiredState,
     running: ServiceState,
     reason: Arc<str>,
@@ -62,7 +58,7 @@ pub(crate) struct StateMachine {
     published: Arc<ServiceStatus>,
     /// The time of the last successful start. `None` if there is nothing to stop.
     up: Option<Instant>,
-    busy: Option<LifecycleOperation>,
+    busy: Option<LifecycleWork>,
     /// A failure that was reported during the start.
     early_failure: Option<FailureCause>,
     /// The number of consecutive failures.
@@ -76,9 +72,11 @@ pub(crate) struct StateMachine {
     advertised: bool,
     ending: bool,
     finished: bool,
+    /// The actions that follow from the current event.
+    actions: Vec<LifecycleAction>,
 }
 
-impl StateMachine {
+impl LifecycleMachine {
     /// Creates the state of a service that has not been started.
     pub(crate) fn new(now: SystemTime) -> Self {
         let published = Arc::new(ServiceStatus::fresh(now));
@@ -100,6 +98,7 @@ impl StateMachine {
             advertised: false,
             ending: false,
             finished: false,
+            actions: Vec::new(),
         }
     }
 
@@ -125,7 +124,7 @@ impl StateMachine {
         self.running == ServiceState::Running && self.busy.is_none()
     }
 
-    /// Returns the time at which [`StateMachineEvent::RetryDue`] is due.
+    /// Returns the time at which [`LifecycleEvent::RetryDue`] is due.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
         self.retry_at.filter(|_| self.busy.is_none())
     }
@@ -134,88 +133,110 @@ impl StateMachine {
     /// from [`jitter`](super::backoff::jitter).
     pub(crate) fn on(
         &mut self,
-        event: StateMachineEvent,
+        event: LifecycleEvent,
         now: DualClockTime,
         jitter: u32,
-    ) -> Vec<StateMachineAction> {
-        let mut actions = Vec::new();
-        if self.finished {
-            return actions;
+    ) -> Vec<LifecycleAction> {
+        if !self.finished {
+            self.apply(event, now, jitter);
+            while self.step(now) {}
+            self.publish_changes();
         }
-        self.apply(event, now, jitter, &mut actions);
-        loop {
-            match self.next(now.at) {
-                StateMachineStep::Enter(running) => self.enter(running, now, &mut actions),
-                StateMachineStep::Begin(work) => self.begin(work, &mut actions),
-                StateMachineStep::Cancel => {
-                    self.busy = None;
-                    actions.push(StateMachineAction::Cancel);
-                }
-                StateMachineStep::Finish => {
-                    self.finished = true;
-                    self.publish_changes(&mut actions);
-                    actions.push(StateMachineAction::Finish);
-                }
-                StateMachineStep::Rest => break,
-            }
-        }
-        self.publish_changes(&mut actions);
-        actions
+        std::mem::take(&mut self.actions)
     }
 
-    fn apply(
-        &mut self,
-        event: StateMachineEvent,
-        now: DualClockTime,
-        jitter: u32,
-        actions: &mut Vec<StateMachineAction>,
-    ) {
+    /// Takes one step from the actual state towards the requested one. Returns false if there is
+    /// none before the next event.
+    fn step(&mut self, now: DualClockTime) -> bool {
+        use DesiredState::{Active, Inactive};
+        use ServiceState::{Failed, Paused, Pausing, Running, Starting, Stopped, Stopping};
+
+        if self.busy == Some(LifecycleWork::Drain) && self.admin != Inactive {
+            self.cancel_drain();
+        }
+        if self.busy.is_some() {
+            return false;
+        }
+        let up = self.up.is_some();
+        match (self.admin, self.running) {
+            (Active, Stopped | Paused) => self.enter(Starting, now),
+            (Active, Starting) if up => self.enter(Running, now),
+            (Active, Starting) => self.begin(LifecycleWork::Start),
+            (Active, Running) => return false,
+
+            (DesiredState::Paused, Stopped | Starting | Running) => self.enter(Pausing, now),
+            (DesiredState::Paused, Paused) => return false,
+
+            (Inactive, Running | Paused) if up && !self.drained => self.begin(LifecycleWork::Drain),
+            (Inactive, Starting | Running | Paused | Failed) => self.enter(Stopping, now),
+            (Inactive, Stopped) if self.ending && !self.finished => {
+                self.finished = true;
+                self.publish_changes();
+                self.actions.push(LifecycleAction::Finish);
+            }
+            (Inactive, Stopped) => return false,
+
+            (_, Failed | Stopping) if up => self.begin(LifecycleWork::Stop),
+            (Active, Failed) if self.retry_at.is_none_or(|at| at <= now.at) => {
+                self.enter(Starting, now);
+            }
+            (_, Failed) => return false,
+            (_, Pausing) => self.enter(Paused, now),
+            (_, Stopping) => self.enter(Stopped, now),
+        }
+        true
+    }
+
+    /// Cancels the current work, if there is any. Only a drain may be cancelled.
+    fn cancel_drain(&mut self) {
+        if self.busy.take().is_some() {
+            self.actions.push(LifecycleAction::Cancel);
+        }
+    }
+
+    fn apply(&mut self, event: LifecycleEvent, now: DualClockTime, jitter: u32) {
         match event {
-            StateMachineEvent::SetAdmin(..) | StateMachineEvent::Shutdown(_) if self.ending => {}
-            StateMachineEvent::SetAdmin(admin, reason) => self.set_target(admin, reason),
-            StateMachineEvent::Shutdown(reason) => {
+            LifecycleEvent::SetAdmin(..) | LifecycleEvent::Shutdown(_) if self.ending => {}
+            LifecycleEvent::SetAdmin(admin, reason) => self.set_target(admin, reason),
+            LifecycleEvent::Shutdown(reason) => {
                 self.ending = true;
                 self.set_target(DesiredState::Inactive, Arc::clone(&reason));
                 self.reason = reason;
             }
-            StateMachineEvent::Drain => self.draining = true,
-            StateMachineEvent::Started(outcome) if self.busy == Some(LifecycleOperation::Start) => {
+            LifecycleEvent::Drain => self.draining = true,
+            LifecycleEvent::Started(outcome) if self.busy == Some(LifecycleWork::Start) => {
                 self.busy = None;
                 self.up = outcome.is_ok().then_some(now.at);
                 if let Some(cause) = outcome.err().or(self.early_failure.take()) {
-                    self.fail(cause, now, jitter, actions);
+                    self.fail(cause, now, jitter);
                 }
             }
-            StateMachineEvent::Stopped if self.busy == Some(LifecycleOperation::Stop) => {
+            LifecycleEvent::Stopped if self.busy == Some(LifecycleWork::Stop) => {
                 (self.busy, self.up) = (None, None)
             }
-            StateMachineEvent::Drained if self.busy == Some(LifecycleOperation::Drain) => {
+            LifecycleEvent::Drained if self.busy == Some(LifecycleWork::Drain) => {
                 (self.busy, self.drained) = (None, true);
             }
-            StateMachineEvent::ChildFailed(cause)
-                if self.busy == Some(LifecycleOperation::Start) =>
-            {
+            LifecycleEvent::ChildFailed(cause) if self.busy == Some(LifecycleWork::Start) => {
                 self.early_failure.get_or_insert(cause);
             }
-            StateMachineEvent::ChildFailed(cause)
+            LifecycleEvent::ChildFailed(cause)
                 if self.up.is_some()
                     && matches!(self.running, ServiceState::Running | ServiceState::Paused) =>
             {
-                if self.busy.take().is_some() {
-                    actions.push(StateMachineAction::Cancel);
-                }
-                self.fail(cause, now, jitter, actions);
+                self.cancel_drain();
+                self.fail(cause, now, jitter);
             }
-            StateMachineEvent::Ready(ready) if self.running == ServiceState::Running => {
+            LifecycleEvent::Ready(ready) if self.running == ServiceState::Running => {
                 self.ready = ready
             }
             // Late events, and events that only advance the time.
-            StateMachineEvent::Started(_)
-            | StateMachineEvent::Stopped
-            | StateMachineEvent::Drained
-            | StateMachineEvent::ChildFailed(_)
-            | StateMachineEvent::Ready(_)
-            | StateMachineEvent::RetryDue => {}
+            LifecycleEvent::Started(_)
+            | LifecycleEvent::Stopped
+            | LifecycleEvent::Drained
+            | LifecycleEvent::ChildFailed(_)
+            | LifecycleEvent::Ready(_)
+            | LifecycleEvent::RetryDue => {}
         }
     }
 
@@ -237,13 +258,7 @@ impl StateMachine {
         }
     }
 
-    fn fail(
-        &mut self,
-        cause: FailureCause,
-        now: DualClockTime,
-        jitter: u32,
-        actions: &mut Vec<StateMachineAction>,
-    ) {
+    fn fail(&mut self, cause: FailureCause, now: DualClockTime, jitter: u32) {
         if self.up.is_some_and(|since| now.at.duration_since(since) >= MAX_WAIT) {
             self.attempts = 0;
         }
@@ -257,16 +272,11 @@ impl StateMachine {
             attempt: self.attempts,
             retry_at: wait.map(|wait| now.time + wait),
         });
-        self.enter(ServiceState::Failed, now, actions);
+        self.enter(ServiceState::Failed, now);
     }
 
-    fn enter(
-        &mut self,
-        running: ServiceState,
-        now: DualClockTime,
-        actions: &mut Vec<StateMachineAction>,
-    ) {
-        self.withdraw(actions);
+    fn enter(&mut self, running: ServiceState, now: DualClockTime) {
+        self.withdraw();
         (self.running, self.since) = (running, now.time);
         match running {
             ServiceState::Starting => self.retry_at = None,
@@ -277,35 +287,35 @@ impl StateMachine {
         (self.ready, self.drained) = (false, false);
         let new = Arc::new(self.snapshot());
         let old = std::mem::replace(&mut self.published, Arc::clone(&new));
-        actions.push(StateMachineAction::Announce(old, new));
+        self.actions.push(LifecycleAction::Announce(old, new));
     }
 
-    fn begin(&mut self, work: LifecycleOperation, actions: &mut Vec<StateMachineAction>) {
+    fn begin(&mut self, work: LifecycleWork) {
         self.busy = Some(work);
-        self.publish_changes(actions);
-        actions.push(StateMachineAction::Begin(work));
+        self.publish_changes();
+        self.actions.push(LifecycleAction::Begin(work));
     }
 
     /// Publishes the status if it has changed, and advertises or withdraws the service.
-    fn publish_changes(&mut self, actions: &mut Vec<StateMachineAction>) {
+    fn publish_changes(&mut self) {
         let snapshot = self.snapshot();
         let offered = self.ready && self.busy.is_none() && snapshot.accepts_calls();
         if !offered {
-            self.withdraw(actions);
+            self.withdraw();
         }
         if *self.published != snapshot {
             self.published = Arc::new(snapshot);
-            actions.push(StateMachineAction::Publish(Arc::clone(&self.published)));
+            self.actions.push(LifecycleAction::Publish(Arc::clone(&self.published)));
         }
         if offered && !self.advertised {
             self.advertised = true;
-            actions.push(StateMachineAction::Advertise);
+            self.actions.push(LifecycleAction::Advertise);
         }
     }
 
-    fn withdraw(&mut self, actions: &mut Vec<StateMachineAction>) {
+    fn withdraw(&mut self) {
         if std::mem::take(&mut self.advertised) {
-            actions.push(StateMachineAction::Withdraw);
+            self.actions.push(LifecycleAction::Withdraw);
         }
     }
 
@@ -316,7 +326,7 @@ impl StateMachine {
             reason: Arc::clone(&self.reason),
             since: self.since,
             error: self.failure.clone(),
-            draining: self.draining || self.busy == Some(LifecycleOperation::Drain),
+            draining: self.draining || self.busy == Some(LifecycleWork::Drain),
         }
     }
 }

@@ -1,35 +1,35 @@
 //! Calls inside the `around` hooks of plugins.
 
-use std::any::Any;
 use std::fmt;
 use std::future::poll_fn;
 use std::ops::{Deref, DerefMut};
 use std::panic::resume_unwind;
 use std::pin::Pin;
 use std::task::{self, Poll, ready};
+use std::thread;
 
 use macula::rpc::StopReason;
 use pin_project_lite::pin_project;
 
-use super::call_state::{PluginCall, Progress};
-use super::end::{AfterHooksGuard, HookedService};
-use super::erased::PluginLink;
+use super::call_state::HookProgress;
+use super::end::AfterHooksGuard;
+use super::erased::HostedPlugin;
 use super::finished::Ended;
 use super::inbound::Inbound;
 use super::refusal::Refusal;
-use crate::context::{Context, HandlerReplyHeadersGuard};
+use crate::context::HandlerReplyHeadersGuard;
 use crate::service::failure::Failure;
 use crate::service::handler::ErasedHandlerFuture;
-use crate::service::info::MethodInfo;
 use crate::service::payload::TypedArgsAndReply;
+use crate::service::served::ServedService;
 use crate::util::panics::panic_message;
 
 /// A call inside an `around` hook: an [`Inbound`] that can continue with [`next`](Self::next).
 pub struct Around<'c> {
     call: Inbound<'c>,
     /// The remaining plugins, the outermost first.
-    rest: &'c [PluginLink],
-    service: &'c dyn HookedService,
+    rest: &'c [HostedPlugin],
+    service: &'c ServedService,
 }
 
 impl Around<'_> {
@@ -43,33 +43,28 @@ impl Around<'_> {
     ///
     /// A remaining plugin refused the call.
     pub async fn next(&mut self) -> Result<(), Refusal> {
-        let Self { call: Inbound { method, cx, call, .. }, rest, service } = self;
-        if call.is_answered() {
-            return if call.progress.ran { Err(already_continued()) } else { Ok(()) };
+        if self.call.is_answered() {
+            return if self.call.progress.ran { Err(already_continued()) } else { Ok(()) };
         }
-        let Some((PluginLink { plugin, host }, rest)) = rest.split_first() else {
-            return run_method(*service, method, cx, call).await;
+        let Some((HostedPlugin { plugin, host }, rest)) = self.rest.split_first() else {
+            return run_method(self.service, &mut self.call).await;
         };
-        let inbound = Inbound { method, cx, host, call: call.reborrow() };
-        plugin.around(Around { call: inbound, rest, service: *service }).await?;
-        if call.is_answered() { Ok(()) } else { Err(unanswered(&plugin.name())) }
+        let Inbound { method, cx, values, progress, .. } = &mut self.call;
+        let call = Inbound { method, cx, host, values: &mut **values, progress };
+        plugin.around(Around { call, rest, service: self.service }).await?;
+        if self.call.is_answered() { Ok(()) } else { Err(unanswered(&plugin.name())) }
     }
 }
 
-/// Runs the method. Its context contains the values that plugins have added to `plugin_cx`.
-async fn run_method(
-    service: &dyn HookedService,
-    method: &MethodInfo,
-    plugin_cx: &Context,
-    call: &mut PluginCall<'_>,
-) -> Result<(), Refusal> {
+/// Runs the method. Its context contains the values that plugins have added to that of `call`.
+async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(), Refusal> {
     if call.values.args().is_none() {
         return Err(already_continued());
     }
-    let mut cx = plugin_cx.local_clone();
-    let watched = HandlerReplyHeadersGuard::new(&mut cx, plugin_cx);
-    let Ok(mut handler) = service.dispatch().start_handler(method.position(), cx, call.values)
-    else {
+    let mut cx = call.cx.local_clone();
+    let watched = HandlerReplyHeadersGuard::new(&mut cx, call.cx);
+    let position = call.method.position();
+    let Ok(mut handler) = service.dispatch().start_handler(position, cx, call.values) else {
         return Err(Refusal::Unavailable("takes no calls now".into()));
     };
     call.progress.ran = true;
@@ -88,60 +83,40 @@ fn unanswered(plugin: &str) -> Refusal {
     Refusal::Failed(reason)
 }
 
-/// A call with the state that its `around` hooks need.
-pub(crate) struct AroundHooksState {
-    end: AfterHooksGuard,
-    values: Box<dyn TypedArgsAndReply>,
-    progress: Progress,
+/// A call while its `around` hooks run. It owns the values of the call until they have ended.
+pub(crate) struct AroundCall {
+    pub(super) end: AfterHooksGuard,
+    pub(super) values: Box<dyn TypedArgsAndReply>,
+    pub(super) progress: HookProgress,
 }
-
-/// The result of the `around` hooks, or the payload of a panic.
-pub(super) type AroundHooksResult = Result<Result<(), Refusal>, Box<dyn Any + Send>>;
-
-/// The values of a completed call, and its result.
-pub(super) type CallValuesAndResult = (Box<dyn TypedArgsAndReply>, Result<(), Box<Failure>>);
 
 pin_project! {
-    /// The future of the `around` hooks of a call. It returns the values of the call at its end.
-    struct AroundFuture<F> {
+    /// The `around` hooks of a call as a handler. The future returns what [`AroundCall::ended`] does.
+    pub(super) struct AroundHandler<F> {
         #[pin]
-        future: F,
+        pub(super) future: F,
     }
 }
 
-/// Converts the future of the `around` hooks of a call to a handler.
-pub(super) fn around_future<F>(future: F) -> Pin<Box<dyn ErasedHandlerFuture>>
-where
-    F: Future<Output = CallValuesAndResult> + Send + 'static,
-{
-    Box::pin(AroundFuture { future })
-}
-
-impl AroundHooksState {
-    /// Creates a call that takes ownership of the values.
-    pub(super) fn new(
-        end: AfterHooksGuard,
-        values: &mut dyn TypedArgsAndReply,
-        progress: Progress,
-    ) -> Self {
-        Self { end, values: values.take(), progress }
-    }
-
+impl AroundCall {
     /// Returns the call for the outermost plugin.
     pub(super) fn around(&mut self) -> Option<Around<'_>> {
         let Self { end: AfterHooksGuard { service, method, cx, .. }, values, progress } = self;
-        let (PluginLink { host, .. }, rest) = service.around().split_first()?;
-        let call = PluginCall { values: &mut **values, progress };
-        Some(Around { call: Inbound { method, cx, host, call }, rest, service: &**service })
+        let (HostedPlugin { host, .. }, rest) = service.chain().around.split_first()?;
+        let call = Inbound { method, cx, host, values: &mut **values, progress };
+        Some(Around { call, rest, service })
     }
 
     /// Runs the `after` hooks, and returns the values and the result of the call.
-    pub(super) fn ended(mut self, caught: AroundHooksResult) -> CallValuesAndResult {
+    pub(super) fn ended(
+        mut self,
+        caught: thread::Result<Result<(), Refusal>>,
+    ) -> (Box<dyn TypedArgsAndReply>, Result<(), Box<Failure>>) {
         let executed = self.progress.ran;
         let refusal = match caught {
             Ok(Ok(())) if self.values.reply().is_some() => None,
             Ok(Ok(())) => {
-                let top = self.end.service.around().first();
+                let top = self.end.service.chain().around.first();
                 Some(unanswered(&top.map(|link| link.plugin.name()).unwrap_or_default()))
             }
             Ok(Err(refusal)) => Some(refusal),
@@ -176,7 +151,10 @@ impl AroundHooksState {
     }
 }
 
-impl<F: Future<Output = CallValuesAndResult> + Send> ErasedHandlerFuture for AroundFuture<F> {
+impl<F> ErasedHandlerFuture for AroundHandler<F>
+where
+    F: Future<Output = (Box<dyn TypedArgsAndReply>, Result<(), Box<Failure>>)> + Send,
+{
     fn poll(
         self: Pin<&mut Self>,
         task: &mut task::Context<'_>,

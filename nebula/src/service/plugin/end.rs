@@ -7,29 +7,19 @@ use std::task::{self, Poll, ready};
 
 use tokio::time::Instant;
 
-use super::erased::PluginLink;
-use super::finished::{CompletedCall, Ended};
+use super::erased::HostedPlugin;
+use super::finished::{Ended, Finished};
 use crate::context::Context;
 use crate::service::failure::Failure;
 use crate::service::handler::ErasedHandlerFuture;
 use crate::service::info::MethodInfo;
 use crate::service::payload::TypedArgsAndReply;
-use crate::service::serve::Dispatch;
+use crate::service::served::ServedService;
 use crate::util::panics::panic_message;
-
-/// A service whose calls pass through hooks, as far as a running call needs it.
-pub(crate) trait HookedService: Send + Sync {
-    /// The plugins with an `around` hook, the outermost first.
-    fn around(&self) -> &[PluginLink];
-    /// Runs the `after` hooks of a call.
-    fn after(&self, call: &mut CompletedCall<'_>);
-    /// The dispatcher of its methods.
-    fn dispatch(&self) -> &dyn Dispatch;
-}
 
 /// Runs the `after` hooks of a call exactly once, even if the call is dropped.
 pub(crate) struct AfterHooksGuard {
-    pub(super) service: Arc<dyn HookedService>,
+    pub(super) service: Arc<ServedService>,
     pub(super) method: &'static MethodInfo,
     pub(super) cx: Context,
     /// The start of the call, until the `after` hooks have run. `None` if there are no such hooks.
@@ -77,16 +67,21 @@ impl AfterHooksGuard {
         }
     }
 
-    pub(super) fn report(&mut self, ended: Ended<'_>, values: Option<&mut dyn TypedArgsAndReply>) {
-        if let Some(began) = self.began.take() {
-            let Self { service, method, cx, .. } = &*self;
-            service.after(&mut CompletedCall {
-                method,
-                cx,
-                elapsed: began.elapsed(),
-                ended,
-                values,
-            });
+    /// Runs the `after` hooks, unless they have run.
+    pub(super) fn report(
+        &mut self,
+        ended: Ended<'_>,
+        mut values: Option<&mut dyn TypedArgsAndReply>,
+    ) {
+        let Some(began) = self.began.take() else { return };
+        let (method, cx, elapsed) = (self.method, &self.cx, began.elapsed());
+        for HostedPlugin { plugin, host } in &self.service.chain().after {
+            let values = values.as_mut().map(|values| &mut **values as _);
+            let mut finished = Finished { method, cx, host, elapsed, ended, values };
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| plugin.after(&mut finished))) {
+                let (plugin, message) = (plugin.name(), panic_message(panic));
+                tracing::error!(%plugin, %message, "a plugin panicked after a call");
+            }
         }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::around::{AroundHooksState, around_future};
+use super::around::{AroundCall, AroundHandler};
 use super::{Around, Finished, Hooks, Host, Inbound, Order, Plugin, Refusal, Updated};
 use crate::service::children::Children;
 use crate::service::config::Schema;
@@ -39,7 +39,7 @@ pub(crate) trait ErasedPlugin: Send + Sync + 'static {
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal>;
     fn around<'a>(&'a self, call: Around<'a>) -> BoxFuture<'a, Result<(), Refusal>>;
     /// Runs [`Plugin::around`] as the outermost plugin of a call.
-    fn wrap(self: Arc<Self>, call: AroundHooksState) -> Pin<Box<dyn ErasedHandlerFuture>>;
+    fn wrap(self: Arc<Self>, call: AroundCall) -> Pin<Box<dyn ErasedHandlerFuture>>;
     fn after(&self, call: &mut Finished<'_>);
 }
 
@@ -101,8 +101,8 @@ impl<P: Plugin> ErasedPlugin for P {
         Plugin::around(self, call).boxed()
     }
 
-    fn wrap(self: Arc<Self>, mut call: AroundHooksState) -> Pin<Box<dyn ErasedHandlerFuture>> {
-        around_future(async move {
+    fn wrap(self: Arc<Self>, mut call: AroundCall) -> Pin<Box<dyn ErasedHandlerFuture>> {
+        let future = async move {
             let through = async {
                 match call.around() {
                     Some(around) => Plugin::around(&*self, around).await,
@@ -111,7 +111,8 @@ impl<P: Plugin> ErasedPlugin for P {
             };
             let caught = AssertUnwindSafe(through).catch_unwind().await;
             call.ended(caught)
-        })
+        };
+        Box::pin(AroundHandler { future })
     }
 
     fn after(&self, call: &mut Finished<'_>) {
@@ -119,9 +120,9 @@ impl<P: Plugin> ErasedPlugin for P {
     }
 }
 
-/// A plugin with its view of the service.
+/// A plugin with its [`Host`], through which it sees its service.
 #[derive(Clone)]
-pub(crate) struct PluginLink {
+pub(crate) struct HostedPlugin {
     pub(crate) plugin: Arc<dyn ErasedPlugin>,
     pub(crate) host: Host,
 }

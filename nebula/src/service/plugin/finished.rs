@@ -29,15 +29,6 @@ pub enum Ended<'c> {
     Cancelled,
 }
 
-/// The end of a call, as passed to all `after` hooks.
-pub(crate) struct CompletedCall<'c> {
-    pub(super) method: &'static MethodInfo,
-    pub(super) cx: &'c Context,
-    pub(super) elapsed: Duration,
-    pub(super) ended: Ended<'c>,
-    pub(super) values: Option<&'c mut dyn TypedArgsAndReply>,
-}
-
 /// A completed call, as passed to [`Plugin::after`](super::Plugin::after).
 pub struct Finished<'c> {
     pub(super) method: &'static MethodInfo,

@@ -42,7 +42,8 @@ impl Host {
     /// Creates a host for a part of the service with this name, on this node.
     pub(crate) fn new(
         hosted: Weak<dyn HostedService>,
-        (service, node): (Arc<str>, NodeId),
+        service: Arc<str>,
+        node: NodeId,
         part: SectionId,
     ) -> Self {
         Self { hosted, service, node, part, kept: Arc::default() }

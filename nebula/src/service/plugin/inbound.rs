@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::call_state::PluginCall;
+use super::call_state::HookProgress;
 use super::host::Host;
 use crate::context::{Caller, Context};
 use crate::service::codec::CallCodec;
@@ -20,7 +20,8 @@ pub struct Inbound<'c> {
     pub(super) method: &'static MethodInfo,
     pub(super) cx: &'c mut Context,
     pub(super) host: &'c Host,
-    pub(super) call: PluginCall<'c>,
+    pub(super) values: &'c mut dyn TypedArgsAndReply,
+    pub(super) progress: &'c mut HookProgress,
 }
 
 impl Inbound<'_> {
@@ -81,34 +82,35 @@ impl Inbound<'_> {
 
     /// The arguments, if they have the type `T` and the method has not taken them yet.
     pub fn args<T: 'static>(&mut self) -> Option<&mut T> {
-        self.call.args()?.downcast_mut()
+        self.progress.save_args(self.values);
+        self.values.args()?.downcast_mut()
     }
 
     /// The arguments as they would be sent, for example for cache keys and logs. `None` if the
     /// method has taken them, or if they cannot be encoded.
     pub fn encoded_args(&self) -> Option<Bytes> {
-        self.call.encoded_args()
+        CallCodec::of_types(self.values.types()).write_args(self.values).ok().map(|(_, args)| args)
     }
 
     /// Whether there is a reply, from the method or from a plugin.
     pub fn is_answered(&mut self) -> bool {
-        self.call.is_answered()
+        self.values.reply().is_some()
     }
 
     /// The reply, if it has the type `T`: either the whole return value of the method, or the
     /// content of its `Ok`.
     pub fn reply<T: 'static>(&mut self) -> Option<&mut T> {
-        reply(&mut *self.call.values)
+        reply(&mut *self.values)
     }
 
     /// The reply as it would be sent. `None` if there is no reply yet, or if it cannot be encoded.
     pub fn encoded_reply(&self) -> Option<Bytes> {
-        encoded_reply(&*self.call.values)
+        encoded_reply(&*self.values)
     }
 
     /// Whether the method returned `Err`.
     pub fn is_error(&mut self) -> bool {
-        self.call.values.is_error()
+        self.values.is_error()
     }
 
     /// Answers the call, either with the whole return value of the method, or with the content of
@@ -120,7 +122,7 @@ impl Inbound<'_> {
     /// Returns the value if the method has another return type.
     pub fn answer<T: 'static>(&mut self, value: T) -> Result<(), WrongType<T>> {
         let mut value = Some(value);
-        self.call.values.answer(&mut value);
+        self.values.answer(&mut value);
         value.map_or(Ok(()), |value| Err(WrongType(value)))
     }
 
@@ -130,7 +132,7 @@ impl Inbound<'_> {
     ///
     /// Returns the reason if the bytes are not a reply of this method.
     pub fn answer_encoded(&mut self, reply: &[u8]) -> Result<(), WrongType<String>> {
-        let values = &mut *self.call.values;
+        let values = &mut *self.values;
         let bytes = Bytes::copy_from_slice(reply);
         if let Some(named) = reply.strip_prefix(NAMED)
             && CallCodec::Cbor.read_reply(&bytes.slice_ref(named), values).is_ok()
@@ -173,13 +175,6 @@ impl fmt::Debug for Inbound<'_> {
 }
 
 /// The error of a value that is not a reply of the method.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("a {} is no reply of this method", type_name::<T>())]
 pub struct WrongType<T>(pub T);
-
-impl<T> fmt::Display for WrongType<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a {} is no reply of this method", type_name::<T>())
-    }
-}
-
-impl<T: fmt::Debug> std::error::Error for WrongType<T> {}

@@ -8,7 +8,6 @@
 
 use std::any::TypeId;
 use std::borrow::Cow;
-use std::fmt;
 use std::sync::Arc;
 
 use macula::sorted::SortedMap;
@@ -86,9 +85,8 @@ impl Order {
 
     /// Whether it requires a plugin of this type, which may be listed or added.
     pub(crate) fn needs(&self, kind: TypeId) -> bool {
-        let needs =
-            self.needs.iter().filter(|need| !matches!(need.missing, MissingPluginAction::Ignore));
-        needs.map(|need| need.kind).any(|needed| needed == kind)
+        let is_required = |missing| !matches!(missing, MissingPluginAction::Ignore);
+        self.needs.iter().any(|need| need.kind == kind && is_required(need.missing))
     }
 
     fn need<P: Plugin>(mut self, missing: MissingPluginAction) -> Self {
@@ -104,7 +102,7 @@ impl Order {
 pub enum OrderError {
     /// The dependencies contain a cycle. Each plugin depends on the next one, and the last is the
     /// same as the first.
-    #[error("these plugins come after each other in a circle: {}", PluginCycleDisplay(.0))]
+    #[error("these plugins come after each other in a circle: {}", .0.join(" -> "))]
     Cycle(Vec<String>),
     /// A required plugin is not listed, and cannot be created.
     #[error(
@@ -126,17 +124,6 @@ pub enum OrderError {
 
 /// The maximum number of plugins of a service.
 pub const MAX_PLUGINS: usize = 64;
-
-struct PluginCycleDisplay<'a>(&'a [String]);
-
-impl fmt::Display for PluginCycleDisplay<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().enumerate().try_for_each(|(at, name)| match at {
-            0 => write!(f, "{name}"),
-            _ => write!(f, " -> {name}"),
-        })
-    }
-}
 
 /// Sorts the plugins of a service, the outermost first, and adds missing dependencies. A plugin
 /// from `existing` is reused if it has the right type; otherwise a new one is created.

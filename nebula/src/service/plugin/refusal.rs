@@ -10,14 +10,16 @@ use macula::text::Safe;
 use crate::status::Status;
 
 /// The reason for which a plugin ends a call without a reply of the method.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
     /// The caller lacks permission: [`CallError::Denied`](crate::CallError::Denied). The caller
     /// receives the status unchanged, truncated to 4 KiB.
+    #[error(fmt = fmt::Display::fmt)]
     Denied(Status),
     /// The service is overloaded: [`CallError::Overloaded`](crate::CallError::Overloaded). The call
     /// is retried on another node if there is one.
+    #[error("too many calls: try again after {retry_after:?}")]
     Overloaded {
         /// The suggested delay before a retry.
         retry_after: Duration,
@@ -28,13 +30,16 @@ pub enum Refusal {
     /// An `around` hook that stops a running method for this reason drops the future of
     /// [`next`](crate::plugin::Around::next). Then only an idempotent call is retried. Others end
     /// with [`CallError::Disconnected`](crate::CallError::Disconnected).
+    #[error("not available here: {}", Safe(.0))]
     Unavailable(String),
     /// The deadline has passed: [`CallError::Deadline`](crate::CallError::Deadline). The error
     /// contains whether the call has been executed.
+    #[error("the time of the call is over")]
     Expired,
     /// The plugin itself failed. If the method has not run, the caller receives
     /// [`CallError::Denied`](crate::CallError::Denied) with an internal error. If it has run, the
     /// caller receives [`CallError::Panicked`](crate::CallError::Panicked).
+    #[error("the plugin failed: {}", Safe(.0))]
     Failed(String),
 }
 
@@ -69,22 +74,6 @@ impl Refusal {
         format!("a plugin refused the reply: {why}")
     }
 }
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Denied(status) => status.fmt(f),
-            Self::Overloaded { retry_after } => {
-                write!(f, "too many calls: try again after {retry_after:?}")
-            }
-            Self::Unavailable(reason) => write!(f, "not available here: {}", Safe(reason)),
-            Self::Expired => f.write_str("the time of the call is over"),
-            Self::Failed(message) => write!(f, "the plugin failed: {}", Safe(message)),
-        }
-    }
-}
-
-impl std::error::Error for Refusal {}
 
 impl From<Status> for Refusal {
     fn from(status: Status) -> Self {

@@ -5,16 +5,13 @@ use std::sync::Arc;
 use macula::rpc::RpcError;
 use tokio::time::Instant;
 
-use super::around::AroundHooksState;
-use super::call_state::{PluginCall, Progress};
-use super::end::{AfterHooksGuard, HookedService};
-use super::erased::PluginLink;
-use super::finished::CompletedCall;
+use super::around::AroundCall;
+use super::call_state::HookProgress;
+use super::end::AfterHooksGuard;
 use crate::context::Context;
 use crate::service::failure::Failure;
 use crate::service::payload::TypedArgsAndReply;
 use crate::service::running::HandlerExecution;
-use crate::service::serve::Dispatch;
 use crate::service::served::ServedService;
 
 /// Runs the `before` hooks of a call. If no plugin answers or refuses the call, this starts the
@@ -30,26 +27,25 @@ pub(crate) fn begin_with_plugins(
 ) -> Result<(), Box<Failure>> {
     let (chain, info) = (served.chain(), served.info());
     let Some(method) = info.at(position) else { return Err(RpcError::UnknownMethod.into()) };
-    let mut progress = Progress::new(local && info.is_global());
-    let began = chain.has_after_hooks().then(Instant::now);
-    let call = PluginCall { values: &mut *values, progress: &mut progress };
-    let result = chain.before(method, &mut cx, call);
+    let mut progress = HookProgress::new(local && info.is_global());
+    let began = (!chain.after.is_empty()).then(Instant::now);
+    let result = chain.before(method, &mut cx, values, &mut progress);
     let ends_here = result.is_err() || values.reply().is_some();
     if began.is_none() && !ends_here && !chain.has_around_hooks() {
         *execution =
             Some(HandlerExecution::Handler(served.dispatch().start_handler(position, cx, values)?));
         return Ok(());
     }
-    let mut end = AfterHooksGuard { service: Arc::clone(served) as _, method, cx, began };
+    let mut end = AfterHooksGuard { service: Arc::clone(served), method, cx, began };
     if ends_here {
         let ended = result.map_err(|refusal| Failure::refused(refusal, false));
         end.report_result(&ended, values);
         progress.restore_args(values);
         return ended;
     }
-    *execution = Some(match chain.around().first() {
+    *execution = Some(match chain.around.first() {
         Some(top) => {
-            let call = AroundHooksState::new(end, values, progress);
+            let call = AroundCall { end, values: values.take(), progress };
             HandlerExecution::Handler(Arc::clone(&top.plugin).wrap(call))
         }
         None => HandlerExecution::WithAfterHooks(
@@ -58,18 +54,4 @@ pub(crate) fn begin_with_plugins(
         ),
     });
     Ok(())
-}
-
-impl HookedService for ServedService {
-    fn around(&self) -> &[PluginLink] {
-        self.chain().around()
-    }
-
-    fn after(&self, call: &mut CompletedCall<'_>) {
-        self.chain().after(call);
-    }
-
-    fn dispatch(&self) -> &dyn Dispatch {
-        self.dispatch()
-    }
 }

@@ -15,12 +15,11 @@ use super::super::{Instance, PluginSet, ServiceError, ServiceHandle};
 use super::{ImplementationSource, Service};
 use crate::cluster::is_version;
 use crate::service::config::{ConfigCell, ConfigChange, LayerValues, SectionId, read_layers};
-use crate::service::events::ServiceEventSender;
 use crate::service::exported::{ExportOptions, export};
-use crate::service::instances::LocalServiceProfile;
+use crate::service::instances::ServiceInstance;
 use crate::service::lifecycle::cell::StatusCell;
-use crate::service::lifecycle::handle::{LifecycleHandle, LifecycleSettings};
-use crate::service::lifecycle::{LifecycleError, ServiceStatus};
+use crate::service::lifecycle::handle::LifecycleHandle;
+use crate::service::lifecycle::{DesiredState, HookRunner, LifecycleError, ServiceStatus};
 use crate::service::plugin::order::resolve;
 use crate::service::runtime::ServicesSharedState;
 use crate::service::served::ServedService;
@@ -57,7 +56,9 @@ impl Service {
         served: Arc<ServedService>,
         node: &Arc<ServicesSharedState>,
     ) -> Result<(), ServiceError> {
-        Self::of(ImplementationSource::Served(served)).launch(node)?.started().await
+        let (info, contract) = (served.info(), served.contract());
+        let service = Self::with_defaults(info, contract, ImplementationSource::Served(served));
+        service.launch(node)?.started().await
     }
 
     /// See `launch_on`.
@@ -89,23 +90,20 @@ impl Service {
         }
         let config = ConfigCell::new(changes)?;
         let now = SystemTime::now();
-        let cell = StatusCell::new(ServiceStatus::fresh(now));
-        let events = ServiceEventSender::new(&name, &node.events);
-        let cell = Arc::new(cell.with_listeners(node.changes.clone(), events));
+        let (service, changes, events) =
+            (Arc::clone(&name), node.changes.clone(), Arc::clone(&node.events));
+        let cell = Arc::new(StatusCell::new(ServiceStatus::fresh(now), move |old, new| {
+            changes.send_replace(());
+            events.send(&service, old, new);
+        }));
         let place = node.reserve(&name)?;
-        let profile = LocalServiceProfile {
-            info,
-            node_name: node.mesh.name().into(),
-            version: version.as_deref().or(info.version_text()).unwrap_or_default().to_owned(),
-            class,
-            metadata,
-            started: recorded_start(node, &name).unwrap_or_else(|| milliseconds(now)),
-        };
+        let started = recorded_start(node, &name).unwrap_or_else(|| milliseconds(now));
+        let version = version.as_deref().or(info.version_text()).unwrap_or_default().to_owned();
+        let bare = ServiceInstance::bare(info, node.mesh.id(), node.mesh.name(), started);
         let instance = Arc::new(Instance {
             name: Arc::clone(&name),
-            profile,
+            profile: ServiceInstance { version, class, metadata, ..bare },
             node: Arc::downgrade(node),
-            node_id: node.mesh.id(),
             global: info.is_global(),
             slot: node.slots.slot(&name),
             config,
@@ -123,12 +121,12 @@ impl Service {
         let core = match make {
             ImplementationSource::Value(service) => ServedService::named(service, info),
             ImplementationSource::Served(served) => served,
-            ImplementationSource::Factory(_, _, make) => {
+            ImplementationSource::Factory(make) => {
                 let make = make.into_inner();
                 ServedService::named(make(&instance.host(SectionId::Service)), info)
             }
         };
-        let version = &instance.profile.version;
+        let ServiceInstance { version, class, metadata, .. } = &instance.profile;
         if !version.is_empty() && !is_version(version) {
             tracing::warn!(
                 service = %name, version = %Safe(version),
@@ -138,57 +136,34 @@ impl Service {
         }
         core.set_version(version);
         let entries: Vec<_> = plugins.iter().map(|plugin| instance.new_entry(plugin)).collect();
-        *instance.plugin_set() = PluginSet { requested, entries: entries.clone(), reporter: None };
+        *instance.plugin_set.lock() =
+            PluginSet { requested, entries: entries.clone(), reporter: None };
         // This is the only place that sets it.
         let _ = instance.core.set(Arc::clone(&core));
         if !already_served {
             core.close();
             if info.is_global() {
-                let LocalServiceProfile { version, class, metadata, started, .. } =
-                    &instance.profile;
-                let started = *started;
                 let offer = ExportOptions { version, class, metadata, started, advertised: false };
                 let exported = export(&instance.slot, &core, &node.callers, offer);
                 let served = node.mesh.serve(exported);
                 served.map_err(|error| ServiceError::Record(error.to_string()))?;
             }
-        }
-        let undo = UnregisterGuard(Some(&instance));
-        if !already_served {
             instance.set_chain(&entries);
         }
         node.contracts.serve(info);
-        let mut settings = LifecycleSettings::new(Arc::clone(&name));
-        settings.paused = self.paused;
-        settings.grace = self.grace.unwrap_or(node.grace);
-        core.set_grace(settings.grace);
-        let lifecycle = LifecycleHandle::new(cell, instance.clone(), settings);
-        let _ = instance.lifecycle.set(lifecycle.clone());
-        let handle = ServiceHandle::new(Arc::clone(&instance), lifecycle.clone());
+        let grace = self.grace.unwrap_or(node.grace);
+        core.set_grace(grace);
+        let initial = if self.paused { DesiredState::Paused } else { DesiredState::Active };
+        let hooks = HookRunner { name, cell, managed: instance.clone(), grace };
+        let lifecycle = instance.lifecycle.get_or_init(|| LifecycleHandle::new(hooks, initial));
+        let handle = ServiceHandle { instance: Arc::clone(&instance) };
         if let Err(error) = place.fill(handle.clone()) {
             handle.abandon();
+            instance.unregister();
             return Err(error);
         }
-        undo.forget();
         lifecycle.begin();
         Ok(handle)
-    }
-}
-
-/// Unregisters the service on drop, unless [`forget`](Self::forget) was called.
-struct UnregisterGuard<'i>(Option<&'i Instance>);
-
-impl UnregisterGuard<'_> {
-    fn forget(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for UnregisterGuard<'_> {
-    fn drop(&mut self) {
-        if let Some(instance) = self.0 {
-            instance.unregister();
-        }
     }
 }
 

@@ -1,99 +1,69 @@
 //! Calls the readiness hooks of a running service periodically.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep_until};
 
-use crate::service::lifecycle::drain::after;
-use crate::service::lifecycle::handle::LifecycleSettings;
-use crate::service::lifecycle::managed::{ManagedService, NotReady};
+use super::context::HookRunner;
+use crate::service::lifecycle::managed::NotReady;
 
+/// The timeout of each readiness hook.
+pub(crate) const READY_LIMIT: Duration = Duration::from_secs(1);
+/// The interval of the checks while the service is ready.
+const READY_PERIOD: Duration = Duration::from_secs(1);
 /// The first interval after a service was not ready. It doubles up to the normal period.
-const SOON: Duration = Duration::from_millis(100);
+const FIRST_RECHECK: Duration = Duration::from_millis(100);
 
-/// The readiness checks of one service.
-#[derive(Default)]
-pub(super) enum ReadinessPoller {
-    /// Readiness is not checked in the current state.
-    #[default]
-    Stopped,
-    /// The service runs and has no readiness hooks.
-    WithoutHooks,
-    Watching(ReadinessPollState),
-}
-
-pub(super) struct ReadinessPollState {
-    managed: Arc<dyn ManagedService>,
-    settings: Arc<LifecycleSettings>,
+/// The readiness checks of a running service.
+pub(super) struct ReadinessPoller {
     /// The current or next call of the hooks.
     asking: BoxFuture<'static, Vec<NotReady>>,
-    /// The last result.
+    /// The parts that were not ready at the last check.
     last: Option<Vec<NotReady>>,
     pause: Duration,
 }
 
-/// A result of the readiness hooks.
-pub(super) struct ReadinessPollResult {
-    /// The parts that are not ready.
-    pub(super) waiting: Vec<NotReady>,
-    /// Whether this differs from the previous result.
-    pub(super) changed: bool,
-}
-
 impl ReadinessPoller {
-    pub(super) fn is_stopped(&self) -> bool {
-        matches!(self, Self::Stopped)
-    }
-
-    /// Returns whether the hooks are being called and have not returned yet.
-    pub(super) fn is_unanswered(&self) -> bool {
-        matches!(self, Self::Watching(ReadinessPollState { last: None, .. }))
-    }
-
-    pub(super) fn stop(&mut self) {
-        *self = Self::Stopped;
-    }
-
-    pub(super) fn skip_hooks(&mut self) {
-        *self = Self::WithoutHooks;
-    }
-
     /// Calls the hooks now and then periodically.
-    pub(super) fn watch(
-        &mut self,
-        managed: Arc<dyn ManagedService>,
-        settings: Arc<LifecycleSettings>,
-    ) {
-        let asking = ask(&managed, &settings, Instant::now());
-        let (last, pause) = (None, SOON);
-        *self = Self::Watching(ReadinessPollState { managed, settings, asking, last, pause });
+    pub(super) fn new(hooks: &HookRunner) -> Self {
+        Self { asking: ask(hooks, Instant::now()), last: None, pause: FIRST_RECHECK }
     }
 
-    /// Returns the next result. Pending forever if no hooks are called. Cancel safe.
-    pub(super) async fn next(&mut self) -> ReadinessPollResult {
-        let Self::Watching(watching) = self else { return std::future::pending().await };
-        let waiting = (&mut watching.asking).await;
-        let period = watching.settings.ready_period;
-        let pause = if waiting.is_empty() { period } else { watching.pause.min(period) };
-        watching.pause = if waiting.is_empty() { SOON } else { pause.saturating_mul(2) };
-        let ReadinessPollState { managed, settings, .. } = watching;
-        watching.asking = ask(managed, settings, after(pause));
-        let changed = watching.last.as_ref() != Some(&waiting);
-        watching.last = Some(waiting.clone());
-        ReadinessPollResult { waiting, changed }
+    /// For a service without readiness hooks, which is always ready.
+    pub(super) fn without_hooks() -> Self {
+        Self { asking: Box::pin(pending()), last: Some(Vec::new()), pause: FIRST_RECHECK }
+    }
+
+    /// Returns whether the hooks have returned at least once.
+    pub(super) fn has_answer(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// Waits for the next check, and returns whether the service is ready. Cancel safe.
+    pub(super) async fn next(&mut self, hooks: &HookRunner) -> bool {
+        let waiting = (&mut self.asking).await;
+        let is_ready = waiting.is_empty();
+        let pause = if is_ready { READY_PERIOD } else { self.pause.min(READY_PERIOD) };
+        self.pause = if is_ready { FIRST_RECHECK } else { pause * 2 };
+        self.asking = ask(hooks, Instant::now() + pause);
+        if self.last.as_ref() != Some(&waiting) {
+            match waiting.as_slice() {
+                [] => tracing::info!(service = %hooks.name, "ready"),
+                who => tracing::warn!(service = %hooks.name, "not ready: {}", NotReady::list(who)),
+            }
+        }
+        self.last = Some(waiting);
+        is_ready
     }
 }
 
-fn ask(
-    managed: &Arc<dyn ManagedService>,
-    settings: &LifecycleSettings,
-    at: Instant,
-) -> BoxFuture<'static, Vec<NotReady>> {
-    let (managed, limit) = (Arc::clone(managed), settings.ready_limit);
+fn ask(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec<NotReady>> {
+    let managed = Arc::clone(&hooks.managed);
     Box::pin(async move {
         sleep_until(at).await;
-        managed.ready(limit).await
+        managed.ready(READY_LIMIT).await
     })
 }

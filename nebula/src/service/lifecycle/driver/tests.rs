@@ -6,22 +6,33 @@ mod ready;
 use std::time::Duration;
 
 use super::*;
+use crate::service::lifecycle::cell::StatusCell;
 use crate::service::lifecycle::handle::LifecycleHandle;
+use crate::service::lifecycle::managed::{ManagedService, NotReady};
 use fake::Fake;
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn service(fake: &Arc<Fake>) -> LifecycleHandle {
-    with(fake, |_| {})
+impl LifecycleHandle {
+    fn status(&self) -> Arc<ServiceStatus> {
+        self.cell.status()
+    }
+
+    fn watch(&self) -> tokio::sync::watch::Receiver<Arc<ServiceStatus>> {
+        self.cell.watch()
+    }
 }
 
-fn with(fake: &Arc<Fake>, set: impl FnOnce(&mut LifecycleSettings)) -> LifecycleHandle {
-    let cell = Arc::new(StatusCell::default());
-    let mut settings = LifecycleSettings::new("users");
-    set(&mut settings);
+fn service(fake: &Arc<Fake>) -> LifecycleHandle {
+    with(fake, DesiredState::Active)
+}
+
+fn with(fake: &Arc<Fake>, initial: DesiredState) -> LifecycleHandle {
+    let cell = Arc::new(StatusCell::new(ServiceStatus::fresh(SystemTime::now()), |_, _| {}));
     let managed: Arc<dyn ManagedService> = Arc::clone(fake) as _;
-    let lifecycle = LifecycleHandle::new(cell, managed, settings);
+    let hooks = HookRunner { name: "users".into(), cell, managed, grace: 10 * SECOND };
+    let lifecycle = LifecycleHandle::new(hooks, initial);
     *fake.lifecycle.lock().unwrap() = Some(lifecycle.clone());
     lifecycle
 }

@@ -10,7 +10,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// A state machine with a manual clock.
 struct Harness {
-    machine: StateMachine,
+    machine: LifecycleMachine,
     now: DualClockTime,
 }
 
@@ -19,7 +19,7 @@ impl Harness {
     #[allow(clippy::disallowed_methods)]
     fn new() -> Self {
         let now = DualClockTime { at: Instant::now(), time: SystemTime::UNIX_EPOCH };
-        Self { machine: StateMachine::new(now.time), now }
+        Self { machine: LifecycleMachine::new(now.time), now }
     }
 
     fn after(&mut self, time: Duration) {
@@ -27,12 +27,12 @@ impl Harness {
     }
 
     /// Applies an event without jitter.
-    fn on(&mut self, event: StateMachineEvent) -> Vec<StateMachineAction> {
+    fn on(&mut self, event: LifecycleEvent) -> Vec<LifecycleAction> {
         self.machine.on(event, self.now, JITTER)
     }
 
     /// Returns the actions as text.
-    fn actions(&mut self, event: StateMachineEvent) -> String {
+    fn actions(&mut self, event: LifecycleEvent) -> String {
         let words: Vec<_> = self.on(event).iter().map(describe).collect();
         words.join(" ")
     }
@@ -47,37 +47,37 @@ impl Harness {
     }
 }
 
-fn describe(action: &StateMachineAction) -> String {
+fn describe(action: &LifecycleAction) -> String {
     match action {
-        StateMachineAction::Announce(old, new) => format!("{}>{}", old.running, new.running),
-        StateMachineAction::Publish(status) if status.draining => {
+        LifecycleAction::Announce(old, new) => format!("{}>{}", old.running, new.running),
+        LifecycleAction::Publish(status) if status.draining => {
             format!("[{} draining]", status.admin)
         }
-        StateMachineAction::Publish(status) => format!("[{}]", status.admin),
-        StateMachineAction::Begin(work) => format!("{work:?}").to_lowercase(),
-        StateMachineAction::Cancel => "cancel".into(),
-        StateMachineAction::Advertise => "advertise".into(),
-        StateMachineAction::Withdraw => "withdraw".into(),
-        StateMachineAction::Finish => "finish".into(),
+        LifecycleAction::Publish(status) => format!("[{}]", status.admin),
+        LifecycleAction::Begin(work) => format!("{work:?}").to_lowercase(),
+        LifecycleAction::Cancel => "cancel".into(),
+        LifecycleAction::Advertise => "advertise".into(),
+        LifecycleAction::Withdraw => "withdraw".into(),
+        LifecycleAction::Finish => "finish".into(),
     }
 }
 
-fn event(name: &str) -> StateMachineEvent {
+fn event(name: &str) -> LifecycleEvent {
     let cause = || FailureCause::new("db", "gone");
     match name {
-        "active" => StateMachineEvent::SetAdmin(DesiredState::Active, name.into()),
-        "paused" => StateMachineEvent::SetAdmin(DesiredState::Paused, name.into()),
-        "inactive" => StateMachineEvent::SetAdmin(DesiredState::Inactive, name.into()),
-        "drain" => StateMachineEvent::Drain,
-        "ok" => StateMachineEvent::Started(Ok(())),
-        "err" => StateMachineEvent::Started(Err(cause())),
-        "stopped" => StateMachineEvent::Stopped,
-        "drained" => StateMachineEvent::Drained,
-        "child" => StateMachineEvent::ChildFailed(cause()),
-        "ready" => StateMachineEvent::Ready(true),
-        "unready" => StateMachineEvent::Ready(false),
-        "due" => StateMachineEvent::RetryDue,
-        "shutdown" => StateMachineEvent::Shutdown(name.into()),
+        "active" => LifecycleEvent::SetAdmin(DesiredState::Active, name.into()),
+        "paused" => LifecycleEvent::SetAdmin(DesiredState::Paused, name.into()),
+        "inactive" => LifecycleEvent::SetAdmin(DesiredState::Inactive, name.into()),
+        "drain" => LifecycleEvent::Drain,
+        "ok" => LifecycleEvent::Started(Ok(())),
+        "err" => LifecycleEvent::Started(Err(cause())),
+        "stopped" => LifecycleEvent::Stopped,
+        "drained" => LifecycleEvent::Drained,
+        "child" => LifecycleEvent::ChildFailed(cause()),
+        "ready" => LifecycleEvent::Ready(true),
+        "unready" => LifecycleEvent::Ready(false),
+        "due" => LifecycleEvent::RetryDue,
+        "shutdown" => LifecycleEvent::Shutdown(name.into()),
         _ => panic!("`{name}` is no event"),
     }
 }

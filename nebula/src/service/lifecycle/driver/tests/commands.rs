@@ -29,7 +29,7 @@ async fn start_returns_when_the_service_runs() {
 async fn paused_start_runs_no_start_hook() {
     // LC-18
     let fake = Fake::new();
-    let users = with(&fake, |settings| settings.paused = true);
+    let users = with(&fake, DesiredState::Paused);
     assert_eq!(users.start().await, Ok(()));
     assert_eq!(
         (users.status().admin, users.status().running),

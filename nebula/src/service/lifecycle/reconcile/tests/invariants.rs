@@ -21,7 +21,7 @@ const EDGES: [(ServiceState, &[ServiceState]); 7] = [
 struct Model {
     harness: Harness,
     seen: Arc<ServiceStatus>,
-    busy: Option<LifecycleOperation>,
+    busy: Option<LifecycleWork>,
     up: bool,
     advertised: bool,
     ready: bool,
@@ -49,16 +49,16 @@ impl Model {
 
     fn on(&mut self, name: &str) {
         match (name, self.busy) {
-            ("ok" | "err", Some(LifecycleOperation::Start)) => {
+            ("ok" | "err", Some(LifecycleWork::Start)) => {
                 self.busy = None;
                 self.up = name == "ok";
                 self.starts += u32::from(self.up);
             }
-            ("stopped", Some(LifecycleOperation::Stop)) => {
+            ("stopped", Some(LifecycleWork::Stop)) => {
                 (self.busy, self.up) = (None, false);
                 self.stops += 1;
             }
-            ("drained", Some(LifecycleOperation::Drain)) => self.busy = None,
+            ("drained", Some(LifecycleWork::Drain)) => self.busy = None,
             ("ready", _) if self.seen.running == ServiceState::Running => self.ready = true,
             ("unready", _) if self.seen.running == ServiceState::Running => self.ready = false,
             _ => {}
@@ -72,10 +72,10 @@ impl Model {
         assert_eq!(self.advertised, offered, "{}", self.seen);
     }
 
-    fn apply(&mut self, action: StateMachineAction) {
+    fn apply(&mut self, action: LifecycleAction) {
         assert!(!self.finished, "{action:?} after the end");
         match action {
-            StateMachineAction::Announce(old, new) => {
+            LifecycleAction::Announce(old, new) => {
                 assert_eq!(old, self.seen);
                 let edges = EDGES.iter().find(|(from, _)| *from == old.running).unwrap().1;
                 assert!(edges.contains(&new.running), "{} to {}", old.running, new.running);
@@ -83,26 +83,26 @@ impl Model {
                 assert_eq!(new.error.is_some(), self.failed(&new));
                 (self.seen, self.ready) = (new, false);
             }
-            StateMachineAction::Publish(new) => {
+            LifecycleAction::Publish(new) => {
                 assert_eq!((new.running, new.since), (self.seen.running, self.seen.since));
                 assert!(!self.advertised || !new.draining);
                 self.seen = new;
             }
-            StateMachineAction::Begin(work) => {
+            LifecycleAction::Begin(work) => {
                 assert_eq!(self.busy, None);
                 // Calls are already refused.
                 assert!(!self.seen.accepts_calls());
-                assert_eq!(self.up, work != LifecycleOperation::Start, "{work:?}");
+                assert_eq!(self.up, work != LifecycleWork::Start, "{work:?}");
                 self.busy = Some(work);
             }
-            StateMachineAction::Cancel => {
-                assert_eq!(self.busy.take(), Some(LifecycleOperation::Drain))
+            LifecycleAction::Cancel => {
+                assert_eq!(self.busy.take(), Some(LifecycleWork::Drain))
             }
-            StateMachineAction::Advertise => {
+            LifecycleAction::Advertise => {
                 assert!(!std::mem::replace(&mut self.advertised, true))
             }
-            StateMachineAction::Withdraw => assert!(std::mem::replace(&mut self.advertised, false)),
-            StateMachineAction::Finish => {
+            LifecycleAction::Withdraw => assert!(std::mem::replace(&mut self.advertised, false)),
+            LifecycleAction::Finish => {
                 assert!(!self.up && self.busy.is_none() && !self.advertised);
                 assert_eq!(self.starts, self.stops);
                 self.finished = true;
@@ -126,9 +126,9 @@ impl Model {
     fn settle(&mut self) {
         for _ in 0..8 {
             match self.busy {
-                Some(LifecycleOperation::Start) => self.on("ok"),
-                Some(LifecycleOperation::Stop) => self.on("stopped"),
-                Some(LifecycleOperation::Drain) => self.on("drained"),
+                Some(LifecycleWork::Start) => self.on("ok"),
+                Some(LifecycleWork::Stop) => self.on("stopped"),
+                Some(LifecycleWork::Drain) => self.on("drained"),
                 None => {
                     self.harness.after(120 * SECOND);
                     self.on("due");

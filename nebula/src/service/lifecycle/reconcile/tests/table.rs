@@ -349,7 +349,7 @@ fn repeated_request_keeps_the_first_reason() {
     // LC-6 to LC-8, LC-10.
     let mut harness = after(&["active", "ok", "ready"]);
     let ask = |harness: &mut Harness, admin, reason: &str| {
-        let actions = harness.on(StateMachineEvent::SetAdmin(admin, reason.into()));
+        let actions = harness.on(LifecycleEvent::SetAdmin(admin, reason.into()));
         (actions.len(), harness.machine.status().reason.to_string())
     };
     assert_eq!(ask(&mut harness, DesiredState::Paused, "night"), (3, "night".into()));
