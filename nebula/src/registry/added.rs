@@ -15,23 +15,13 @@ use super::groups::SharedNameTable;
 /// registered.
 #[must_use = "the value is taken away once this is dropped"]
 pub struct Added<T> {
-    value: Arc<T>,
-    key: Box<str>,
-    number: u64,
-    groups: Arc<Mutex<SharedNameTable>>,
+    pub(super) value: Arc<T>,
+    pub(super) key: Box<str>,
+    pub(super) number: u64,
+    pub(super) groups: Arc<Mutex<SharedNameTable>>,
 }
 
 impl<T> Added<T> {
-    /// Creates the guard of a value that was just added with this number.
-    pub(crate) fn new(
-        value: Arc<T>,
-        key: &str,
-        number: u64,
-        groups: &Arc<Mutex<SharedNameTable>>,
-    ) -> Self {
-        Self { value, key: key.into(), number, groups: Arc::clone(groups) }
-    }
-
     /// The key.
     pub fn key(&self) -> &str {
         &self.key

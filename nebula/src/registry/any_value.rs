@@ -5,14 +5,14 @@ use std::any::{Any, type_name};
 use std::fmt;
 use std::sync::Arc;
 
-/// A type-erased value of the registry.
+/// A shared value of any type. `Debug` shows the name of that type.
 #[derive(Clone)]
-pub(crate) struct AnyValue {
+pub(crate) struct ErasedValue {
     value: Arc<dyn Any + Send + Sync>,
     type_name: &'static str,
 }
 
-impl AnyValue {
+impl ErasedValue {
     pub(crate) fn new<T: Send + Sync + 'static>(value: Arc<T>) -> Self {
         Self { value, type_name: type_name::<T>() }
     }
@@ -27,7 +27,7 @@ impl AnyValue {
     }
 }
 
-impl fmt::Debug for AnyValue {
+impl fmt::Debug for ErasedValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.type_name)
     }

@@ -4,9 +4,9 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use super::any_value::AnyValue;
+use super::any_value::ErasedValue;
 use super::error::ValueError;
-use super::shared_values::{LockedValuesByDomain, is_updating};
+use super::shared_values::{DomainStore, is_updating};
 use crate::util::panics::panic_message;
 
 /// Values by key, in a namespace of their own: [`Registry::domain`](super::Registry::domain).
@@ -58,15 +58,11 @@ use crate::util::panics::panic_message;
 /// deadlocks.
 #[derive(Clone)]
 pub struct Domain {
-    name: Arc<str>,
-    values: Arc<LockedValuesByDomain>,
+    pub(super) name: Arc<str>,
+    pub(super) values: Arc<DomainStore>,
 }
 
 impl Domain {
-    pub(crate) fn new(name: Arc<str>, values: &Arc<LockedValuesByDomain>) -> Self {
-        Self { name, values: Arc::clone(values) }
-    }
-
     /// Its name.
     pub fn name(&self) -> &str {
         &self.name
@@ -90,14 +86,14 @@ impl Domain {
     /// Puts a value in place of the previous one, of any type. Returns the previous one if it has
     /// the same type.
     pub fn put<T: Send + Sync + 'static>(&self, key: &str, value: T) -> Option<Arc<T>> {
-        let value = AnyValue::new(Arc::new(value));
+        let value = ErasedValue::new(Arc::new(value));
         let before = self.values.wait_until_idle(&self.name, key).put(&self.name, key, value);
         before?.get()
     }
 
     /// Puts a value unless there is one, of any type. Returns whether it did.
     pub fn put_new<T: Send + Sync + 'static>(&self, key: &str, value: T) -> bool {
-        self.put_value(key, AnyValue::new(Arc::new(value)))
+        self.put_value(key, ErasedValue::new(Arc::new(value)))
     }
 
     /// Removes a value. Returns whether there was one.
@@ -122,7 +118,7 @@ impl Domain {
             let (domain, key) = self.place(key);
             ValueError::Overflow { domain, key, value, by }
         })?;
-        values.put(&self.name, key, AnyValue::new(Arc::new(sum)));
+        values.put(&self.name, key, ErasedValue::new(Arc::new(sum)));
         Ok(sum)
     }
 
@@ -177,7 +173,7 @@ impl Domain {
         T: Clone + PartialEq + Send + Sync + 'static,
     {
         self.refuse_nested(key)?;
-        let list = self.catch_panic(key, || AnyValue::new(Arc::new(vec![value.clone()])))?;
+        let list = self.catch_panic(key, || ErasedValue::new(Arc::new(vec![value.clone()])))?;
         loop {
             if self.put_value(key, list.clone()) {
                 return Ok(true);
@@ -198,7 +194,7 @@ impl Domain {
         }
     }
 
-    fn put_value(&self, key: &str, value: AnyValue) -> bool {
+    fn put_value(&self, key: &str, value: ErasedValue) -> bool {
         // An existing value stays, so there is no need to wait for its update.
         let mut values = self.values.now();
         let is_new = values.get(&self.name, key).is_none();
@@ -221,7 +217,7 @@ impl Domain {
             self.values.begin(&self.name, key).ok_or_else(|| self.missing(key))?;
         let before = any_value.get::<T>().ok_or_else(|| self.wrong_type::<T>(key, &any_value))?;
         let (value, result) = self.catch_panic(key, || work(&before))?;
-        if value.is_none_or(|value| guard.commit(AnyValue::new(Arc::new(value)))) {
+        if value.is_none_or(|value| guard.commit(ErasedValue::new(Arc::new(value)))) {
             return Ok(result);
         }
         let (domain, key) = self.place(key);
@@ -249,7 +245,7 @@ impl Domain {
         ValueError::Missing { domain, key }
     }
 
-    fn wrong_type<T>(&self, key: &str, any_value: &AnyValue) -> ValueError {
+    fn wrong_type<T>(&self, key: &str, any_value: &ErasedValue) -> ValueError {
         let (domain, key) = self.place(key);
         let (found, expected) = (any_value.type_name(), std::any::type_name::<T>());
         ValueError::WrongType { domain, key, found, expected }

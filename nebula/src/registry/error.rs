@@ -10,8 +10,8 @@ use crate::error::Error;
      what was registered under it first"
 )]
 pub struct NameTaken {
-    name: Box<str>,
-    holder: &'static str,
+    pub(super) name: Box<str>,
+    pub(super) holder: &'static str,
 }
 
 impl From<NameTaken> for Error {
@@ -21,10 +21,6 @@ impl From<NameTaken> for Error {
 }
 
 impl NameTaken {
-    pub(crate) fn new(name: &str, holder: &'static str) -> Self {
-        Self { name: name.into(), holder }
-    }
-
     /// The name.
     pub fn name(&self) -> &str {
         &self.name

@@ -40,13 +40,13 @@ use std::sync::Arc;
 use macula::sync::Mutex;
 
 pub use added::Added;
-use any_value::AnyValue;
+pub(crate) use any_value::ErasedValue;
 pub use domain::Domain;
 pub use error::{NameTaken, ValueError};
 use groups::SharedNameTable;
 use names::UniqueNameTable;
 pub use registered::Registered;
-use shared_values::LockedValuesByDomain;
+use shared_values::DomainStore;
 
 /// Values by name, for all code that runs on a node: [`Node::registry`](crate::Node::registry). A
 /// clone is another handle of the same registry; [`Registry::default`] creates one without a node,
@@ -94,7 +94,7 @@ use shared_values::LockedValuesByDomain;
 pub struct Registry {
     names: Arc<Mutex<UniqueNameTable>>,
     groups: Arc<Mutex<SharedNameTable>>,
-    values: Arc<LockedValuesByDomain>,
+    values: Arc<DomainStore>,
 }
 
 impl Registry {
@@ -110,11 +110,9 @@ impl Registry {
         value: T,
     ) -> Result<Registered<T>, NameTaken> {
         let value = Arc::new(value);
-        let taken = self.names.lock().take(name, AnyValue::new(Arc::clone(&value)));
-        match taken {
-            Ok(()) => Ok(Registered::new(value, name, &self.names)),
-            Err(holder) => Err(NameTaken::new(name, holder)),
-        }
+        let taken = self.names.lock().take(name, ErasedValue::new(Arc::clone(&value)));
+        taken.map_err(|holder| NameTaken { name: name.into(), holder })?;
+        Ok(Registered { value, name: name.into(), names: Arc::clone(&self.names) })
     }
 
     /// The value that has this name, if there is one and it is of this type.
@@ -130,13 +128,13 @@ impl Registry {
     /// Adds a value to a key, after the others, until the returned guard is dropped.
     pub fn add<T: Send + Sync + 'static>(&self, key: &str, value: T) -> Added<T> {
         let value = Arc::new(value);
-        let number = self.groups.lock().add(key, AnyValue::new(Arc::clone(&value)));
-        Added::new(value, key, number, &self.groups)
+        let number = self.groups.lock().add(key, ErasedValue::new(Arc::clone(&value)));
+        Added { value, key: key.into(), number, groups: Arc::clone(&self.groups) }
     }
 
     /// The values of a key that are of this type, in the order in which they were added.
     pub fn values<T: Send + Sync + 'static>(&self, key: &str) -> Vec<Arc<T>> {
-        self.groups.lock().values(key).filter_map(AnyValue::get).collect()
+        self.groups.lock().values(key).filter_map(ErasedValue::get).collect()
     }
 
     /// The number of values of a key, of all types.
@@ -146,7 +144,7 @@ impl Registry {
 
     /// The domain with this name. It is created with its first value.
     pub fn domain(&self, name: impl Into<Arc<str>>) -> Domain {
-        Domain::new(name.into(), &self.values)
+        Domain { name: name.into(), values: Arc::clone(&self.values) }
     }
 
     /// Removes the values of all domains, which only the node keeps.

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use super::any_value::AnyValue;
+use super::any_value::ErasedValue;
 
 /// Values by their names.
 #[derive(Debug, Default)]
-pub(crate) struct UniqueNameTable(BTreeMap<Box<str>, AnyValue>);
+pub(crate) struct UniqueNameTable(BTreeMap<Box<str>, ErasedValue>);
 
 impl UniqueNameTable {
     /// Registers a value under a free name. If the name is taken, the error is the type of its
     /// value.
-    pub(crate) fn take(&mut self, name: &str, value: AnyValue) -> Result<(), &'static str> {
+    pub(crate) fn take(&mut self, name: &str, value: ErasedValue) -> Result<(), &'static str> {
         match self.0.get(name) {
             Some(holder) => Err(holder.type_name()),
             None => {
@@ -22,12 +22,12 @@ impl UniqueNameTable {
         }
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<&AnyValue> {
+    pub(crate) fn get(&self, name: &str) -> Option<&ErasedValue> {
         self.0.get(name)
     }
 
     /// Frees a name. Drop the returned value without holding the lock.
-    pub(crate) fn free(&mut self, name: &str) -> Option<AnyValue> {
+    pub(crate) fn free(&mut self, name: &str) -> Option<ErasedValue> {
         self.0.remove(name)
     }
 }

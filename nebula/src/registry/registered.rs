@@ -14,17 +14,12 @@ use super::names::UniqueNameTable;
 /// guard is never dropped, for example after [`std::mem::forget`], the name stays taken.
 #[must_use = "the name is free again once this is dropped"]
 pub struct Registered<T> {
-    value: Arc<T>,
-    name: Box<str>,
-    names: Arc<Mutex<UniqueNameTable>>,
+    pub(super) value: Arc<T>,
+    pub(super) name: Box<str>,
+    pub(super) names: Arc<Mutex<UniqueNameTable>>,
 }
 
 impl<T> Registered<T> {
-    /// Creates the guard of a value that was just registered under the name.
-    pub(crate) fn new(value: Arc<T>, name: &str, names: &Arc<Mutex<UniqueNameTable>>) -> Self {
-        Self { value, name: name.into(), names: Arc::clone(names) }
-    }
-
     /// The name.
     pub fn name(&self) -> &str {
         &self.name

@@ -1,7 +1,7 @@
 //! The values of all domains, which several threads update one after the other.
 //!
 //! The lock is only held for a read or a swap, never while application code runs. Instead, an
-//! update holds an [`ValueUpdateGuard`] for its value: other writers of that value wait for it, and
+//! update holds a [`ValueUpdateGuard`] for its value: other writers of that value wait for it, and
 //! readers do not. A thread holds at most one guard and waits for none while it holds one, so
 //! updates cannot deadlock.
 
@@ -10,7 +10,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use super::any_value::AnyValue;
+use super::any_value::ErasedValue;
 use super::values::ValuesByDomain;
 
 thread_local! {
@@ -20,7 +20,7 @@ thread_local! {
 
 /// The values, and a condition variable for waiting writers.
 #[derive(Default)]
-pub(crate) struct LockedValuesByDomain {
+pub(crate) struct DomainStore {
     values: Mutex<ValuesByDomain>,
     /// Notified when an update ends.
     ended: Condvar,
@@ -29,7 +29,7 @@ pub(crate) struct LockedValuesByDomain {
 /// The exclusive right to update a value, until dropped.
 #[must_use]
 pub(crate) struct ValueUpdateGuard<'t> {
-    shared_values: &'t LockedValuesByDomain,
+    store: &'t DomainStore,
     domain: &'t str,
     key: &'t str,
     number: u64,
@@ -37,7 +37,7 @@ pub(crate) struct ValueUpdateGuard<'t> {
     thread: PhantomData<*const ()>,
 }
 
-impl LockedValuesByDomain {
+impl DomainStore {
     /// Locks the values without waiting for updates.
     pub(crate) fn now(&self) -> MutexGuard<'_, ValuesByDomain> {
         self.values.lock().unwrap_or_else(PoisonError::into_inner)
@@ -65,23 +65,20 @@ impl LockedValuesByDomain {
         &'t self,
         domain: &'t str,
         key: &'t str,
-    ) -> Option<(AnyValue, ValueUpdateGuard<'t>)> {
+    ) -> Option<(ErasedValue, ValueUpdateGuard<'t>)> {
         debug_assert!(!is_updating());
         let (value, number) = self.wait_until_idle(domain, key).begin(domain, key)?;
         IS_UPDATING.set(true);
-        Some((
-            value,
-            ValueUpdateGuard { shared_values: self, domain, key, number, thread: PhantomData },
-        ))
+        Some((value, ValueUpdateGuard { store: self, domain, key, number, thread: PhantomData }))
     }
 }
 
 impl ValueUpdateGuard<'_> {
     /// Ends the update with a new value. Returns `false`, and changes nothing, if the update was
     /// overtaken.
-    pub(crate) fn commit(self, value: AnyValue) -> bool {
-        let Self { shared_values, domain, key, number, .. } = self;
-        let left = shared_values.now().commit(domain, key, number, value);
+    pub(crate) fn commit(self, value: ErasedValue) -> bool {
+        let Self { store, domain, key, number, .. } = self;
+        let left = store.now().commit(domain, key, number, value);
         // The remaining value is dropped after the guard, when the thread may write again.
         drop(self);
         left.is_ok()
@@ -90,8 +87,8 @@ impl ValueUpdateGuard<'_> {
 
 impl Drop for ValueUpdateGuard<'_> {
     fn drop(&mut self) {
-        self.shared_values.now().end(self.domain, self.key, self.number);
-        self.shared_values.ended.notify_all();
+        self.store.now().end(self.domain, self.key, self.number);
+        self.store.ended.notify_all();
         IS_UPDATING.set(false);
     }
 }
@@ -101,7 +98,7 @@ pub(crate) fn is_updating() -> bool {
     IS_UPDATING.get()
 }
 
-impl fmt::Debug for LockedValuesByDomain {
+impl fmt::Debug for DomainStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.now().fmt(f)
     }

@@ -7,53 +7,51 @@
 use std::collections::BTreeMap;
 use std::mem;
 
-use super::any_value::AnyValue;
+use super::any_value::ErasedValue;
 
 /// The values of a node. Drop the values that its functions return without holding the lock.
 #[derive(Debug, Default)]
 pub(crate) struct ValuesByDomain {
-    domains: DomainSlotMap,
+    /// By domain, then by key. No domain is empty.
+    domains: BTreeMap<Box<str>, BTreeMap<Box<str>, DomainEntry>>,
     /// The number of the latest update.
     latest: u64,
 }
 
-/// Slots by domain, then by key. No domain is empty.
-pub(crate) type DomainSlotMap = BTreeMap<Box<str>, BTreeMap<Box<str>, DomainEntry>>;
-
 #[derive(Debug)]
 pub(crate) struct DomainEntry {
-    value: AnyValue,
+    value: ErasedValue,
     update: Option<u64>,
 }
 
 impl ValuesByDomain {
-    pub(crate) fn get(&self, domain: &str, key: &str) -> Option<&AnyValue> {
+    pub(crate) fn get(&self, domain: &str, key: &str) -> Option<&ErasedValue> {
         Some(&self.domains.get(domain)?.get(key)?.value)
     }
 
     /// Whether an update of the value is in progress.
     pub(crate) fn is_changing(&self, domain: &str, key: &str) -> bool {
-        self.domains
-            .get(domain)
-            .and_then(|keys| keys.get(key))
-            .is_some_and(|slot| slot.update.is_some())
+        let slot = self.domains.get(domain).and_then(|keys| keys.get(key));
+        slot.is_some_and(|slot| slot.update.is_some())
     }
 
     /// Stores a value and returns the previous one.
-    pub(crate) fn put(&mut self, domain: &str, key: &str, value: AnyValue) -> Option<AnyValue> {
+    pub(crate) fn put(
+        &mut self,
+        domain: &str,
+        key: &str,
+        value: ErasedValue,
+    ) -> Option<ErasedValue> {
         if let Some(slot) = self.slot(domain, key) {
             slot.update = None;
             return Some(mem::replace(&mut slot.value, value));
         }
         let slot = DomainEntry { value, update: None };
-        match self.domains.get_mut(domain) {
-            Some(keys) => keys.insert(key.into(), slot),
-            None => self.domains.entry(domain.into()).or_default().insert(key.into(), slot),
-        };
+        self.domains.entry(domain.into()).or_default().insert(key.into(), slot);
         None
     }
 
-    pub(crate) fn remove(&mut self, domain: &str, key: &str) -> Option<AnyValue> {
+    pub(crate) fn remove(&mut self, domain: &str, key: &str) -> Option<ErasedValue> {
         let keys = self.domains.get_mut(domain)?;
         let gone = keys.remove(key)?;
         if keys.is_empty() {
@@ -63,7 +61,7 @@ impl ValuesByDomain {
     }
 
     /// Starts an update of a value.
-    pub(crate) fn begin(&mut self, domain: &str, key: &str) -> Option<(AnyValue, u64)> {
+    pub(crate) fn begin(&mut self, domain: &str, key: &str) -> Option<(ErasedValue, u64)> {
         let update = self.latest + 1;
         let slot = self.slot(domain, key)?;
         slot.update = Some(update);
@@ -79,8 +77,8 @@ impl ValuesByDomain {
         domain: &str,
         key: &str,
         update: u64,
-        value: AnyValue,
-    ) -> Result<AnyValue, AnyValue> {
+        value: ErasedValue,
+    ) -> Result<ErasedValue, ErasedValue> {
         match self.slot(domain, key).filter(|slot| slot.update == Some(update)) {
             Some(slot) => Ok(mem::replace(&mut slot.value, value)),
             None => Err(value),
@@ -95,7 +93,7 @@ impl ValuesByDomain {
     }
 
     /// Removes all values.
-    pub(crate) fn clear(&mut self) -> DomainSlotMap {
+    pub(crate) fn clear(&mut self) -> BTreeMap<Box<str>, BTreeMap<Box<str>, DomainEntry>> {
         mem::take(&mut self.domains)
     }
 
@@ -113,7 +111,7 @@ mod tests {
     /// An update that was overtaken does not affect the next one.
     #[test]
     fn overtaken_update_does_not_affect_the_next() {
-        let any_value = |number: i64| AnyValue::new(Arc::new(number));
+        let any_value = |number: i64| ErasedValue::new(Arc::new(number));
         let mut values = ValuesByDomain::default();
         assert!(values.begin("d", "k").is_none());
         values.put("d", "k", any_value(1));
@@ -130,6 +128,6 @@ mod tests {
         assert!(values.is_changing("d", "k"));
         values.end("d", "k", second);
         assert!(!values.is_changing("d", "k"));
-        assert_eq!(values.get("d", "k").and_then(AnyValue::get).as_deref(), Some(&4_i64));
+        assert_eq!(values.get("d", "k").and_then(ErasedValue::get).as_deref(), Some(&4_i64));
     }
 }

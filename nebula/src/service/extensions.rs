@@ -1,6 +1,6 @@
 //! A map of values by type, shared by a service and its plugins.
 
-use std::any::{Any, TypeId, type_name};
+use std::any::TypeId;
 use std::fmt;
 use std::sync::Arc;
 
@@ -8,8 +8,7 @@ use macula::sorted::SortedMap;
 use macula::sync::RwLock;
 
 use super::lifecycle::hooks::log_panic;
-
-type ExtensionsByType = SortedMap<TypeId, (&'static str, Arc<dyn Any + Send + Sync>)>;
+use crate::registry::ErasedValue;
 
 /// A map with one value of each type, shared by a service and its plugins. Use your own types as
 /// keys to avoid conflicts.
@@ -27,20 +26,18 @@ type ExtensionsByType = SortedMap<TypeId, (&'static str, Arc<dyn Any + Send + Sy
 /// assert_eq!(extensions.get::<Hits>().unwrap().0.load(std::sync::atomic::Ordering::Relaxed), 1);
 /// ```
 #[derive(Default)]
-pub struct Extensions(RwLock<ExtensionsByType>);
+pub struct Extensions(RwLock<SortedMap<TypeId, ErasedValue>>);
 
 impl Extensions {
     /// Returns the value of this type.
     pub fn get<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        let values = self.0.read();
-        typed(&values.get(&TypeId::of::<T>())?.1)
+        self.0.read().get(&TypeId::of::<T>())?.get()
     }
 
     /// Inserts a value, and returns the previous value of this type.
     pub fn insert<T: Send + Sync + 'static>(&self, value: T) -> Option<Arc<T>> {
-        let value = (type_name::<T>(), Arc::new(value) as _);
-        let before = self.0.write().insert(TypeId::of::<T>(), value)?;
-        typed(&before.1)
+        let before = self.0.write().insert(TypeId::of::<T>(), ErasedValue::new(Arc::new(value)));
+        before?.get()
     }
 
     /// Returns the value of this type, and creates it with `make` if there is none. `make` runs
@@ -50,18 +47,18 @@ impl Extensions {
             return value;
         }
         let mut values = self.0.write();
-        if let Some(value) = values.get(&TypeId::of::<T>()).and_then(|(_, value)| typed(value)) {
+        if let Some(value) = values.get(&TypeId::of::<T>()).and_then(ErasedValue::get) {
             return value;
         }
         let value = Arc::new(make());
-        values.insert(TypeId::of::<T>(), (type_name::<T>(), Arc::clone(&value) as _));
+        values.insert(TypeId::of::<T>(), ErasedValue::new(Arc::clone(&value)));
         value
     }
 
     /// Removes the value of this type, and returns it.
     pub fn remove<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
         let before = self.0.write().remove(&TypeId::of::<T>())?;
-        typed(&before.1)
+        before.get()
     }
 
     /// Removes all values.
@@ -74,13 +71,9 @@ impl Extensions {
     }
 }
 
-fn typed<T: Send + Sync + 'static>(value: &Arc<dyn Any + Send + Sync>) -> Option<Arc<T>> {
-    Arc::clone(value).downcast().ok()
-}
-
 impl fmt::Debug for Extensions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.read().values().map(|(name, _)| name)).finish()
+        f.debug_list().entries(self.0.read().values().map(ErasedValue::type_name)).finish()
     }
 }
 
