@@ -12,7 +12,7 @@ use crate::context::Caller;
 use crate::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 use crate::{Children, NodeId, Result, Status};
 
-pub use self::rule::{MalformedRule, Rule, Who};
+pub use self::rule::{MalformedRule, Rule, Verdict, Who};
 
 /// The maximum number of rules.
 const MAX_RULES: usize = 256;
@@ -76,19 +76,6 @@ pub struct AuthorizeConfig {
     pub judge_this_node: bool,
 }
 
-/// The verdict of a rule.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Verdict {
-    /// The call is allowed.
-    Allow,
-    /// The call is refused.
-    Deny,
-}
-
-/// A verdict and the rule that it comes from; `None` if no rule matches.
-type VerdictWithRule<'c> = (Verdict, Option<(usize, &'c Rule)>);
-
 impl AuthorizeConfig {
     fn check(&self) -> Result<(), Invalid> {
         match self.rules.len() {
@@ -97,13 +84,13 @@ impl AuthorizeConfig {
         }
     }
 
-    /// Returns the verdict for a call and its rule, or `None` if it depends on a name or tags that
-    /// are not known yet.
-    fn decide(&self, caller: Option<&Caller>, method: &str) -> Option<VerdictWithRule<'_>> {
+    /// Returns the verdict for a call and the index of its rule, if one matches. `None` if it
+    /// depends on a name or tags that are not known yet.
+    fn decide(&self, caller: Option<&Caller>, method: &str) -> Option<(Verdict, Option<usize>)> {
         let is_unknown = caller.is_some_and(|node| node.name.is_empty());
         for (at, rule) in self.rules.iter().enumerate() {
             if rule.fits(caller, method) {
-                return Some((rule.verdict(), Some((at, rule))));
+                return Some((rule.verdict(), Some(at)));
             }
             if is_unknown && rule.needs_announced_facts(method) {
                 return None;
@@ -116,21 +103,16 @@ impl AuthorizeConfig {
 impl Authorize {
     /// Creates a plugin without rules, which refuses all calls.
     pub fn new() -> Self {
-        let (rules, others) = (Vec::new(), Verdict::Deny);
-        Self {
-            settings: PluginSettings::new(AuthorizeConfig {
-                rules,
-                others,
-                judge_this_node: false,
-            }),
-        }
+        let config =
+            AuthorizeConfig { rules: Vec::new(), others: Verdict::Deny, judge_this_node: false };
+        Self { settings: PluginSettings::new(config) }
     }
 
     /// Adds a rule after the existing ones. The service does not start if a rule names a method
     /// that the service does not have.
     #[must_use]
     pub fn rule(mut self, rule: Rule) -> Self {
-        self.settings = self.settings.with(|config| config.rules.push(rule));
+        self.settings.change(|config| config.rules.push(rule));
         self
     }
 
@@ -175,14 +157,14 @@ impl Authorize {
     /// Allows callers that no rule matches.
     #[must_use]
     pub fn allow_others(mut self) -> Self {
-        self.settings = self.settings.with(|config| config.others = Verdict::Allow);
+        self.settings.change(|config| config.others = Verdict::Allow);
         self
     }
 
     /// Checks calls of the serving node itself as well.
     #[must_use]
     pub fn judge_this_node(mut self) -> Self {
-        self.settings = self.settings.with(|config| config.judge_this_node = true);
+        self.settings.change(|config| config.judge_this_node = true);
         self
     }
 }
@@ -211,12 +193,10 @@ impl Plugin for Authorize {
     }
 
     async fn updated(&self, host: &Host) -> Result<Updated> {
-        if let Some(config) = host.config::<AuthorizeConfig>() {
-            // A rule with an unknown method is probably a typing error, and would protect nothing.
-            require_methods(host, config.rules.iter().flat_map(Rule::exact_methods))?;
-        }
-        self.settings.refresh(host);
-        Ok(Updated::Kept)
+        // A rule with an unknown method is probably a typing error, and would protect nothing.
+        self.settings.load(host, |config| {
+            require_methods(host, config.rules.iter().flat_map(Rule::exact_methods))
+        })
     }
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
@@ -227,7 +207,7 @@ impl Plugin for Authorize {
         }
         let why = match config.decide(caller, call.method()) {
             Some((Verdict::Allow, _)) => return Ok(()),
-            Some((Verdict::Deny, Some((at, rule)))) => format!("rule {}, `{rule}`", at + 1),
+            Some((Verdict::Deny, Some(at))) => format!("rule {}, `{}`", at + 1, config.rules[at]),
             Some((Verdict::Deny, None)) => "no rule allows it".to_owned(),
             None => {
                 let why = "the name and the tags of the caller are not known here yet";

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::rpc::Headers;
-use macula::sync::{Mutex, MutexGuard};
+use macula::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -101,7 +101,7 @@ pub struct CacheConfig {
 /// The cached replies and the calls in progress.
 #[derive(Debug, Default)]
 struct ReplyCacheState {
-    replies: ExpiringLruCache<ReplyCacheKey, Bytes>,
+    replies: ExpiringLruCache,
     /// Incremented by each `clear`: replies of calls that began before are not cached.
     epoch: u64,
     /// With `single_flight`, the calls that run, with tokens that are cancelled when they end.
@@ -156,15 +156,12 @@ impl Cache {
             vary: Vec::new(),
             single_flight: false,
         };
-        Self::of(PluginSettings::new(config))
+        Self::with_config(config)
     }
 
-    fn of(settings: PluginSettings<CacheConfig>) -> Self {
-        Self(Arc::new(ReplyCacheInner {
-            settings,
-            clock: ElapsedClock::default(),
-            state: Mutex::default(),
-        }))
+    fn with_config(config: CacheConfig) -> Self {
+        let (settings, clock) = (PluginSettings::new(config), ElapsedClock::default());
+        Self(Arc::new(ReplyCacheInner { settings, clock, state: Mutex::default() }))
     }
 
     /// Caches the replies of the method with this wire name. The service does not start if it has
@@ -217,17 +214,19 @@ impl Cache {
     fn with(self, change: impl FnOnce(&mut CacheConfig)) -> Self {
         let mut config = CacheConfig::clone(&self.0.settings.current());
         change(&mut config);
-        Self::of(PluginSettings::new(config))
+        Self::with_config(config)
     }
 
     /// Removes all replies. Those of calls in progress are not cached.
     pub fn clear(&self) {
-        self.0.state().clear();
+        let mut state = self.0.state.lock();
+        state.replies.clear();
+        state.epoch += 1;
     }
 
     /// The number of cached replies, including expired ones that have not been removed yet.
     pub fn len(&self) -> usize {
-        self.0.state().replies.len()
+        self.0.state.lock().replies.len()
     }
 
     /// Whether no reply is cached.
@@ -237,21 +236,17 @@ impl Cache {
 }
 
 impl ReplyCacheInner {
-    fn state(&self) -> MutexGuard<'_, ReplyCacheState> {
-        self.state.lock()
-    }
-
     /// Answers the call from the cache. Returns whether there was a reply.
     fn answer(&self, call: &mut Inbound<'_>, key: &ReplyCacheKey) -> bool {
         let ttl = self.settings.current().ttl_ms.saturating_mul(1_000_000);
-        let reply = self.state().replies.get(key, self.clock.nanos(), ttl).cloned();
+        let reply = self.state.lock().replies.get(key, self.clock.nanos(), ttl).cloned();
         reply.is_some_and(|reply| call.answer_encoded(&reply).is_ok())
     }
 
     /// Registers this call as the one that runs for the key, or returns the token of the one that
     /// does.
     fn flight(&self, key: &ReplyCacheKey) -> Result<SingleFlightGuard<'_>, CancellationToken> {
-        match self.state().in_flight.entry(key.clone()) {
+        match self.state.lock().in_flight.entry(key.clone()) {
             Entry::Occupied(taken) => Err(taken.get().clone()),
             Entry::Vacant(free) => {
                 free.insert(CancellationToken::new());
@@ -269,17 +264,10 @@ struct SingleFlightGuard<'c> {
 
 impl Drop for SingleFlightGuard<'_> {
     fn drop(&mut self) {
-        let ended = self.inner.state().in_flight.remove(&self.key);
+        let ended = self.inner.state.lock().in_flight.remove(&self.key);
         if let Some(ended) = ended {
             ended.cancel();
         }
-    }
-}
-
-impl ReplyCacheState {
-    fn clear(&mut self) {
-        self.replies.clear();
-        self.epoch += 1;
     }
 }
 
@@ -318,12 +306,9 @@ impl Plugin for Cache {
     }
 
     async fn updated(&self, host: &Host) -> Result<Updated> {
-        if let Some(config) = host.config::<CacheConfig>() {
-            check_methods(host, &config)?;
-        }
-        self.0.settings.refresh(host);
+        self.0.settings.load(host, |config| check_methods(host, config))?;
         let bounds = self.0.settings.current().bounds();
-        self.0.state().replies.shrink(bounds);
+        self.0.state.lock().replies.shrink(bounds);
         Ok(Updated::Kept)
     }
 
@@ -347,14 +332,14 @@ impl Plugin for Cache {
                 return Ok(());
             }
         }
-        let epoch = inner.state().epoch;
+        let epoch = inner.state.lock().epoch;
         call.next().await?;
         if !call.is_error()
             && let Some(reply) = call.encoded_reply()
         {
             let now = inner.clock.nanos();
             let bounds = inner.settings.current().bounds();
-            let mut state = inner.state();
+            let mut state = inner.state.lock();
             if state.epoch == epoch {
                 // Copied, since the buffer of the encoder may be twice as large.
                 let reply = Bytes::copy_from_slice(&reply);
@@ -376,8 +361,8 @@ fn check_methods(host: &Host, config: &CacheConfig) -> Result<()> {
     }
     let named = |name: &str| config.methods.iter().any(|method| method == name);
     let methods = host.methods();
-    let mut twice = methods.iter().filter(|method| named(method.method_name()));
-    match twice.find(|method| !method.is_idempotent()) {
+    let mut cached = methods.iter().filter(|method| named(method.method_name()));
+    match cached.find(|method| !method.is_idempotent()) {
         None => Ok(()),
         Some(method) => Err(Error::msg(format!(
             "`{}` is not idempotent, so that its replies cannot be kept: leave it out, or write \
@@ -397,11 +382,11 @@ mod tests {
         let keys = [ReplyCacheKey::from_static(b"one"), ReplyCacheKey::from_static(b"two")];
         let [one, two] = keys.each_ref().map(|key| inner.flight(key).ok().unwrap());
         let ended = inner.flight(&keys[0]).err().unwrap();
-        assert_eq!((inner.state().in_flight.len(), ended.is_cancelled()), (2, false));
+        assert_eq!((inner.state.lock().in_flight.len(), ended.is_cancelled()), (2, false));
         drop(one);
         assert!(ended.is_cancelled());
-        assert!(inner.state().in_flight.keys().eq([&two.key]));
+        assert!(inner.state.lock().in_flight.keys().eq([&two.key]));
         drop((inner.flight(&keys[0]), two));
-        assert!(inner.state().in_flight.is_empty());
+        assert!(inner.state.lock().in_flight.is_empty());
     }
 }

@@ -1,7 +1,6 @@
 //! The clock of the plugins.
 
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -10,13 +9,8 @@ use tokio::time::Instant;
 pub(super) struct ElapsedClock(OnceLock<Instant>);
 
 impl ElapsedClock {
-    /// The time since the first use.
-    pub(super) fn now(&self) -> Duration {
-        self.0.get_or_init(Instant::now).elapsed()
-    }
-
     /// The time since the first use in nanoseconds, which lasts for 584 years.
     pub(super) fn nanos(&self) -> u64 {
-        u64::try_from(self.now().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.0.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 }

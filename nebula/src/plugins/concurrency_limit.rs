@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula::sorted::SortedMap;
-use macula::sync::{Mutex, MutexGuard};
+use macula::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::settings::{PluginSettings, require_methods};
@@ -62,11 +62,6 @@ impl ConcurrencyLimitConfig {
             None => Ok(()),
         }
     }
-
-    fn refuse(&self) -> Refusal {
-        let retry_after = Duration::from_millis(self.retry_after_ms.into());
-        Refusal::Overloaded { retry_after }
-    }
 }
 
 /// The number of running calls. All are counted, since a limit may be set while they run.
@@ -82,15 +77,15 @@ struct RunningCallGuard<'p>(&'p ConcurrencyLimit, &'static str);
 impl ConcurrencyLimit {
     /// Allows this many concurrent calls of all methods together, at least one.
     pub fn new(calls: u32) -> Self {
-        Self::of(Some(calls))
+        Self::with_limit(Some(calls))
     }
 
     /// Sets no limit, except for the [methods](Self::method) that are named.
     pub fn by_method() -> Self {
-        Self::of(None)
+        Self::with_limit(None)
     }
 
-    fn of(limit: Option<u32>) -> Self {
+    fn with_limit(limit: Option<u32>) -> Self {
         let methods = BTreeMap::new();
         let config = ConcurrencyLimitConfig { limit, methods, retry_after_ms: RETRY_AFTER_MS };
         Self { settings: PluginSettings::new(config), running: Mutex::default() }
@@ -100,7 +95,7 @@ impl ConcurrencyLimit {
     /// service does not start if it has no such method.
     #[must_use]
     pub fn method(mut self, name: impl Into<String>, calls: u32) -> Self {
-        self.settings = self.settings.with(|config| {
+        self.settings.change(|config| {
             config.methods.insert(name.into(), calls);
         });
         self
@@ -108,21 +103,18 @@ impl ConcurrencyLimit {
 
     fn enter(&self, method: &'static str) -> Result<RunningCallGuard<'_>, Refusal> {
         let config = self.settings.current();
-        let mut running = self.running();
+        let mut running = self.running.lock();
         let of_method = running.by_method.get(method).copied().unwrap_or(0);
         let is_full = |limit: Option<&u32>, running| limit.is_some_and(|limit| running >= *limit);
         if is_full(config.limit.as_ref(), running.all)
             || is_full(config.methods.get(method), of_method)
         {
-            return Err(config.refuse());
+            let retry_after = Duration::from_millis(config.retry_after_ms.into());
+            return Err(Refusal::Overloaded { retry_after });
         }
         running.all += 1;
         running.by_method.insert(method, of_method + 1);
         Ok(RunningCallGuard(self, method))
-    }
-
-    fn running(&self) -> MutexGuard<'_, RunningCallCounts> {
-        self.running.lock()
     }
 }
 
@@ -142,11 +134,7 @@ impl Plugin for ConcurrencyLimit {
     }
 
     async fn updated(&self, host: &Host) -> Result<Updated> {
-        if let Some(config) = host.config::<ConcurrencyLimitConfig>() {
-            require_methods(host, config.methods.keys())?;
-        }
-        self.settings.refresh(host);
-        Ok(Updated::Kept)
+        self.settings.load(host, |config| require_methods(host, config.methods.keys()))
     }
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
@@ -158,7 +146,7 @@ impl Plugin for ConcurrencyLimit {
 impl Drop for RunningCallGuard<'_> {
     fn drop(&mut self) {
         let Self(limit, method) = self;
-        let mut running = limit.running();
+        let mut running = limit.running.lock();
         running.all = running.all.saturating_sub(1);
         if let Some(of_method) = running.by_method.get_mut(method) {
             *of_method = of_method.saturating_sub(1);

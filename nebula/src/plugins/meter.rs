@@ -64,7 +64,7 @@ impl Metrics {
         Self::default()
     }
 
-    fn of(&self, method: &'static MethodInfo) -> Option<&MethodMetrics> {
+    fn series(&self, method: &'static MethodInfo) -> Option<&MethodMetrics> {
         self.methods.get()?.get(usize::from(method.position()))?.as_ref()
     }
 }
@@ -84,13 +84,6 @@ impl MethodMetrics {
 
 /// Counts a call as in flight until dropped.
 struct InFlightGuard<'p>(&'p Gauge);
-
-impl<'p> InFlightGuard<'p> {
-    fn take(gauge: &'p Gauge) -> Self {
-        gauge.increment(1.0);
-        Self(gauge)
-    }
-}
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
@@ -121,13 +114,13 @@ impl Plugin for Metrics {
     }
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
-        let series = self.of(call.info());
-        let _guard = series.map(|series| InFlightGuard::take(&series.in_flight.0));
+        let gauge = self.series(call.info()).map(|series| &series.in_flight.0);
+        let _guard = gauge.inspect(|gauge| gauge.increment(1.0)).map(InFlightGuard);
         call.next().await
     }
 
     fn after(&self, call: &mut Finished<'_>) {
-        let Some(series) = self.of(call.info()) else { return };
+        let Some(series) = self.series(call.info()) else { return };
         let outcome = outcome(call.ended());
         if let Some(at) = OUTCOMES.iter().position(|known| *known == outcome) {
             series.ended[at].increment(1);

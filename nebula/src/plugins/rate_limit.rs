@@ -87,14 +87,14 @@ impl RateLimit {
     /// the number of calls per second.
     #[must_use]
     pub fn burst(mut self, calls: u32) -> Self {
-        self.settings = self.settings.with(|config| config.burst = Some(calls));
+        self.settings.change(|config| config.burst = Some(calls));
         self
     }
 
     /// Counts the calls of each node separately.
     #[must_use]
     pub fn per_caller(mut self) -> Self {
-        self.settings = self.settings.with(|config| config.per_caller = true);
+        self.settings.change(|config| config.per_caller = true);
         self
     }
 
@@ -118,13 +118,12 @@ impl Plugin for RateLimit {
     }
 
     async fn start(&self, host: &Host) -> Result<Children> {
-        self.settings.refresh(host);
+        self.updated(host).await?;
         Ok(Children::new())
     }
 
     async fn updated(&self, host: &Host) -> Result<Updated> {
-        self.settings.refresh(host);
-        Ok(Updated::Kept)
+        self.settings.load(host, |_| Ok(()))
     }
 
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::config::{Invalid, Schema};
-use crate::plugin::Host;
+use crate::plugin::{Host, Updated};
 use crate::{Error, Result};
 
 /// The settings of a plugin: those set in code until it starts, then those in force.
@@ -26,11 +26,10 @@ where
         Self { code, now }
     }
 
-    /// Returns the settings with a change to the values set in code.
-    pub(super) fn with(self, change: impl FnOnce(&mut C)) -> Self {
-        let mut code = self.code;
-        change(&mut code);
-        Self::new(code)
+    /// Changes the values set in code, before the plugin starts.
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut C)) {
+        change(&mut self.code);
+        self.now.store(Arc::new(self.code.clone()));
     }
 
     pub(super) fn schema(
@@ -40,11 +39,18 @@ where
         Some(Schema::checked(self.code.clone(), check))
     }
 
-    /// Loads the configuration in force: at the start of the plugin and after each change.
-    pub(super) fn refresh(&self, host: &Host) {
+    /// Loads the configuration in force, at the start of the plugin and after each change, unless
+    /// `check` finds that it does not fit the service.
+    pub(super) fn load(
+        &self,
+        host: &Host,
+        check: impl FnOnce(&C) -> Result<()>,
+    ) -> Result<Updated> {
         if let Some(now) = host.config::<C>() {
+            check(&now)?;
             self.now.store(now);
         }
+        Ok(Updated::Kept)
     }
 
     /// The settings for the current call. Never blocks.

@@ -50,20 +50,16 @@ pub struct TimeoutConfig {
 
 impl TimeoutConfig {
     fn check(&self) -> Result<(), Invalid> {
-        let fault = |key: String, limit: Option<&u64>| match limit {
-            Some(limit) if !(1..=LONGEST_MS).contains(limit) => {
-                Some(Invalid::new(key, "it must be from 1 to 86400000 (24 hours)"))
-            }
-            _ => None,
+        let is_bad = |limit: &u64| !(1..=LONGEST_MS).contains(limit);
+        let key = match self.methods.iter().find(|(_, limit)| is_bad(limit)) {
+            _ if self.limit_ms.as_ref().is_some_and(is_bad) => "limit_ms".to_owned(),
+            Some((method, _)) => format!("methods.{method}"),
+            None => return Ok(()),
         };
-        let of_methods = self.methods.iter();
-        let mut faults = of_methods
-            .filter_map(|(method, limit)| fault(format!("methods.{method}"), Some(limit)));
-        let fault = fault("limit_ms".into(), self.limit_ms.as_ref()).or_else(|| faults.next());
-        fault.map_or(Ok(()), Err)
+        Err(Invalid::new(key, "it must be from 1 to 86400000 (24 hours)"))
     }
 
-    fn of(&self, method: &str) -> Option<Duration> {
+    fn limit(&self, method: &str) -> Option<Duration> {
         let limit = self.methods.get(method).copied().or(self.limit_ms)?;
         Some(Duration::from_millis(limit))
     }
@@ -73,15 +69,15 @@ impl Timeout {
     /// Sets the limit for each method that has none of its own; in whole milliseconds, from one to
     /// 24 hours.
     pub fn new(limit: Duration) -> Self {
-        Self::of(Some(millis(limit)))
+        Self::with_limit(Some(millis(limit)))
     }
 
     /// Sets no limit, except for the [methods](Self::method) that are named.
     pub fn by_method() -> Self {
-        Self::of(None)
+        Self::with_limit(None)
     }
 
-    fn of(limit_ms: Option<u64>) -> Self {
+    fn with_limit(limit_ms: Option<u64>) -> Self {
         Self { settings: PluginSettings::new(TimeoutConfig { limit_ms, methods: BTreeMap::new() }) }
     }
 
@@ -89,7 +85,7 @@ impl Timeout {
     /// service does not start if it has no such method.
     #[must_use]
     pub fn method(mut self, name: impl Into<String>, limit: Duration) -> Self {
-        self.settings = self.settings.with(|config| {
+        self.settings.change(|config| {
             config.methods.insert(name.into(), millis(limit));
         });
         self
@@ -116,15 +112,11 @@ impl Plugin for Timeout {
     }
 
     async fn updated(&self, host: &Host) -> Result<Updated> {
-        if let Some(config) = host.config::<TimeoutConfig>() {
-            require_methods(host, config.methods.keys())?;
-        }
-        self.settings.refresh(host);
-        Ok(Updated::Kept)
+        self.settings.load(host, |config| require_methods(host, config.methods.keys()))
     }
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
-        let Some(limit) = self.settings.current().of(call.method()) else {
+        let Some(limit) = self.settings.current().limit(call.method()) else {
             return call.next().await;
         };
         let cx = call.has_streams().then(|| call.context().clone());

@@ -1,7 +1,6 @@
 //! A span for each call.
 
 use std::borrow::Cow;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -85,7 +84,7 @@ impl Tracing {
     /// Creates spans at this level.
     #[must_use]
     pub fn level(mut self, level: Verbosity) -> Self {
-        self.settings = self.settings.with(|config| config.level = level);
+        self.settings.change(|config| config.level = level);
         self
     }
 }
@@ -147,34 +146,31 @@ fn span(level: Verbosity, call: &Inbound<'_>) -> Span {
 }
 
 /// Records the end of a call in its span, also if its future is dropped.
-struct CallSpanEndGuard {
+struct SpanEndGuard {
     span: Span,
     began: Instant,
     is_recorded: bool,
 }
 
-impl CallSpanEndGuard {
+impl SpanEndGuard {
     fn record_end(&mut self, ended: Ended<'_>) {
         self.is_recorded = true;
         self.span.record("outcome", outcome(ended));
-        self.span.record("elapsed_us", micros(self.began.elapsed()));
+        let elapsed = u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.span.record("elapsed_us", elapsed);
         if let Ended::Refused(refusal) = ended {
             self.span.record("error", reason(refusal));
         }
     }
 }
 
-impl Drop for CallSpanEndGuard {
+impl Drop for SpanEndGuard {
     fn drop(&mut self) {
         if !self.is_recorded {
             let panics = std::thread::panicking();
             self.record_end(if panics { Ended::Panicked("") } else { Ended::Cancelled });
         }
     }
-}
-
-fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[crate::plugin(crate = "crate")]
@@ -188,13 +184,12 @@ impl Plugin for Tracing {
     }
 
     async fn start(&self, host: &Host) -> Result<Children> {
-        self.settings.refresh(host);
+        self.updated(host).await?;
         Ok(Children::new())
     }
 
     async fn updated(&self, host: &Host) -> Result<Updated> {
-        self.settings.refresh(host);
-        Ok(Updated::Kept)
+        self.settings.load(host, |_| Ok(()))
     }
 
     async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
@@ -204,7 +199,7 @@ impl Plugin for Tracing {
             return call.next().await;
         }
         let mut end =
-            CallSpanEndGuard { span: span.clone(), began: Instant::now(), is_recorded: false };
+            SpanEndGuard { span: span.clone(), began: Instant::now(), is_recorded: false };
         let through = call.next().instrument(span).await;
         end.record_end(match &through {
             Ok(()) if call.is_error() => Ended::Failed,

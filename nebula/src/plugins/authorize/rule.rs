@@ -7,7 +7,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Verdict;
 use crate::NodeId;
 use crate::context::Caller;
 
@@ -32,6 +31,16 @@ pub struct Rule {
     who: Who,
     /// Empty for all methods.
     methods: Vec<String>,
+}
+
+/// The verdict of a rule.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// The call is allowed.
+    Allow,
+    /// The call is refused.
+    Deny,
 }
 
 /// The callers that a rule matches.
@@ -104,6 +113,18 @@ impl Who {
         Self::Tag(tag.into())
     }
 
+    fn read(text: &str) -> Result<Self, MalformedRuleReason> {
+        match text.split_at_checked(1) {
+            Some(("*", "")) => Ok(Self::Anyone),
+            Some(("#", id)) => id.parse().map(Self::Node).map_err(|_| MalformedRuleReason::Id),
+            Some(("@", name)) if is_pattern(name) => Ok(Self::name(name)),
+            // Tags have no patterns: `web*` would never match.
+            Some(("&", tag)) if is_pattern(tag) && !tag.ends_with('*') => Ok(Self::tag(tag)),
+            Some(("@" | "&", _)) => Err(MalformedRuleReason::Name),
+            _ => Err(MalformedRuleReason::Who),
+        }
+    }
+
     fn is(&self, caller: Option<&Caller>) -> bool {
         let Some(caller) = caller else { return *self == Self::Anyone };
         match self {
@@ -147,27 +168,6 @@ impl FromStr for Rule {
             return Err(malformed(MalformedRuleReason::Method));
         }
         Ok(Self { verdict, who, methods: methods.into_iter().map(str::to_owned).collect() })
-    }
-}
-
-impl Who {
-    fn read(text: &str) -> Result<Self, MalformedRuleReason> {
-        if text == "*" {
-            return Ok(Self::Anyone);
-        }
-        if let Some(id) = text.strip_prefix('#') {
-            return id.parse().map(Self::Node).map_err(|_| MalformedRuleReason::Id);
-        }
-        let (name, who): (_, fn(String) -> Self) = match text.strip_prefix('@') {
-            Some(name) => (name, Self::Name),
-            None => (text.strip_prefix('&').ok_or(MalformedRuleReason::Who)?, Self::Tag),
-        };
-        // Tags have no patterns: `web*` would never match.
-        let is_name = match who(String::new()) {
-            Self::Tag(_) => is_pattern(name) && !name.ends_with('*'),
-            _ => is_pattern(name),
-        };
-        if is_name { Ok(who(name.to_owned())) } else { Err(MalformedRuleReason::Name) }
     }
 }
 

@@ -11,6 +11,8 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 /// The approximate overhead of an entry, in addition to its key and value.
 pub(super) const OVERHEAD: usize = 192;
 /// An entry may take at most one part in this many of all bytes.
@@ -24,37 +26,27 @@ pub(super) struct LruSizeLimits {
 }
 
 /// An LRU cache; see the module.
-#[derive(Debug)]
-pub(super) struct ExpiringLruCache<K, V> {
-    entries: BTreeMap<K, LruEntry<V>>,
+#[derive(Debug, Default)]
+pub(super) struct ExpiringLruCache {
+    entries: BTreeMap<Bytes, LruEntry>,
     /// Keys in the order of their last use.
-    used: BTreeMap<u64, K>,
+    used: BTreeMap<u64, Bytes>,
     /// The number of the next use.
     next: u64,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct LruEntry<V> {
-    value: V,
+struct LruEntry {
+    value: Bytes,
     used: u64,
     inserted: u64,
     bytes: usize,
 }
 
-impl<K, V> Default for ExpiringLruCache<K, V> {
-    fn default() -> Self {
-        Self { entries: BTreeMap::new(), used: BTreeMap::new(), next: 0, bytes: 0 }
-    }
-}
-
-impl<K, V> ExpiringLruCache<K, V>
-where
-    K: AsRef<[u8]> + Clone + Ord,
-    V: AsRef<[u8]>,
-{
+impl ExpiringLruCache {
     /// The value of a key, if it was inserted less than `ttl` ago. Marks it as used.
-    pub(super) fn get(&mut self, key: &K, now: u64, ttl: u64) -> Option<&V> {
+    pub(super) fn get(&mut self, key: &[u8], now: u64, ttl: u64) -> Option<&Bytes> {
         if now.saturating_sub(self.entries.get(key)?.inserted) >= ttl {
             self.remove(key);
             return None;
@@ -68,9 +60,9 @@ where
     }
 
     /// Inserts a value, and replaces the previous one of its key.
-    pub(super) fn insert(&mut self, key: K, value: V, now: u64, bounds: LruSizeLimits) {
+    pub(super) fn insert(&mut self, key: Bytes, value: Bytes, now: u64, bounds: LruSizeLimits) {
         self.remove(&key);
-        let bytes = key.as_ref().len() + value.as_ref().len() + OVERHEAD;
+        let bytes = key.len() + value.len() + OVERHEAD;
         if bytes > bounds.bytes / MAX_SHARE {
             return;
         }
@@ -99,7 +91,7 @@ where
         self.entries.len()
     }
 
-    fn remove(&mut self, key: &K) {
+    fn remove(&mut self, key: &[u8]) {
         if let Some(entry) = self.entries.remove(key) {
             self.used.remove(&entry.used);
             self.bytes -= entry.bytes;
@@ -160,7 +152,7 @@ mod tests {
             bytes in 1500..4000_usize,
         ) {
             let mut bounds = LruSizeLimits { entries, bytes };
-            let (mut lru, mut model) = (ExpiringLruCache::<Vec<u8>, Vec<u8>>::default(), Model::new());
+            let (mut lru, mut model) = (ExpiringLruCache::default(), Model::new());
             let (mut now, mut ttl) = (0, 20);
             for (n, op) in ops.into_iter().enumerate() {
                 match op {
@@ -177,7 +169,7 @@ mod tests {
                     }
                     Op::Insert(key, length) => {
                         let value = vec![n as u8; length];
-                        lru.insert(vec![key], value.clone(), now, bounds);
+                        lru.insert(vec![key].into(), value.clone().into(), now, bounds);
                         model.retain(|(known, _, _)| *known != key);
                         if 1 + length + OVERHEAD <= bounds.bytes / MAX_SHARE {
                             model.push((key, value, now));
@@ -188,7 +180,7 @@ mod tests {
                         let at = model.iter().position(|(known, _, _)| *known == key);
                         let found = at.map(|at| model.remove(at));
                         let found = found.filter(|(_, _, inserted)| now - inserted < ttl);
-                        let given = lru.get(&vec![key], now, ttl).cloned();
+                        let given = lru.get(&[key], now, ttl).map(|value| value.to_vec());
                         prop_assert_eq!(given, found.as_ref().map(|(_, value, _)| value.clone()));
                         model.extend(found);
                     }
