@@ -50,24 +50,24 @@ use crate::service::served::ServedService;
 /// ```
 #[must_use = "a service does nothing until it is started: `.start_on(&node).await?`"]
 pub struct Service {
-    make: ImplementationSource,
+    pub(super) make: ImplementationSource,
     /// The contract, under its own name.
     info: &'static ServiceInfo,
     /// The type of the generated client.
     contract: TypeId,
     name: Option<String>,
-    version: Option<String>,
-    class: String,
-    metadata: BTreeMap<String, String>,
-    plugins: Vec<Arc<dyn ErasedPlugin>>,
-    config: Option<Schema>,
-    file: Option<PathBuf>,
-    environment: Option<String>,
-    patch: Option<Patch>,
-    paused: bool,
+    pub(super) version: Option<String>,
+    pub(super) class: String,
+    pub(super) metadata: BTreeMap<String, String>,
+    pub(super) plugins: Vec<Arc<dyn ErasedPlugin>>,
+    pub(super) config: Option<Schema>,
+    pub(super) file: Option<PathBuf>,
+    pub(super) environment: Option<String>,
+    pub(super) patch: Option<Patch>,
+    pub(super) paused: bool,
     singleton: bool,
-    grace: Option<Duration>,
-    start_limit: Duration,
+    pub(super) grace: Option<Duration>,
+    pub(super) start_limit: Duration,
 }
 
 /// The default timeout of each start hook.
@@ -76,7 +76,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 type ImplementationFactory = Box<dyn FnOnce(&Host) -> Arc<dyn Dispatch> + Send>;
 
 /// The source of the implementation.
-enum ImplementationSource {
+pub(super) enum ImplementationSource {
     Value(Arc<dyn Dispatch>),
     /// An implementation that the node already serves.
     Served(Arc<ServedService>),
@@ -130,7 +130,7 @@ impl Service {
         self.paused
     }
 
-    fn with_defaults(
+    pub(super) fn with_defaults(
         info: &'static ServiceInfo,
         contract: TypeId,
         make: ImplementationSource,
