@@ -12,9 +12,8 @@ use tokio::sync::watch;
 use toml::Table;
 
 use super::error::{ConfigError, SectionId};
-use super::section::AnyConfig;
-use super::state::{ChangePlanResult, ConfigChange, ConfigSnapshot, SectionDefinitions, typed};
-use super::unused::UnusedKey;
+use super::section::{AnyConfig, SectionDefinitions};
+use super::state::{ConfigChange, ConfigPlan, ConfigSnapshot};
 use super::watched::{ENDED, Watched};
 
 /// The current configuration, shared by a service instance and its plugins.
@@ -24,20 +23,6 @@ pub(crate) struct ConfigCell {
     version: watch::Sender<u64>,
 }
 
-/// A validated change that can be committed.
-pub(crate) struct PlannedConfigChange {
-    base: Arc<ConfigSnapshot>,
-    next: Arc<ConfigSnapshot>,
-    changed: Vec<SectionId>,
-    unused: Vec<UnusedKey>,
-}
-
-/// A committed change that can be rolled back.
-pub(crate) struct CommittedConfigChange {
-    before: Arc<ConfigSnapshot>,
-    now: Arc<ConfigSnapshot>,
-}
-
 impl ConfigCell {
     /// Creates the initial configuration from the sections and layers in `changes`.
     ///
@@ -45,10 +30,9 @@ impl ConfigCell {
     ///
     /// The configuration is invalid.
     pub(crate) fn new(changes: Vec<ConfigChange>) -> Result<Self, ConfigError> {
-        let ChangePlanResult { state, unused, .. } = ConfigSnapshot::empty().plan(changes)?;
-        unused.iter().for_each(warn);
-        let version = watch::Sender::new(state.version);
-        Ok(Self { state: Arc::new(ArcSwap::from_pointee(state)), version })
+        let cell = Self { state: Arc::default(), version: watch::Sender::new(0) };
+        cell.commit(cell.plan(changes)?)?;
+        Ok(cell)
     }
 
     /// Validates these changes together, without applying them.
@@ -56,29 +40,22 @@ impl ConfigCell {
     /// # Errors
     ///
     /// The first error in the changes. Nothing has changed.
-    pub(crate) fn plan(
-        &self,
-        changes: Vec<ConfigChange>,
-    ) -> Result<PlannedConfigChange, ConfigError> {
-        let base = self.state.load_full();
-        let ChangePlanResult { state, changed, unused } = base.plan(changes)?;
-        Ok(PlannedConfigChange { base, next: Arc::new(state), changed, unused })
+    pub(crate) fn plan(&self, changes: Vec<ConfigChange>) -> Result<ConfigPlan, ConfigError> {
+        self.state.load_full().plan(changes)
     }
 
-    /// Applies a plan and wakes the watchers.
+    /// Applies a plan and wakes the watchers. Returns it for [`roll_back`](Self::roll_back).
     ///
     /// # Errors
     ///
     /// [`Stale`](ConfigError::Stale) if there was another change after the plan was made. Nothing
     /// has changed.
-    pub(crate) fn commit(
-        &self,
-        planned: PlannedConfigChange,
-    ) -> Result<CommittedConfigChange, ConfigError> {
-        let PlannedConfigChange { base, next, unused, .. } = planned;
-        self.swap(&base, &next)?;
-        unused.iter().for_each(warn);
-        Ok(CommittedConfigChange { before: base, now: next })
+    pub(crate) fn commit(&self, plan: ConfigPlan) -> Result<ConfigPlan, ConfigError> {
+        self.swap(&plan.before, &plan.after)?;
+        for key in &plan.unused {
+            tracing::warn!(key = %key.key, "{key}");
+        }
+        Ok(plan)
     }
 
     /// Restores the configuration from before a change, if that change was the last one.
@@ -86,10 +63,11 @@ impl ConfigCell {
     /// # Errors
     ///
     /// [`Stale`](ConfigError::Stale) if there was another change since. Nothing has changed.
-    pub(crate) fn roll_back(&self, committed: CommittedConfigChange) -> Result<(), ConfigError> {
-        let CommittedConfigChange { before, now } = committed;
+    pub(crate) fn roll_back(&self, committed: ConfigPlan) -> Result<(), ConfigError> {
+        let mut restored = Arc::unwrap_or_clone(committed.before);
         // The version still increases, because watchers detect changes by it.
-        self.swap(&now, &Arc::new(before.with_version(now.version + 1)))
+        restored.version = committed.after.version + 1;
+        self.swap(&committed.after, &Arc::new(restored))
     }
 
     /// Tells the watchers that there are no further changes.
@@ -99,7 +77,7 @@ impl ConfigCell {
 
     /// Returns the configuration of a section, if it has this type. Never waits.
     pub(crate) fn get<C: Send + Sync + 'static>(&self, part: &SectionId) -> Option<Arc<C>> {
-        typed(&self.state.load(), part)
+        self.state.load().get(part)
     }
 
     /// Returns the configuration of a section, whatever its type.
@@ -114,7 +92,7 @@ impl ConfigCell {
 
     /// Returns all sections.
     pub(crate) fn sections(&self) -> SectionDefinitions {
-        self.state.load().sections().clone()
+        self.state.load().sections.clone()
     }
 
     /// Watches a section, if it has a configuration of this type.
@@ -141,54 +119,9 @@ impl ConfigCell {
     }
 }
 
-impl PlannedConfigChange {
-    /// Returns the existing sections whose values change. Their plugins must be notified.
-    pub(crate) fn changed(&self) -> &[SectionId] {
-        &self.changed
-    }
-
-    #[cfg(test)]
-    /// Returns the new unused keys of the change. They are logged at the commit.
-    pub(crate) fn unused(&self) -> &[UnusedKey] {
-        &self.unused
-    }
-
-    #[cfg(test)]
-    /// Returns the current configuration of a section.
-    pub(crate) fn before(&self, part: &SectionId) -> Option<&AnyConfig> {
-        self.base.value(part)
-    }
-
-    #[cfg(test)]
-    /// Returns the configuration of a section after the commit.
-    pub(crate) fn after(&self, part: &SectionId) -> Option<&AnyConfig> {
-        self.next.value(part)
-    }
-}
-
-fn warn(key: &UnusedKey) {
-    tracing::warn!(key = %key.key, "{key}");
-}
-
 impl fmt::Debug for ConfigCell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let version = self.state.load().version;
         f.debug_struct("ConfigCell").field("version", &version).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for PlannedConfigChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PlannedConfigChange")
-            .field("changed", &self.changed)
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for CommittedConfigChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CommittedConfigChange")
-            .field("version", &self.now.version)
-            .finish_non_exhaustive()
     }
 }

@@ -21,8 +21,8 @@ use toml::Value;
 
 use super::error::ConfigError;
 use super::key::KeyPath;
-use super::layer::{Layer, Origin};
-use super::node::{MAX_DEPTH, MAX_VALUES, ValueContent, ValueWithOrigin};
+use super::layer::{Layer, MAX_DEPTH, Origin};
+use super::node::{ValueContent, ValueWithOrigin};
 use super::text::{MAX_TEXT, parse_value};
 
 /// The separator between the prefix and the keys.
@@ -36,18 +36,14 @@ pub(super) fn parse(
     check_prefix(prefix)?;
     let begin = format!("{prefix}{SEPARATOR}");
     // Sorted, so that the error about conflicting variables is deterministic.
-    let mut matching = SortedMap::new();
-    for (name, value) in variables {
-        if name.to_string_lossy().starts_with(&begin) {
-            matching.insert(name, value);
-        }
-    }
+    let has_prefix = |(name, _): &(OsString, _)| name.to_string_lossy().starts_with(&begin);
+    let matching: SortedMap<_, _> = variables.into_iter().filter(has_prefix).collect();
     let mut all = ValueWithOrigin::empty(Origin::whole(Layer::Environment));
     for (name, value) in matching {
         let one = variable(&name, &value, &begin)?;
         join(&mut all, one, &KeyPath::Top)?;
     }
-    check_bounds(&all)?;
+    all.check_limits()?;
     Ok(all)
 }
 
@@ -74,20 +70,16 @@ fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ValueWithOrigin,
     if keys.iter().any(String::is_empty) {
         return Err(refuse("a key between two `__`, or after the last, is empty"));
     }
-    let deep = |key| ConfigError::TooDeep { key, origin: Box::new(origin.clone()) };
     if keys.len() > MAX_DEPTH {
-        return Err(deep(keys.iter().take(MAX_DEPTH).cloned().collect::<Vec<_>>().join(".")));
+        let key = keys.get(..MAX_DEPTH).unwrap_or_default().join(".");
+        return Err(ConfigError::TooDeep { key, origin: Box::new(origin) });
     }
-    let leaf = match parse_value(value, &origin) {
-        Ok(Some(node)) => {
+    let leaf = match parse_value(value, &origin)? {
+        Some(node) => {
             let is_string = matches!(node.kind, ValueContent::Scalar(Value::String(_)));
             ValueWithOrigin { raw: (!is_string).then(|| Arc::from(value)), ..node }
         }
-        Ok(None) => ValueWithOrigin::new(
-            ValueContent::Scalar(Value::String(value.to_owned())),
-            origin.clone(),
-        ),
-        Err(bound) => return Err(ConfigError::of_bound(bound, origin)),
+        None => ValueWithOrigin::new(ValueContent::Scalar(value.into()), origin.clone()),
     };
     Ok(keys.into_iter().rev().fold(leaf, |inner, key| {
         ValueWithOrigin::new(ValueContent::Table(SortedMap::from([(key, inner)])), origin.clone())
@@ -113,39 +105,10 @@ fn join(
             Ok(())
         }
         _ => {
-            let name = |origin: &Origin| match origin.variable() {
-                Some(name) => name.to_string_lossy().into_owned(),
-                None => String::new(),
-            };
+            let name =
+                |origin: &Origin| origin.variable().unwrap_or_default().display().to_string();
             let (first, second) = (name(&all.origin), name(&one.origin));
             Err(ConfigError::Twice { key: key.to_string(), first, second })
-        }
-    }
-}
-
-/// Checks the limits of all variables together. Each one alone has been checked before.
-fn check_bounds(node: &ValueWithOrigin) -> Result<(), ConfigError> {
-    if node.count() > MAX_VALUES {
-        return Err(ConfigError::TooMany { layer: Layer::Environment });
-    }
-    match too_deep(node, &KeyPath::Top, 0) {
-        None => Ok(()),
-        Some((key, origin)) => Err(ConfigError::TooDeep { key, origin: Box::new(origin) }),
-    }
-}
-
-fn too_deep(node: &ValueWithOrigin, key: &KeyPath<'_>, depth: usize) -> Option<(String, Origin)> {
-    if depth > MAX_DEPTH {
-        return Some((key.to_string(), node.origin.clone()));
-    }
-    match &node.kind {
-        ValueContent::Scalar(_) | ValueContent::None => None,
-        ValueContent::Array(nodes) => nodes
-            .iter()
-            .enumerate()
-            .find_map(|(index, node)| too_deep(node, &key.index(index), depth + 1)),
-        ValueContent::Table(nodes) => {
-            nodes.iter().find_map(|(name, node)| too_deep(node, &key.field(name), depth + 1))
         }
     }
 }

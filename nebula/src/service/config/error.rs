@@ -9,9 +9,7 @@ use std::sync::Arc;
 
 use macula::text::Safe;
 
-use super::layer::{Layer, Origin};
-use super::node::{ExceededLimit, MAX_DEPTH, MAX_VALUES};
-
+use super::layer::{Layer, MAX_DEPTH, MAX_VALUES, Origin};
 use crate::error::Error;
 
 /// The error of an invalid configuration. The previous configuration is still in force.
@@ -30,7 +28,7 @@ use crate::error::Error;
 #[non_exhaustive]
 pub enum ConfigError {
     /// A value has the wrong type or is out of range.
-    #[error("{} is {value} {origin}: expected {expected}", KeyPathDisplay(key))]
+    #[error("{} is {value} {origin}: expected {expected}", subject(key))]
     Value {
         /// The path of the key.
         key: String,
@@ -42,7 +40,7 @@ pub enum ConfigError {
         expected: String,
     },
     /// The type of the configuration, or its `validate`, refuses a value.
-    #[error("{} is {value} {origin}: {reason}", KeyPathDisplay(key))]
+    #[error("{} is {value} {origin}: {reason}", subject(key))]
     Invalid {
         /// The path of the key.
         key: String,
@@ -54,7 +52,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// No layer contains a required value.
-    #[error("{} is in no layer{}", KeyPathDisplay(key), after(reason))]
+    #[error("{} is in no layer{}", subject(key), after(reason))]
     Missing {
         /// The path of the key.
         key: String,
@@ -268,13 +266,6 @@ impl ConfigError {
             _ => self.origin().map(Origin::layer),
         }
     }
-
-    pub(super) fn of_bound(bound: ExceededLimit, origin: Origin) -> Self {
-        match bound {
-            ExceededLimit::Depth(key) => Self::TooDeep { key, origin: Box::new(origin) },
-            ExceededLimit::Values => Self::TooMany { layer: origin.layer() },
-        }
-    }
 }
 
 /// Identifies a section: the owner of a part of the configuration.
@@ -305,15 +296,11 @@ impl fmt::Display for SectionId {
     }
 }
 
-/// Displays a key, or the whole configuration if the path is empty.
-struct KeyPathDisplay<'a>(&'a str);
-
-impl fmt::Display for KeyPathDisplay<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            "" => f.write_str("the configuration"),
-            key => write!(f, "`{key}`"),
-        }
+/// Names a key, or the whole configuration if the path is empty.
+fn subject(key: &str) -> String {
+    match key {
+        "" => "the configuration".to_owned(),
+        key => format!("`{key}`"),
     }
 }
 

@@ -17,28 +17,26 @@ use crate::cluster::closest;
 const MAX_REASON: usize = 256;
 
 /// The error type for serde. The location is added while the error is returned to outer values.
-#[derive(Debug)]
-pub(super) struct DeserializeError(Box<DeserializeErrorInner>);
-
-#[derive(Debug)]
-struct DeserializeErrorInner {
-    what: DeserializeErrorKind,
-    location: Option<ErrorLocation>,
+#[derive(Debug, thiserror::Error)]
+#[error("{kind}")]
+pub(super) struct DeserializeError {
+    kind: DeserializeErrorKind,
+    location: Option<Box<ErrorLocation>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 enum DeserializeErrorKind {
     /// The value has the wrong type or range. `found` describes the kind of value that serde found.
-    Expected {
-        expected: String,
-        found: &'static str,
-    },
-    Unknown {
-        known: &'static [&'static str],
-    },
+    #[error("expected {expected}")]
+    Expected { expected: String, found: &'static str },
+    #[error("a key is not known")]
+    Unknown { known: &'static [&'static str] },
+    #[error("`{0}` is missing")]
     Missing(&'static str),
     /// A field is given by two of its names.
+    #[error("`{0}` is given twice")]
     Duplicate(&'static str),
+    #[error("{0}")]
     Other(String),
 }
 
@@ -52,41 +50,44 @@ struct ErrorLocation {
 }
 
 impl ErrorLocation {
-    fn of(key: &KeyPath<'_>, node: &ValueWithOrigin) -> Self {
+    fn new(key: &KeyPath<'_>, node: &ValueWithOrigin) -> Box<Self> {
         let secret = key.is_secret();
-        Self {
+        Box::new(Self {
             key: key.to_string(),
             origin: node.origin.clone(),
             shown: shown(node, secret),
             secret,
             is_table: matches!(node.kind, ValueContent::Table(_)),
-        }
+        })
     }
 }
 
 impl DeserializeError {
-    fn new(what: DeserializeErrorKind) -> Self {
-        Self(Box::new(DeserializeErrorInner { what, location: None }))
+    fn new(kind: DeserializeErrorKind) -> Self {
+        Self { kind, location: None }
+    }
+
+    fn expected(expected: String, found: &'static str) -> Self {
+        Self::new(DeserializeErrorKind::Expected { expected, found })
     }
 
     pub(super) fn is_duplicate(&self) -> bool {
-        matches!(self.0.what, DeserializeErrorKind::Duplicate(_))
+        matches!(self.kind, DeserializeErrorKind::Duplicate(_))
     }
 
     /// Sets the location, unless an inner value has already set it.
     pub(super) fn at(mut self, key: &KeyPath<'_>, node: &ValueWithOrigin) -> Self {
-        self.0.location.get_or_insert_with(|| ErrorLocation::of(key, node));
+        self.location.get_or_insert_with(|| ErrorLocation::new(key, node));
         self
     }
 
     /// Converts this to a [`ConfigError`]. Without a location, the error refers to the whole
     /// `node`.
     pub(super) fn into_error(self, key: &KeyPath<'_>, node: &ValueWithOrigin) -> ConfigError {
-        let DeserializeErrorInner { what, location } = *self.0;
         let ErrorLocation { key, origin, shown, secret, is_table } =
-            location.unwrap_or_else(|| ErrorLocation::of(key, node));
+            *self.location.unwrap_or_else(|| ErrorLocation::new(key, node));
         let origin = Box::new(origin);
-        match what {
+        match self.kind {
             DeserializeErrorKind::Expected { expected, found }
                 if is_table && found != "a table" =>
             {
@@ -127,20 +128,6 @@ impl DeserializeError {
     }
 }
 
-impl fmt::Display for DeserializeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0.what {
-            DeserializeErrorKind::Expected { expected, .. } => write!(f, "expected {expected}"),
-            DeserializeErrorKind::Unknown { .. } => f.write_str("a key is not known"),
-            DeserializeErrorKind::Missing(field) => write!(f, "`{field}` is missing"),
-            DeserializeErrorKind::Duplicate(field) => write!(f, "`{field}` is given twice"),
-            DeserializeErrorKind::Other(reason) => f.write_str(reason),
-        }
-    }
-}
-
-impl std::error::Error for DeserializeError {}
-
 impl de::Error for DeserializeError {
     fn custom<T: fmt::Display>(message: T) -> Self {
         let mut text = message.to_string();
@@ -149,10 +136,7 @@ impl de::Error for DeserializeError {
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        Self::new(DeserializeErrorKind::Expected {
-            expected: words(&expected.to_string()),
-            found: kind(&found),
-        })
+        Self::expected(words(&expected.to_string()), kind(&found))
     }
 
     fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
@@ -160,8 +144,7 @@ impl de::Error for DeserializeError {
     }
 
     fn invalid_length(_: usize, expected: &dyn Expected) -> Self {
-        let expected = words(&expected.to_string());
-        Self::new(DeserializeErrorKind::Expected { expected, found: "an array of another length" })
+        Self::expected(words(&expected.to_string()), "an array of another length")
     }
 
     fn unknown_variant(_: &str, known: &'static [&'static str]) -> Self {
@@ -171,7 +154,7 @@ impl de::Error for DeserializeError {
             [one] => one.clone(),
             _ => format!("one of {}", names.join(", ")),
         };
-        Self::new(DeserializeErrorKind::Expected { expected, found: "another name" })
+        Self::expected(expected, "another name")
     }
 
     fn unknown_field(_: &str, known: &'static [&'static str]) -> Self {

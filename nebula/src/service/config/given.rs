@@ -66,7 +66,7 @@ impl LayerValues {
     ///
     /// As for [`file`](Self::file).
     pub(crate) fn start(patch: Patch) -> Result<Self, ConfigError> {
-        Self::of_patch(Layer::Start, patch)
+        Self::from_patch(Layer::Start, patch)
     }
 
     /// Converts an update at run time, which is applied after earlier ones.
@@ -75,7 +75,7 @@ impl LayerValues {
     ///
     /// As for [`file`](Self::file).
     pub(crate) fn runtime(patch: Patch) -> Result<Self, ConfigError> {
-        Self::of_patch(Layer::Runtime, patch)
+        Self::from_patch(Layer::Runtime, patch)
     }
 
     /// Converts the values that are given with an added plugin, without the enclosing tables.
@@ -90,7 +90,7 @@ impl LayerValues {
         Ok(Self { layer, added: true, parts, written })
     }
 
-    fn of_patch(layer: Layer, patch: Patch) -> Result<Self, ConfigError> {
+    fn from_patch(layer: Layer, patch: Patch) -> Result<Self, ConfigError> {
         let mut written = Vec::new();
         if let Some(all) = patch.written() {
             written.push((SectionId::Service, all.clone()));

@@ -37,6 +37,14 @@ impl KeyPath<'_> {
         steps
     }
 
+    /// Returns the number of keys and indices in this path.
+    pub(super) fn depth(&self) -> usize {
+        match self {
+            Self::Top => 0,
+            Self::Field(parent, _) | Self::Index(parent, _) => parent.depth() + 1,
+        }
+    }
+
     /// Returns this path with more steps, as text.
     pub(super) fn join(&self, steps: &[Step]) -> String {
         match steps {

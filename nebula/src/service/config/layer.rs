@@ -9,6 +9,12 @@ use std::sync::Arc;
 
 use macula::text::Safe;
 
+/// The maximum nesting depth of tables and arrays.
+pub(super) const MAX_DEPTH: usize = 32;
+
+/// The maximum number of values in one layer, including tables and the elements of arrays.
+pub(super) const MAX_VALUES: usize = 10_000;
+
 /// One of the five sources of a configuration, in their order: later layers override earlier ones.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]

@@ -20,28 +20,27 @@ use macula::sorted::SortedMap;
 
 use super::error::{ConfigError, SectionId};
 use super::given::LayerValues;
-use super::layer::Layer;
-use super::node::{MAX_VALUES, ValueWithOrigin};
-use super::section::SectionDefinition;
-use super::state::SectionDefinitions;
+use super::layer::{Layer, MAX_VALUES};
+use super::node::ValueWithOrigin;
+use super::section::{SectionDefinition, SectionDefinitions};
 
 /// The maximum number of separate updates of a section with a custom merge.
 const KEPT: usize = 64;
 
 /// The layers above the code.
 #[derive(Clone, Default)]
-pub(crate) struct OverrideLayers {
+pub(super) struct OverrideLayers {
     /// The sections of each layer below run time.
     given: SortedMap<Layer, SortedMap<SectionId, ValueWithOrigin>>,
     /// The values that were given with plugins added at run time. They override the start layer,
     /// and updates override them.
     added: SortedMap<SectionId, ValueWithOrigin>,
-    updates: SortedMap<SectionId, SectionRuntimeUpdates>,
+    updates: SortedMap<SectionId, RuntimeUpdates>,
 }
 
 /// The updates of a section at run time.
 #[derive(Clone, Default)]
-struct SectionRuntimeUpdates {
+struct RuntimeUpdates {
     /// The merged result of older updates, which includes all lower layers.
     base: Option<ValueWithOrigin>,
     kept: Vec<ValueWithOrigin>,
@@ -50,7 +49,7 @@ struct SectionRuntimeUpdates {
     with_added: bool,
 }
 
-impl SectionRuntimeUpdates {
+impl RuntimeUpdates {
     fn nodes(&self) -> impl Iterator<Item = &ValueWithOrigin> {
         self.base.iter().chain(&self.kept)
     }
@@ -93,7 +92,7 @@ impl OverrideLayers {
             let kept = self.updates.get(part).map_or(0, |updates| updates.kept.len());
             if kept > KEPT || crowded && kept > 0 {
                 let base = Some(self.fold(part, section)?);
-                let folded = SectionRuntimeUpdates { base, ..SectionRuntimeUpdates::default() };
+                let folded = RuntimeUpdates { base, ..RuntimeUpdates::default() };
                 self.updates.insert(part.clone(), folded);
             }
         }
@@ -105,11 +104,7 @@ impl OverrideLayers {
 
     /// Returns the number of values in all updates.
     fn count(&self) -> usize {
-        self.updates
-            .values()
-            .flat_map(SectionRuntimeUpdates::nodes)
-            .map(ValueWithOrigin::count)
-            .sum()
+        self.updates.values().flat_map(RuntimeUpdates::nodes).map(ValueWithOrigin::count).sum()
     }
 
     /// Removes all updates at run time.
@@ -142,7 +137,7 @@ impl OverrideLayers {
         section: &SectionDefinition,
     ) -> Result<ValueWithOrigin, ConfigError> {
         match self.updates.get(part) {
-            Some(SectionRuntimeUpdates { base: Some(base), kept, .. }) => {
+            Some(RuntimeUpdates { base: Some(base), kept, .. }) => {
                 section.fold(part, Some(base), kept.iter())
             }
             _ => section.fold(part, None, self.values_of(part)),
@@ -166,6 +161,6 @@ impl OverrideLayers {
         let updates = self.updates.get(part);
         let is_among = updates.is_some_and(|updates| updates.with_added);
         let added = self.added.get(part).filter(|_| !is_among);
-        given.chain(added).chain(updates.into_iter().flat_map(SectionRuntimeUpdates::nodes))
+        given.chain(added).chain(updates.into_iter().flat_map(RuntimeUpdates::nodes))
     }
 }

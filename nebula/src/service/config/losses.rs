@@ -57,7 +57,7 @@ pub(super) type RoundTripFn = fn(&ValueWithOrigin) -> RoundTrip;
 pub(super) fn round_trip<C: DeserializeOwned + Serialize>(node: &ValueWithOrigin) -> RoundTrip {
     let run = || {
         let (value, notes) = read_with_notes::<C>(node, &KeyPath::Top);
-        let has_duplicate = value.as_ref().is_err_and(|fault| fault.is_duplicate());
+        let has_duplicate = value.as_ref().is_err_and(|error| error.is_duplicate());
         let written = value.ok().and_then(|value| serialize(&value).ok());
         RoundTrip { notes, written, has_duplicate }
     };
@@ -96,7 +96,7 @@ impl<'a> LossCheck<'a> {
     /// # Errors
     ///
     /// The path of a value that would be lost.
-    pub(super) fn of_defaults(&self, code: &ValueWithOrigin) -> Result<ValueWithOrigin, Path> {
+    pub(super) fn check_defaults(&self, code: &ValueWithOrigin) -> Result<ValueWithOrigin, Path> {
         let lost = self.never_written(|_, _| true, true).or_else(|| self.short_tuple());
         if let Some(path) = lost.or_else(|| self.masked()) {
             return Err(path);
@@ -118,7 +118,7 @@ impl<'a> LossCheck<'a> {
 
     /// Returns the path of a value of a patch that would be lost. A patch of another type than the
     /// configuration leaves out what it does not change.
-    pub(super) fn of_patch(&self) -> Option<Path> {
+    pub(super) fn lost_in_patch(&self) -> Option<Path> {
         let skipped = self.structs().filter(|(_, read, written, _)| is_same_type(read, written));
         let mut skipped = skipped.flat_map(|(path, read, written, _)| {
             let is_skipped = |name: &&&str| matches!(written.get(name), Some(Written::Skipped));

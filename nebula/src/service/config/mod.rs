@@ -49,6 +49,6 @@ pub use invalid::Invalid;
 pub use layer::{Layer, Origin};
 pub use patch::Patch;
 pub use schema::Schema;
-pub(crate) use section::{AnyConfig, SectionDefinition};
-pub(crate) use state::{ConfigChange, SectionDefinitions};
+pub(crate) use section::{AnyConfig, SectionDefinition, SectionDefinitions};
+pub(crate) use state::ConfigChange;
 pub use watched::Watched;

@@ -7,14 +7,9 @@ use std::sync::Arc;
 use macula::sorted::SortedMap;
 use toml::{Table, Value};
 
+use super::error::ConfigError;
 use super::key::{KeyPath, Step};
-use super::layer::Origin;
-
-/// The maximum nesting depth of tables and arrays.
-pub(super) const MAX_DEPTH: usize = 32;
-
-/// The maximum number of values in one layer, including tables and the elements of arrays.
-pub(super) const MAX_VALUES: usize = 10_000;
+use super::layer::{MAX_DEPTH, MAX_VALUES, Origin};
 
 /// A value with its origin. Nested values have their own origins.
 #[derive(Clone)]
@@ -39,14 +34,6 @@ pub(super) enum ValueContent {
     None,
 }
 
-/// A limit that a configuration exceeds.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum ExceededLimit {
-    /// The path of the key that is nested too deep.
-    Depth(String),
-    Values,
-}
-
 impl ValueWithOrigin {
     pub(super) fn new(kind: ValueContent, origin: Origin) -> Self {
         Self { kind, origin, raw: None, replaces: false }
@@ -57,9 +44,8 @@ impl ValueWithOrigin {
     }
 
     /// Converts a value that has a single origin, and checks the limits.
-    pub(super) fn from_value(value: Value, origin: &Origin) -> Result<Self, ExceededLimit> {
-        let mut budget = ValueBudget::new();
-        budget.value(value, origin, &KeyPath::Top, 0)
+    pub(super) fn from_value(value: Value, origin: &Origin) -> Result<Self, ConfigError> {
+        ValueBudget::new().value(value, origin, &KeyPath::Top)
     }
 
     pub(super) fn to_value(&self) -> Value {
@@ -78,6 +64,14 @@ impl ValueWithOrigin {
             }
             _ => Table::new(),
         }
+    }
+
+    /// Checks the limits of a value that was put together from several ones.
+    pub(super) fn check_limits(&self) -> Result<(), ConfigError> {
+        if self.count() > MAX_VALUES {
+            return Err(ConfigError::TooMany { layer: self.origin.layer() });
+        }
+        ValueBudget::new().enter_all(self, &KeyPath::Top)
     }
 
     /// Returns the number of values, including this one.
@@ -213,12 +207,28 @@ impl ValueBudget {
     }
 
     /// Counts one value and checks its depth.
-    pub(super) fn enter(&mut self, key: &KeyPath<'_>, depth: usize) -> Result<(), ExceededLimit> {
-        if depth > MAX_DEPTH {
-            return Err(ExceededLimit::Depth(key.to_string()));
+    pub(super) fn enter(&mut self, key: &KeyPath<'_>, origin: &Origin) -> Result<(), ConfigError> {
+        if key.depth() > MAX_DEPTH {
+            return Err(ConfigError::TooDeep {
+                key: key.to_string(),
+                origin: Box::new(origin.clone()),
+            });
         }
-        self.0 = self.0.checked_sub(1).ok_or(ExceededLimit::Values)?;
+        self.0 = self.0.checked_sub(1).ok_or(ConfigError::TooMany { layer: origin.layer() })?;
         Ok(())
+    }
+
+    fn enter_all(&mut self, node: &ValueWithOrigin, key: &KeyPath<'_>) -> Result<(), ConfigError> {
+        self.enter(key, &node.origin)?;
+        match &node.kind {
+            ValueContent::Scalar(_) | ValueContent::None => Ok(()),
+            ValueContent::Array(nodes) => {
+                nodes.iter().enumerate().try_for_each(|(i, it)| self.enter_all(it, &key.index(i)))
+            }
+            ValueContent::Table(nodes) => {
+                nodes.iter().try_for_each(|(name, it)| self.enter_all(it, &key.field(name)))
+            }
+        }
     }
 
     fn value(
@@ -226,18 +236,17 @@ impl ValueBudget {
         value: Value,
         origin: &Origin,
         key: &KeyPath<'_>,
-        depth: usize,
-    ) -> Result<ValueWithOrigin, ExceededLimit> {
-        self.enter(key, depth)?;
+    ) -> Result<ValueWithOrigin, ConfigError> {
+        self.enter(key, origin)?;
         let kind = match value {
             Value::Array(values) => {
                 let nodes = values.into_iter().enumerate();
-                let nodes = nodes.map(|(i, v)| self.value(v, origin, &key.index(i), depth + 1));
+                let nodes = nodes.map(|(i, v)| self.value(v, origin, &key.index(i)));
                 ValueContent::Array(nodes.collect::<Result<_, _>>()?)
             }
             Value::Table(values) => {
                 let nodes = values.into_iter().map(|(name, v)| {
-                    let node = self.value(v, origin, &key.field(&name), depth + 1)?;
+                    let node = self.value(v, origin, &key.field(&name))?;
                     Ok((name, node))
                 });
                 ValueContent::Table(nodes.collect::<Result<_, _>>()?)

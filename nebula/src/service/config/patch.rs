@@ -79,9 +79,7 @@ impl Patch {
             PatchContent::Text(text) => text::parse(&text, &|line| Origin::in_text(layer, line)),
             PatchContent::Written(written) => Self::from(written.to_table()).into_node(layer),
             PatchContent::Table(table) => {
-                let origin = Origin::whole(layer);
-                ValueWithOrigin::from_value(table.into(), &origin)
-                    .map_err(|bound| ConfigError::of_bound(bound, origin))
+                ValueWithOrigin::from_value(table.into(), &Origin::whole(layer))
             }
         }
     }

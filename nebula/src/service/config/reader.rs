@@ -17,8 +17,8 @@ use std::mem::discriminant;
 use macula::sorted::{SortedMap, SortedSet};
 use serde::de::value::{MapDeserializer, StrDeserializer};
 use serde::de::{
-    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, MapAccess,
-    SeqAccess, Unexpected, VariantAccess, Visitor,
+    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess,
+    Unexpected, VariantAccess, Visitor,
 };
 use serde::forward_to_deserialize_any;
 use toml::Value;
@@ -27,21 +27,26 @@ use super::error::ConfigError;
 use super::fault::DeserializeError;
 use super::key::{KeyPath, Step};
 use super::node::{ValueContent, ValueWithOrigin};
-use super::unused::{UnusedKey, UnusedKeyCollector};
+use super::unused::UnusedKey;
 
-/// Returns the deserialized value and its unused keys, at most 16.
+/// The maximum number of recorded unused keys for each configuration.
+const MAX_UNUSED: usize = 16;
+
+type Result<T, E = DeserializeError> = std::result::Result<T, E>;
+
+/// Returns the deserialized value and its unused keys, at most [`MAX_UNUSED`].
 pub(super) fn read<C: DeserializeOwned>(
     node: &ValueWithOrigin,
     key: &KeyPath<'_>,
 ) -> Result<(C, Vec<UnusedKey>), ConfigError> {
     let (value, notes) = read_with_notes(node, key);
-    Ok((value.map_err(|fault| fault.into_error(key, node))?, notes.unused.into_keys()))
+    Ok((value.map_err(|error| error.into_error(key, node))?, notes.unused))
 }
 
 pub(super) fn read_with_notes<C: DeserializeOwned>(
     node: &ValueWithOrigin,
     key: &KeyPath<'_>,
-) -> (Result<C, DeserializeError>, ReadNotes) {
+) -> (Result<C>, ReadNotes) {
     let notes = RefCell::default();
     let value = C::deserialize(ValueDeserializer { node, key, notes: &notes, siblings: &[] });
     (value, notes.into_inner())
@@ -50,7 +55,7 @@ pub(super) fn read_with_notes<C: DeserializeOwned>(
 /// What a type has asked for while it was read, by path.
 #[derive(Default)]
 pub(super) struct ReadNotes {
-    unused: UnusedKeyCollector,
+    unused: Vec<UnusedKey>,
     pub(super) structs: SortedMap<Vec<Step>, ReadStruct>,
     /// The numbers of fields of tuple structs and tuple variants.
     pub(super) tuples: SortedMap<Vec<Step>, usize>,
@@ -75,7 +80,17 @@ struct ValueDeserializer<'a> {
     siblings: &'static [&'static str],
 }
 
-impl ValueDeserializer<'_> {
+impl<'a> ValueDeserializer<'a> {
+    /// Returns the reader of a value inside this one.
+    fn child(self, key: &'a KeyPath<'a>, node: &'a ValueWithOrigin) -> Self {
+        Self { node, key, siblings: &[], ..self }
+    }
+
+    /// Sets this value as the location of an error, unless a value inside it is.
+    fn locate(&self, error: DeserializeError) -> DeserializeError {
+        error.at(self.key, self.node)
+    }
+
     /// Returns the text, if this can be read as a string.
     fn text(&self) -> Option<&str> {
         match (&self.node.kind, &self.node.raw) {
@@ -98,6 +113,13 @@ impl ValueDeserializer<'_> {
         self.notes.borrow_mut().options.insert(self.key.steps());
     }
 
+    fn note_unused(&self) {
+        let unused = &mut self.notes.borrow_mut().unused;
+        if unused.len() < MAX_UNUSED {
+            unused.push(UnusedKey::new(self.key, self.node, self.siblings.iter().copied()));
+        }
+    }
+
     fn note_field(&self, name: &str, id: &dyn Debug) {
         self.notes.borrow_mut().field_ids.insert(self.key.field(name).steps(), format!("{id:?}"));
     }
@@ -106,10 +128,10 @@ impl ValueDeserializer<'_> {
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, DeserializeError> {
+    ) -> Result<V::Value> {
         match &self.node.kind {
-            ValueContent::Table(nodes) => visitor.visit_map(TableMapAccess {
-                of: self,
+            ValueContent::Table(nodes) => visitor.visit_map(TableReader {
+                table: self,
                 fields,
                 rest: nodes.iter(),
                 value: None,
@@ -122,9 +144,8 @@ impl ValueDeserializer<'_> {
 impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
     type Error = DeserializeError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
-        let Self { node, key, .. } = self;
-        let visited = match &node.kind {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let visited = match &self.node.kind {
             ValueContent::Scalar(Value::String(text)) => visitor.visit_str(text),
             ValueContent::Scalar(Value::Integer(number)) => visitor.visit_i64(*number),
             ValueContent::Scalar(Value::Float(number)) => visitor.visit_f64(*number),
@@ -133,7 +154,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
             // `ValueContent` has variants of its own for these two.
             ValueContent::Scalar(Value::Array(_) | Value::Table(_)) => visitor.visit_unit(),
             ValueContent::Array(nodes) => {
-                let mut elements = ArraySeqAccess { of: self, rest: nodes.iter().enumerate() };
+                let mut elements = ArrayReader { array: self, rest: nodes.iter().enumerate() };
                 visitor.visit_seq(&mut elements).and_then(|value| match elements.rest.len() {
                     0 => Ok(value),
                     rest => {
@@ -145,33 +166,31 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
             ValueContent::Table(_) => self.table(&[], visitor),
             ValueContent::None => visitor.visit_none(),
         };
-        visited.map_err(|fault| fault.at(key, node))
+        visited.map_err(|error| self.locate(error))
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         match self.text() {
-            Some(text) => visitor
-                .visit_str(text)
-                .map_err(|fault: DeserializeError| fault.at(self.key, self.node)),
+            Some(text) => visitor.visit_str(text).map_err(|error| self.locate(error)),
             None => self.deserialize_any(visitor),
         }
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
+    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DeserializeError> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.note_option();
         let visited = match self.node.kind {
             ValueContent::None => visitor.visit_none(),
             _ => visitor.visit_some(self),
         };
-        visited.map_err(|fault| fault.at(self.key, self.node))
+        visited.map_err(|error| self.locate(error))
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -179,7 +198,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         _: &'static str,
         length: usize,
         visitor: V,
-    ) -> Result<V::Value, DeserializeError> {
+    ) -> Result<V::Value> {
         self.note_tuple(length);
         self.deserialize_any(visitor)
     }
@@ -188,8 +207,8 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         self,
         _: &'static str,
         visitor: V,
-    ) -> Result<V::Value, DeserializeError> {
-        visitor.visit_newtype_struct(self).map_err(|fault| fault.at(self.key, self.node))
+    ) -> Result<V::Value> {
+        visitor.visit_newtype_struct(self).map_err(|error| self.locate(error))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -197,7 +216,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         _: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, DeserializeError> {
+    ) -> Result<V::Value> {
         self.note_struct(type_name::<V::Value>(), fields);
         let visited = match &self.node.kind {
             // The date and time types of the crate `toml` expect a struct with one field.
@@ -209,7 +228,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
             ValueContent::Array(_) => Err(de::Error::invalid_type(Unexpected::Seq, &visitor)),
             _ => self.table(fields, visitor),
         };
-        visited.map_err(|fault| fault.at(self.key, self.node))
+        visited.map_err(|error| self.locate(error))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -217,26 +236,23 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         _: &'static str,
         _: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, DeserializeError> {
+    ) -> Result<V::Value> {
         let visited = match (&self.node.kind, self.text()) {
             (ValueContent::Table(nodes), _) if nodes.len() == 1 => match nodes.iter().next() {
-                Some((name, node)) => visitor.visit_enum(Variant { of: self, name, node }),
+                Some((name, node)) => {
+                    let key = self.key.field(name);
+                    visitor.visit_enum(VariantTable { name, content: self.child(&key, node) })
+                }
                 None => self.deserialize_any(visitor),
             },
-            (_, Some(name)) => {
-                let name: StrDeserializer<'_, DeserializeError> = name.into_deserializer();
-                visitor.visit_enum(name)
-            }
+            (_, Some(name)) => visitor.visit_enum(StrDeserializer::new(name)),
             _ => self.deserialize_any(visitor),
         };
-        visited.map_err(|fault| fault.at(self.key, self.node))
+        visited.map_err(|error| self.locate(error))
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(
-        self,
-        visitor: V,
-    ) -> Result<V::Value, DeserializeError> {
-        self.notes.borrow_mut().unused.note(self.key, self.node, self.siblings);
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.note_unused();
         visitor.visit_unit()
     }
 
@@ -247,22 +263,20 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
 }
 
 /// The elements of an array.
-struct ArraySeqAccess<'a> {
-    of: ValueDeserializer<'a>,
+struct ArrayReader<'a> {
+    array: ValueDeserializer<'a>,
     rest: std::iter::Enumerate<std::slice::Iter<'a, ValueWithOrigin>>,
 }
 
-impl<'de> SeqAccess<'de> for ArraySeqAccess<'_> {
+impl<'de> SeqAccess<'de> for ArrayReader<'_> {
     type Error = DeserializeError;
 
-    fn next_element_seed<T: DeserializeSeed<'de>>(
-        &mut self,
-        seed: T,
-    ) -> Result<Option<T::Value>, DeserializeError> {
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>> {
         let Some((index, node)) = self.rest.next() else { return Ok(None) };
-        let key = self.of.key.index(index);
-        let reader = ValueDeserializer { node, key: &key, siblings: &[], ..self.of };
-        seed.deserialize(reader).map(Some).map_err(|fault| fault.at(&key, node))
+        let key = self.array.key.index(index);
+        seed.deserialize(self.array.child(&key, node))
+            .map(Some)
+            .map_err(|error| error.at(&key, node))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -271,42 +285,35 @@ impl<'de> SeqAccess<'de> for ArraySeqAccess<'_> {
 }
 
 /// The entries of a table.
-struct TableMapAccess<'a> {
-    of: ValueDeserializer<'a>,
+struct TableReader<'a> {
+    table: ValueDeserializer<'a>,
     fields: &'static [&'static str],
     rest: <&'a SortedMap<String, ValueWithOrigin> as IntoIterator>::IntoIter,
     value: Option<(&'a str, &'a ValueWithOrigin)>,
 }
 
-impl<'de> MapAccess<'de> for TableMapAccess<'_> {
+impl<'de> MapAccess<'de> for TableReader<'_> {
     type Error = DeserializeError;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(
-        &mut self,
-        seed: K,
-    ) -> Result<Option<K::Value>, DeserializeError> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
         let Some((name, node)) = self.rest.next() else { return Ok(None) };
         self.value = Some((name, node));
-        let text: StrDeserializer<'_, DeserializeError> = name.as_str().into_deserializer();
-        let read = seed.deserialize(text);
-        let read = read.map_err(|fault| fault.at(&self.of.key.field(name), node))?;
+        let read = seed.deserialize(StrDeserializer::<DeserializeError>::new(name));
+        let read = read.map_err(|error| error.at(&self.table.key.field(name), node))?;
         if !self.fields.is_empty() {
             // The derive reads a key as an enum with a variant for each field.
-            self.of.note_field(name, &discriminant(&read));
+            self.table.note_field(name, &discriminant(&read));
         }
         Ok(Some(read))
     }
 
-    fn next_value_seed<T: DeserializeSeed<'de>>(
-        &mut self,
-        seed: T,
-    ) -> Result<T::Value, DeserializeError> {
+    fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value> {
         let Some((name, node)) = self.value.take() else {
             return Err(de::Error::custom("a value was asked for before its key"));
         };
-        let key = self.of.key.field(name);
-        let reader = ValueDeserializer { node, key: &key, siblings: self.fields, ..self.of };
-        seed.deserialize(reader).map_err(|fault| fault.at(&key, node))
+        let key = self.table.key.field(name);
+        let reader = ValueDeserializer { siblings: self.fields, ..self.table.child(&key, node) };
+        seed.deserialize(reader).map_err(|error| error.at(&key, node))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -315,63 +322,40 @@ impl<'de> MapAccess<'de> for TableMapAccess<'_> {
 }
 
 /// A variant with a value, written as a table of one key.
-struct Variant<'a> {
-    of: ValueDeserializer<'a>,
+struct VariantTable<'a> {
     name: &'a str,
-    node: &'a ValueWithOrigin,
+    content: ValueDeserializer<'a>,
 }
 
-impl Variant<'_> {
-    fn inside<T>(
-        self,
-        read: impl FnOnce(ValueDeserializer<'_>) -> Result<T, DeserializeError>,
-    ) -> Result<T, DeserializeError> {
-        let key = self.of.key.field(self.name);
-        let reader = ValueDeserializer { node: self.node, key: &key, siblings: &[], ..self.of };
-        read(reader).map_err(|fault| fault.at(&key, self.node))
-    }
-}
-
-impl<'de> EnumAccess<'de> for Variant<'_> {
+impl<'de, 'a> EnumAccess<'de> for VariantTable<'a> {
     type Error = DeserializeError;
-    type Variant = Self;
+    type Variant = ValueDeserializer<'a>;
 
-    fn variant_seed<T: DeserializeSeed<'de>>(
-        self,
-        seed: T,
-    ) -> Result<(T::Value, Self), DeserializeError> {
-        let name: StrDeserializer<'_, DeserializeError> = self.name.into_deserializer();
-        Ok((seed.deserialize(name)?, self))
+    fn variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<(T::Value, Self::Variant)> {
+        Ok((seed.deserialize(StrDeserializer::<DeserializeError>::new(self.name))?, self.content))
     }
 }
 
-impl<'de> VariantAccess<'de> for Variant<'_> {
+impl<'de> VariantAccess<'de> for ValueDeserializer<'_> {
     type Error = DeserializeError;
 
-    fn unit_variant(self) -> Result<(), DeserializeError> {
-        self.inside(|_| Err(de::Error::custom("expected the name alone, without a value")))
+    fn unit_variant(self) -> Result<()> {
+        Err(self.locate(de::Error::custom("expected the name alone, without a value")))
     }
 
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(
-        self,
-        seed: T,
-    ) -> Result<T::Value, DeserializeError> {
-        self.inside(|reader| seed.deserialize(reader))
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {
+        seed.deserialize(self).map_err(|error| self.locate(error))
     }
 
-    fn tuple_variant<V: Visitor<'de>>(
-        self,
-        length: usize,
-        visitor: V,
-    ) -> Result<V::Value, DeserializeError> {
-        self.inside(|reader| reader.deserialize_tuple_struct("", length, visitor))
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
+        self.deserialize_tuple_struct("", length, visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, DeserializeError> {
-        self.inside(|reader| reader.deserialize_struct("", fields, visitor))
+    ) -> Result<V::Value> {
+        self.deserialize_struct("", fields, visitor)
     }
 }

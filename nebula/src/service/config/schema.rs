@@ -9,7 +9,7 @@ use toml::Table;
 
 use super::error::{ConfigError, SectionId};
 use super::invalid::Invalid;
-use super::section::{CustomMergeFn, SectionDefinition};
+use super::section::SectionDefinition;
 
 type SectionFactory =
     Box<dyn FnOnce(&SectionId) -> Result<SectionDefinition, ConfigError> + Send + Sync>;
@@ -33,7 +33,6 @@ type SectionFactory =
 /// ```
 pub struct Schema {
     make: SectionFactory,
-    merge: Option<CustomMergeFn>,
 }
 
 impl Schema {
@@ -43,7 +42,7 @@ impl Schema {
         C: DeserializeOwned + Serialize + Send + Sync + 'static,
     {
         let make = move |part: &SectionId| SectionDefinition::new(part, defaults, None);
-        Self { make: Box::new(make), merge: None }
+        Self { make: Box::new(make) }
     }
 
     /// Creates a schema with validation. `check` must accept each whole configuration before it is
@@ -57,25 +56,21 @@ impl Schema {
     {
         let make =
             move |part: &SectionId| SectionDefinition::new(part, defaults, Some(Box::new(check)));
-        Self { make: Box::new(make), merge: None }
+        Self { make: Box::new(make) }
     }
 
     /// Sets a custom merge. `merge` receives the current table and the table of the next layer, and
     /// returns the final result. `None` selects the default merge, key by key.
     pub fn merged(
-        mut self,
+        self,
         merge: impl Fn(&Table, &Table) -> Result<Option<Table>, String> + Send + Sync + 'static,
     ) -> Self {
-        self.merge = Some(Arc::new(merge));
-        self
+        let make = move |part: &SectionId| Ok(self.section(part)?.merging(Arc::new(merge)));
+        Self { make: Box::new(make) }
     }
 
     pub(crate) fn section(self, part: &SectionId) -> Result<SectionDefinition, ConfigError> {
-        let section = (self.make)(part)?;
-        Ok(match self.merge {
-            Some(merge) => section.merging(merge),
-            None => section,
-        })
+        (self.make)(part)
     }
 }
 

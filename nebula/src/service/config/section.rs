@@ -7,6 +7,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use macula::sorted::SortedMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Table;
@@ -36,18 +37,27 @@ pub(crate) type CustomMergeFn =
 /// Validates a deserialized configuration.
 pub(crate) type ValidateFn<C> = Box<dyn Fn(&C) -> Result<(), Invalid> + Send + Sync>;
 
-/// A value with its unused keys.
-type ConfigWithUnusedKeys = (AnyConfig, Vec<UnusedKey>);
-
-type DeserializeAndValidateFn = dyn Fn(&ValueWithOrigin, &KeyPath<'_>, &SectionId) -> Result<ConfigWithUnusedKeys, ConfigError>
+/// Deserializes and validates the merged values of a section.
+type CheckFn = dyn Fn(ValueWithOrigin, &KeyPath<'_>, &SectionId) -> Result<CheckedSection, ConfigError>
     + Send
     + Sync;
+
+/// All sections of a configuration.
+pub(crate) type SectionDefinitions = SortedMap<SectionId, SectionDefinition>;
+
+/// A section after all layers were merged, deserialized and validated.
+#[derive(Clone)]
+pub(super) struct CheckedSection {
+    pub(super) node: ValueWithOrigin,
+    pub(super) value: AnyConfig,
+    pub(super) unused: Vec<UnusedKey>,
+}
 
 /// The definition of a section: its defaults, validation and merge.
 #[derive(Clone)]
 pub(crate) struct SectionDefinition {
     code: ValueWithOrigin,
-    check: Arc<DeserializeAndValidateFn>,
+    check: Arc<CheckFn>,
     round_trip: RoundTripFn,
     merge: Option<CustomMergeFn>,
 }
@@ -67,12 +77,11 @@ impl SectionDefinition {
     where
         C: DeserializeOwned + Serialize + Send + Sync + 'static,
     {
-        let unwritable = |reason: String| ConfigError::Unwritable {
-            what: format!("the configuration of {part} in the code"),
-            reason,
-        };
         let written = guarded(part, "writes", || serialize(&value))?;
-        let written = written.map_err(|error| unwritable(error.to_string()))?;
+        let written = written.map_err(|error| ConfigError::Unwritable {
+            what: format!("the configuration of {part} in the code"),
+            reason: error.to_string(),
+        })?;
         let table = written.to_table();
         let origin = Origin::whole(Layer::Code);
         let mut reserved = RESERVED.into_iter().chain([PLUGINS]);
@@ -82,16 +91,15 @@ impl SectionDefinition {
             let key = key.to_owned();
             return Err(ConfigError::Reserved { key, origin: Box::new(origin) });
         }
-        let code = ValueWithOrigin::from_value(table.into(), &origin)
-            .map_err(|bound| ConfigError::of_bound(bound, origin))?;
+        let code = ValueWithOrigin::from_value(table.into(), &origin)?;
         let (defaults, value) = (code.clone(), Arc::new(value));
-        let check = move |node: &ValueWithOrigin, key: &KeyPath<'_>, part: &SectionId| {
+        let check = move |node: ValueWithOrigin, key: &KeyPath<'_>, part: &SectionId| {
             // The type may not write all that it has, so the value itself counts as long as it can.
             let (value, unused) = match node.same(&defaults) {
                 true => (Arc::clone(&value), Vec::new()),
                 false => {
-                    let node = LossCheck::new(&written, Layer::Code, node, round_trip::<C>)
-                        .of_defaults(&defaults)
+                    let node = LossCheck::new(&written, Layer::Code, &node, round_trip::<C>)
+                        .check_defaults(&defaults)
                         .map_err(|path| not_written(key, &path, Layer::Code))?;
                     let (value, unused) = guarded(part, "reads", || read::<C>(&node, key))??;
                     (Arc::new(value), unused)
@@ -99,9 +107,9 @@ impl SectionDefinition {
             };
             if let Some(validate) = &validate {
                 guarded(part, "validates", || validate(&value))?
-                    .map_err(|invalid| refusal(invalid, node, key))?;
+                    .map_err(|invalid| refusal(invalid, &node, key))?;
             }
-            Ok((value as AnyConfig, unused))
+            Ok(CheckedSection { node, value, unused })
         };
         Ok(Self { code, check: Arc::new(check), round_trip: round_trip::<C>, merge: None })
     }
@@ -128,21 +136,20 @@ impl SectionDefinition {
         &self,
         part: &SectionId,
         base: Option<&ValueWithOrigin>,
-        mut updates: impl Iterator<Item = &'a ValueWithOrigin>,
+        updates: impl Iterator<Item = &'a ValueWithOrigin>,
     ) -> Result<ValueWithOrigin, ConfigError> {
-        updates.try_fold(base.unwrap_or(&self.code).clone(), |mut current, update| {
-            match self.merged(part, &current, update)? {
-                Some(merged) => Ok(merged),
-                None => {
-                    current.merge(update.clone());
-                    Ok(current)
-                }
+        let mut current = base.unwrap_or(&self.code).clone();
+        for update in updates {
+            match self.custom_merge(part, &current, update)? {
+                Some(merged) => current = merged,
+                None => current.merge(update.clone()),
             }
-        })
+        }
+        Ok(current)
     }
 
     /// Calls the custom merge, if there is one.
-    fn merged(
+    fn custom_merge(
         &self,
         part: &SectionId,
         current: &ValueWithOrigin,
@@ -157,8 +164,7 @@ impl SectionDefinition {
         let (old, new) = (current.to_table(), update.to_table());
         let merged = guarded(part, "merges", || merge(&old, &new))?.map_err(refused)?;
         let Some(merged) = merged else { return Ok(None) };
-        let mut node = ValueWithOrigin::from_value(merged.into(), &update.origin)
-            .map_err(|bound| ConfigError::of_bound(bound, update.origin.clone()))?;
+        let mut node = ValueWithOrigin::from_value(merged.into(), &update.origin)?;
         node.attribute(Some(current), Some(update));
         Ok(Some(node))
     }
@@ -167,8 +173,8 @@ impl SectionDefinition {
     pub(super) fn check(
         &self,
         part: &SectionId,
-        node: &ValueWithOrigin,
-    ) -> Result<ConfigWithUnusedKeys, ConfigError> {
+        node: ValueWithOrigin,
+    ) -> Result<CheckedSection, ConfigError> {
         with_key(part, |key| (self.check)(node, key, part))
     }
 
@@ -180,7 +186,7 @@ impl SectionDefinition {
         layer: Layer,
         node: &ValueWithOrigin,
     ) -> Result<(), ConfigError> {
-        match LossCheck::new(patch, layer, node, self.round_trip).of_patch() {
+        match LossCheck::new(patch, layer, node, self.round_trip).lost_in_patch() {
             Some(path) => Err(with_key(part, |key| not_written(key, &path, layer))),
             None => Ok(()),
         }

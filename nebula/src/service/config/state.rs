@@ -14,13 +14,10 @@ use super::error::{ConfigError, SectionId};
 use super::given::{LayerValues, PLUGINS};
 use super::key::KeyPath;
 use super::layers::OverrideLayers;
-use super::node::{ValueContent, ValueWithOrigin};
-use super::section::{AnyConfig, SectionDefinition};
+use super::node::ValueContent;
+use super::section::{AnyConfig, CheckedSection, SectionDefinition, SectionDefinitions};
 use super::unused::UnusedKey;
 use crate::cluster::closest;
-
-/// All sections of a configuration.
-pub(crate) type SectionDefinitions = SortedMap<SectionId, SectionDefinition>;
 
 /// A change of a configuration.
 pub(crate) enum ConfigChange {
@@ -34,49 +31,41 @@ pub(crate) enum ConfigChange {
 }
 
 /// A snapshot of a configuration.
+#[derive(Clone, Default)]
 pub(super) struct ConfigSnapshot {
     pub(super) version: u64,
     layers: OverrideLayers,
-    sections: SectionDefinitions,
-    folded: SortedMap<SectionId, MergedSection>,
+    pub(super) sections: SectionDefinitions,
+    folded: SortedMap<SectionId, CheckedSection>,
     unused: Vec<UnusedKey>,
 }
 
-/// A section after merging all layers.
-#[derive(Clone)]
-struct MergedSection {
-    node: ValueWithOrigin,
-    value: AnyConfig,
-    unused: Vec<UnusedKey>,
-}
-
-/// The result of [`ConfigSnapshot::plan`].
-pub(super) struct ChangePlanResult {
-    pub(super) state: ConfigSnapshot,
-    /// The existing sections whose values have changed.
-    pub(super) changed: Vec<SectionId>,
-    /// The new unused keys.
+/// A validated change. It can be committed, and after that rolled back.
+pub(crate) struct ConfigPlan {
+    pub(super) before: Arc<ConfigSnapshot>,
+    pub(super) after: Arc<ConfigSnapshot>,
+    changed: Vec<SectionId>,
+    /// The new unused keys. They are logged at the commit.
     pub(super) unused: Vec<UnusedKey>,
 }
 
-impl ConfigSnapshot {
-    /// Creates a state without sections and layers.
-    pub(super) fn empty() -> Self {
-        Self {
-            version: 0,
-            layers: OverrideLayers::default(),
-            sections: SectionDefinitions::new(),
-            folded: SortedMap::new(),
-            unused: Vec::new(),
-        }
+impl ConfigPlan {
+    /// Returns the existing sections whose values change. Their plugins must be notified.
+    pub(crate) fn changed(&self) -> &[SectionId] {
+        &self.changed
     }
+}
 
-    /// Returns the state after these changes, which are applied in their order.
+impl ConfigSnapshot {
+    /// Plans these changes, which are applied in their order.
     ///
     /// # Errors
     ///
     /// The first error in the new state.
-    pub(super) fn plan(&self, changes: Vec<ConfigChange>) -> Result<ChangePlanResult, ConfigError> {
+    pub(super) fn plan(
+        self: Arc<Self>,
+        changes: Vec<ConfigChange>,
+    ) -> Result<ConfigPlan, ConfigError> {
         let (mut layers, mut sections) = (self.layers.clone(), self.sections.clone());
         let (mut addressed, mut patches) = (Vec::new(), Vec::new());
         for change in changes {
@@ -118,57 +107,34 @@ impl ConfigSnapshot {
                 let mut written = parts.iter().filter(|(of, _)| of == part);
                 written.try_for_each(|(_, it)| section.check_patch(part, it, *layer, &node))?;
             }
-            let (now, differs) = self.refold(part, section, node)?;
-            if differs {
+            let before = self.folded.get(part);
+            let same = before.filter(|before| before.node.same(&node));
+            if before.is_some() && same.is_none() {
                 changed.push(part.clone());
             }
+            let is_checked_alike =
+                self.sections.get(part).is_some_and(|old| old.is_checked_like(section));
+            let now = match same {
+                // An unchanged section keeps the same `Arc`.
+                Some(same) if is_checked_alike => CheckedSection { node, ..same.clone() },
+                _ => section.check(part, node)?,
+            };
             folded.insert(part.clone(), now);
         }
         let unused = unused(&layers, &folded);
         let new = unused.iter().filter(|key| !self.unused.contains(key)).cloned().collect();
         let version = self.version + 1;
-        let state = Self { version, layers, sections, folded, unused };
-        Ok(ChangePlanResult { state, changed, unused: new })
+        let after = Arc::new(Self { version, layers, sections, folded, unused });
+        Ok(ConfigPlan { before: self, after, changed, unused: new })
     }
 
-    /// Returns a section after a change, and whether it existed before with other values. An
-    /// unchanged section keeps the same `Arc`.
-    fn refold(
-        &self,
-        part: &SectionId,
-        section: &SectionDefinition,
-        node: ValueWithOrigin,
-    ) -> Result<(MergedSection, bool), ConfigError> {
-        let before = self.folded.get(part).zip(self.sections.get(part));
-        let is_same = before.is_some_and(|(folded, _)| folded.node.same(&node));
-        match before {
-            Some((folded, checked)) if is_same && checked.is_checked_like(section) => {
-                Ok((MergedSection { node, ..folded.clone() }, false))
-            }
-            _ => {
-                let (value, unused) = section.check(part, &node)?;
-                Ok((MergedSection { node, value, unused }, before.is_some() && !is_same))
-            }
-        }
-    }
-
-    /// Copies the state with another version.
-    pub(super) fn with_version(&self, version: u64) -> Self {
-        Self {
-            version,
-            layers: self.layers.clone(),
-            sections: self.sections.clone(),
-            folded: self.folded.clone(),
-            unused: self.unused.clone(),
-        }
+    /// Returns the value of a section, if it has this type.
+    pub(super) fn get<C: Send + Sync + 'static>(&self, part: &SectionId) -> Option<Arc<C>> {
+        self.value(part)?.clone().downcast().ok()
     }
 
     pub(super) fn value(&self, part: &SectionId) -> Option<&AnyConfig> {
         self.folded.get(part).map(|folded| &folded.value)
-    }
-
-    pub(super) fn sections(&self) -> &SectionDefinitions {
-        &self.sections
     }
 
     /// Returns the table of a section after merging all layers.
@@ -178,7 +144,10 @@ impl ConfigSnapshot {
 }
 
 /// Returns the unused keys, and the values for unknown sections.
-fn unused(layers: &OverrideLayers, folded: &SortedMap<SectionId, MergedSection>) -> Vec<UnusedKey> {
+fn unused(
+    layers: &OverrideLayers,
+    folded: &SortedMap<SectionId, CheckedSection>,
+) -> Vec<UnusedKey> {
     let mut all: Vec<UnusedKey> = folded.values().flat_map(|f| f.unused.clone()).collect();
     let unclaimed: SortedSet<&SectionId> =
         layers.parts().filter(|part| !folded.contains_key(part)).collect();
@@ -212,12 +181,4 @@ fn plugins<'p>(parts: impl Iterator<Item = &'p SectionId>) -> impl Iterator<Item
         SectionId::Plugin(name) => Some(&**name),
         SectionId::Service => None,
     })
-}
-
-/// Returns the value of a section, if it has this type.
-pub(super) fn typed<C: Send + Sync + 'static>(
-    state: &ConfigSnapshot,
-    part: &SectionId,
-) -> Option<Arc<C>> {
-    state.value(part).and_then(|value| value.clone().downcast().ok())
 }

@@ -2,13 +2,13 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use toml::Value;
 use toml::de::{DeTable, DeValue};
-use toml::{Spanned, Value};
 
 use super::error::ConfigError;
 use super::key::KeyPath;
 use super::layer::Origin;
-use super::node::{ExceededLimit, ValueBudget, ValueContent, ValueWithOrigin};
+use super::node::{ValueBudget, ValueContent, ValueWithOrigin};
 
 /// The maximum length of a file, an update or a variable, in bytes.
 pub(super) const MAX_TEXT: usize = 1 << 20;
@@ -21,125 +21,86 @@ pub(super) fn parse(
     if text.len() > MAX_TEXT {
         return Err(ConfigError::TooLong { origin: Box::new(origin(1)) });
     }
-    let lines = LineOffsets::of(text);
-    let syntax = |offset, reason: &str| {
-        let (line, column) = lines.position(offset);
-        ConfigError::Syntax { origin: Box::new(origin(line)), column, reason: reason.to_owned() }
+    let after_breaks = text.match_indices('\n').map(|(at, _)| at + 1);
+    let line_starts: Vec<usize> = std::iter::once(0).chain(after_breaks).collect();
+    let locate = |offset| {
+        let line = line_starts.partition_point(|start| *start <= offset);
+        let start = line_starts.get(line.saturating_sub(1)).copied().unwrap_or_default();
+        let before = text.get(start..offset).unwrap_or_default();
+        (origin(line), before.chars().count() + 1)
     };
+    let mut walk = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
     let document = DeTable::parse(text)
-        .map_err(|error| syntax(error.span().unwrap_or_default().start, error.message()))?;
-    let origin_of = |offset| origin(lines.position(offset).0);
-    let mut walk = ParsedTomlConverter { origin_of: &origin_of, budget: ValueBudget::new() };
-    walk.table(document.get_ref(), 0, &KeyPath::Top, 0).map_err(|(offset, problem)| match problem {
-        TomlConversionError::Bound(bound) => ConfigError::of_bound(bound, origin_of(offset)),
-        TomlConversionError::Number => syntax(offset, "the number is too large"),
-    })
+        .map_err(|error| walk.syntax(error.span().unwrap_or_default().start, error.message()))?;
+    walk.value(&DeValue::Table(document.into_inner()), 0, &KeyPath::Top)
 }
 
 /// Parses the value of a variable. Returns `None` if it is not TOML or if a number is too large.
 pub(super) fn parse_value(
     text: &str,
     origin: &Origin,
-) -> Result<Option<ValueWithOrigin>, ExceededLimit> {
+) -> Result<Option<ValueWithOrigin>, ConfigError> {
     let Ok(value) = DeValue::parse(text) else { return Ok(None) };
-    let mut walk =
-        ParsedTomlConverter { origin_of: &|_| origin.clone(), budget: ValueBudget::new() };
-    match walk.value(&value, &KeyPath::Top, 0) {
-        Ok(node) => Ok(Some(node)),
-        Err((_, TomlConversionError::Number)) => Ok(None),
-        Err((_, TomlConversionError::Bound(bound))) => Err(bound),
+    let locate = |_| (origin.clone(), 1);
+    let mut walk = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
+    match walk.value(value.get_ref(), 0, &KeyPath::Top) {
+        Err(ConfigError::Syntax { .. }) => Ok(None),
+        node => node.map(Some),
     }
 }
 
-enum TomlConversionError {
-    Bound(ExceededLimit),
-    Number,
-}
-
-/// An error with its byte offset.
-type ErrorWithOffset = (usize, TomlConversionError);
-
-struct ParsedTomlConverter<'a> {
-    origin_of: &'a dyn Fn(usize) -> Origin,
+/// Converts what the TOML parser returns to values with origins.
+struct DocumentConverter<'a> {
+    /// Returns the origin of a byte offset, and its column in characters, counted from 1.
+    locate: &'a dyn Fn(usize) -> (Origin, usize),
     budget: ValueBudget,
 }
 
-impl ParsedTomlConverter<'_> {
+impl DocumentConverter<'_> {
+    /// Converts the value that begins at the byte offset `start`.
     fn value(
         &mut self,
-        value: &Spanned<DeValue<'_>>,
+        value: &DeValue<'_>,
+        start: usize,
         key: &KeyPath<'_>,
-        depth: usize,
-    ) -> Result<ValueWithOrigin, ErrorWithOffset> {
-        let start = value.span().start;
-        let number = |()| (start, TomlConversionError::Number);
-        let scalar = match value.get_ref() {
-            DeValue::Table(table) => return self.table(table, start, key, depth),
+    ) -> Result<ValueWithOrigin, ConfigError> {
+        let (origin, _) = (self.locate)(start);
+        let too_large = || self.syntax(start, "the number is too large");
+        let scalar = match value {
+            DeValue::Table(table) => {
+                self.budget.enter(key, &origin)?;
+                let nodes = table.iter().map(|(name, it)| {
+                    let name = name.get_ref().to_string();
+                    let node = self.value(it.get_ref(), it.span().start, &key.field(&name))?;
+                    Ok((name, node))
+                });
+                let kind = ValueContent::Table(nodes.collect::<Result<_, ConfigError>>()?);
+                return Ok(ValueWithOrigin::new(kind, origin));
+            }
             DeValue::Array(values) => {
-                self.enter(start, key, depth)?;
+                self.budget.enter(key, &origin)?;
                 let nodes = values.iter().enumerate();
-                let nodes = nodes.map(|(i, v)| self.value(v, &key.index(i), depth + 1));
+                let nodes =
+                    nodes.map(|(i, it)| self.value(it.get_ref(), it.span().start, &key.index(i)));
                 let kind = ValueContent::Array(nodes.collect::<Result<_, _>>()?);
-                return Ok(ValueWithOrigin::new(kind, (self.origin_of)(start)));
+                return Ok(ValueWithOrigin::new(kind, origin));
             }
             DeValue::String(text) => Value::String(text.to_string()),
             DeValue::Integer(integer) => {
                 let parsed = i64::from_str_radix(integer.as_str(), integer.radix());
-                Value::Integer(parsed.map_err(|_| number(()))?)
+                Value::Integer(parsed.map_err(|_| too_large())?)
             }
-            DeValue::Float(float) => Value::Float(float.as_str().parse().map_err(|_| number(()))?),
+            DeValue::Float(float) => Value::Float(float.as_str().parse().map_err(|_| too_large())?),
             DeValue::Boolean(yes) => Value::Boolean(*yes),
             DeValue::Datetime(time) => Value::Datetime(*time),
         };
-        self.enter(start, key, depth)?;
-        Ok(ValueWithOrigin::new(ValueContent::Scalar(scalar), (self.origin_of)(start)))
+        self.budget.enter(key, &origin)?;
+        Ok(ValueWithOrigin::new(ValueContent::Scalar(scalar), origin))
     }
 
-    fn table(
-        &mut self,
-        table: &DeTable<'_>,
-        start: usize,
-        key: &KeyPath<'_>,
-        depth: usize,
-    ) -> Result<ValueWithOrigin, ErrorWithOffset> {
-        self.enter(start, key, depth)?;
-        let nodes = table.iter().map(|(name, value)| {
-            let name = name.get_ref().to_string();
-            let node = self.value(value, &key.field(&name), depth + 1)?;
-            Ok((name, node))
-        });
-        let kind = ValueContent::Table(nodes.collect::<Result<_, _>>()?);
-        Ok(ValueWithOrigin::new(kind, (self.origin_of)(start)))
-    }
-
-    fn enter(
-        &mut self,
-        start: usize,
-        key: &KeyPath<'_>,
-        depth: usize,
-    ) -> Result<(), ErrorWithOffset> {
-        self.budget.enter(key, depth).map_err(|bound| (start, TomlConversionError::Bound(bound)))
-    }
-}
-
-/// The byte offsets of the lines of a text.
-struct LineOffsets<'a> {
-    text: &'a str,
-    starts: Vec<usize>,
-}
-
-impl<'a> LineOffsets<'a> {
-    fn of(text: &'a str) -> Self {
-        let after = text.match_indices('\n').map(|(at, _)| at + 1);
-        Self { text, starts: std::iter::once(0).chain(after).collect() }
-    }
-
-    /// Returns the line and the column in characters, both counted from 1.
-    fn position(&self, offset: usize) -> (usize, usize) {
-        let line = self.starts.partition_point(|start| *start <= offset);
-        let start = self.starts.get(line.saturating_sub(1)).copied().unwrap_or_default();
-        let before = self.text.get(start..offset).unwrap_or_default();
-        (line, before.chars().count() + 1)
+    fn syntax(&self, offset: usize, reason: &str) -> ConfigError {
+        let (origin, column) = (self.locate)(offset);
+        ConfigError::Syntax { origin: Box::new(origin), column, reason: reason.to_owned() }
     }
 }
 

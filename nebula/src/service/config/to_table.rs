@@ -5,115 +5,77 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod compound;
-
 use std::any::type_name;
 use std::fmt;
 
 use macula::sorted::SortedMap;
 use macula::text::Safe;
-use serde::ser::{self, Serialize, Serializer};
+use serde::de::value::Error;
+use serde::ser::{self, Error as _, Serialize, Serializer};
 use toml::Value;
 
+use super::key::KeyPath;
 use super::written::Written;
-use compound::{TomlArraySerializer, TomlTableSerializer, of_variant};
 
 /// The maximum nesting depth of values. The limit of a configuration is lower.
-const MAX_DEPTH: usize = 128;
+const MAX_NESTING: usize = 128;
 /// The serde name of the date type of the crate `toml`. Its only field is the text.
 const DATE: &str = "$__toml_private_Datetime";
 
-/// Serializes `value` to a table.
-pub(super) fn serialize<T: Serialize>(value: &T) -> TomlSerializeResult {
-    let place = ValuePath { parent: None, step: PathStep::Root, depth: 0 };
-    match value.serialize(TomlValueSerializer::of(value, &place))? {
+const OVER: &str = ", the largest number of TOML: make it a string";
+const WIDE: &str = "is a number of 128 bits, which TOML does not have: make it a string";
+const ABSENT: &str =
+    "is `None`, for which TOML has no form here: leave it out, or take a value that means it";
+
+type Result<T = Written> = std::result::Result<T, Error>;
+
+/// Serializes `value` to a table. An error has the path of the value and the reason.
+pub(super) fn serialize<T: Serialize>(value: &T) -> Result {
+    match value.serialize(TomlWriter::new(value, &KeyPath::Top))? {
         table @ Written::Table { .. } => Ok(table),
-        _ => Err(TomlSerializeError("it is no struct and no map".to_owned())),
+        _ => Err(Error::custom("it is no struct and no map")),
     }
 }
 
-/// The error of a value without a representation in TOML: its path and the reason.
-#[derive(Debug)]
-pub(super) struct TomlSerializeError(String);
+/// Serializes a value inside another one.
+fn nested<T: Serialize + ?Sized>(value: &T, path: &KeyPath<'_>) -> Result {
+    if path.depth() > MAX_NESTING {
+        return Err(Error::custom(format!("it nests more than {MAX_NESTING} levels deep")));
+    }
+    value.serialize(TomlWriter::new(value, path))
+}
 
-impl fmt::Display for TomlSerializeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+fn refuse(path: &KeyPath<'_>, reason: impl fmt::Display) -> Error {
+    match path {
+        KeyPath::Top => Error::custom(reason),
+        _ => Error::custom(format!("`{}` {reason}", unquoted(path))),
     }
 }
 
-impl std::error::Error for TomlSerializeError {}
-
-impl ser::Error for TomlSerializeError {
-    fn custom<T: fmt::Display>(message: T) -> Self {
-        Self(message.to_string())
+/// Formats a path as in code: `servers[1].port`.
+fn unquoted(path: &KeyPath<'_>) -> String {
+    match path {
+        KeyPath::Top => String::new(),
+        KeyPath::Index(parent, index) => format!("{}[{index}]", unquoted(parent)),
+        KeyPath::Field(KeyPath::Top, name) => Safe(name).to_string(),
+        KeyPath::Field(parent, name) => format!("{}.{}", unquoted(parent), Safe(name)),
     }
 }
 
-/// The path of a value, for errors.
+/// Serializes one value.
 #[derive(Clone, Copy)]
-struct ValuePath<'a> {
-    parent: Option<&'a ValuePath<'a>>,
-    step: PathStep<'a>,
-    depth: usize,
-}
-
-#[derive(Clone, Copy)]
-enum PathStep<'a> {
-    Root,
-    Key(&'a str),
-    Item(usize),
-}
-
-impl<'a> ValuePath<'a> {
-    fn below(&'a self, step: PathStep<'a>) -> Self {
-        Self { parent: Some(self), step, depth: self.depth + 1 }
-    }
-
-    /// Returns the path of the content of this enum variant.
-    fn of_variant(&'a self, variant: Option<&'a str>) -> Self {
-        variant.map_or(*self, |variant| self.below(PathStep::Key(variant)))
-    }
-
-    fn refuse(&self, reason: impl fmt::Display) -> TomlSerializeError {
-        TomlSerializeError(match self.step {
-            PathStep::Root => reason.to_string(),
-            _ => format!("`{self}` {reason}"),
-        })
-    }
-}
-
-/// `servers[1].port`
-impl fmt::Display for ValuePath<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(parent) = self.parent {
-            parent.fmt(f)?;
-        }
-        match self.step {
-            PathStep::Root => Ok(()),
-            PathStep::Item(at) => write!(f, "[{at}]"),
-            PathStep::Key(key) => {
-                let is_first =
-                    self.parent.is_none_or(|parent| matches!(parent.step, PathStep::Root));
-                write!(f, "{}{}", if is_first { "" } else { "." }, Safe(key))
-            }
-        }
-    }
-}
-
-#[derive(Clone, Copy)]
-struct TomlValueSerializer<'a> {
-    place: &'a ValuePath<'a>,
+struct TomlWriter<'a> {
+    path: &'a KeyPath<'a>,
     /// The name and the size of the type that writes.
     type_name: &'static str,
     size: usize,
+    /// The enum variant whose content is written.
+    variant: Option<&'static str>,
 }
 
-type TomlSerializeResult = Result<Written, TomlSerializeError>;
-
-impl<'a> TomlValueSerializer<'a> {
-    fn of<T: ?Sized>(value: &T, place: &'a ValuePath<'a>) -> Self {
-        Self { place, type_name: type_name::<T>(), size: size_of_val(value) }
+impl<'a> TomlWriter<'a> {
+    fn new<T: ?Sized>(value: &T, path: &'a KeyPath<'a>) -> Self {
+        Self { path, type_name: type_name::<T>(), size: size_of_val(value), variant: None }
     }
 
     /// Whether a text may stand for another one. Types of `std` write what they have, and one byte
@@ -126,198 +88,251 @@ impl<'a> TomlValueSerializer<'a> {
             || self.size > 1 && !names.all(|name| name.is_empty() || is_std(name))
     }
 
-    fn number(self, number: impl TryInto<i64>) -> TomlSerializeResult {
-        // The number is not shown, because it may be a secret.
-        let refuse = |_| self.place.refuse(format_args!("is over {}{OVER}", i64::MAX));
-        number.try_into().map(|number| Written::Scalar(Value::Integer(number))).map_err(refuse)
+    fn in_variant(self, variant: &'static str) -> Self {
+        Self { variant: Some(variant), ..self }
     }
 
-    fn below<T: Serialize + ?Sized>(self, step: PathStep<'_>, value: &T) -> TomlSerializeResult {
-        let place = self.place.below(step);
-        if place.depth > MAX_DEPTH {
-            return Err(TomlSerializeError(format!("it nests more than {MAX_DEPTH} levels deep")));
-        }
-        value.serialize(TomlValueSerializer::of(value, &place))
+    /// Returns the path of the content: for a variant, it ends with its name.
+    fn content_path(&self) -> KeyPath<'a> {
+        self.variant.map_or(*self.path, |variant| self.path.field(variant))
     }
 
-    fn items(
-        self,
-        variant: Option<&'static str>,
-    ) -> Result<TomlArraySerializer<'a>, TomlSerializeError> {
-        Ok(TomlArraySerializer { to: self, items: Vec::new(), variant })
+    /// Returns the value with this content: for a variant, a table with its name.
+    fn finish(self, content: Written) -> Written {
+        let Some(name) = self.variant else { return content };
+        Written::Table { entries: [(name.to_owned(), content)].into(), struct_type: None }
     }
 
-    fn entries(
-        self,
-        variant: Option<&'static str>,
-    ) -> Result<TomlTableSerializer<'a>, TomlSerializeError> {
-        Ok(TomlTableSerializer {
-            to: self,
-            entries: SortedMap::new(),
-            key: None,
-            variant,
-            struct_type: Some(self.type_name),
-            is_date: false,
-        })
+    fn array(self) -> ArrayWriter<'a> {
+        ArrayWriter { to: self, items: Vec::new() }
+    }
+
+    fn table(self) -> TableWriter<'a> {
+        let (entries, struct_type) = (SortedMap::new(), Some(self.type_name));
+        TableWriter { to: self, entries, key: None, struct_type, is_date: false }
     }
 }
 
-impl<'a> Serializer for TomlValueSerializer<'a> {
-    type Ok = Written;
-    type Error = TomlSerializeError;
-    type SerializeSeq = TomlArraySerializer<'a>;
-    type SerializeTuple = TomlArraySerializer<'a>;
-    type SerializeTupleStruct = TomlArraySerializer<'a>;
-    type SerializeTupleVariant = TomlArraySerializer<'a>;
-    type SerializeMap = TomlTableSerializer<'a>;
-    type SerializeStruct = TomlTableSerializer<'a>;
-    type SerializeStructVariant = TomlTableSerializer<'a>;
+/// Values that TOML has as they are.
+macro_rules! scalars {
+    ($($kind:ident: $($method:ident($type:ty))*;)*) => {$($(
+        fn $method(self, value: $type) -> Result {
+            Ok(Written::Scalar(Value::$kind(value.into())))
+        }
+    )*)*};
+}
 
-    fn serialize_bool(self, value: bool) -> TomlSerializeResult {
-        Ok(Written::Scalar(Value::Boolean(value)))
+impl<'a> Serializer for TomlWriter<'a> {
+    type Ok = Written;
+    type Error = Error;
+    type SerializeSeq = ArrayWriter<'a>;
+    type SerializeTuple = ArrayWriter<'a>;
+    type SerializeTupleStruct = ArrayWriter<'a>;
+    type SerializeTupleVariant = ArrayWriter<'a>;
+    type SerializeMap = TableWriter<'a>;
+    type SerializeStruct = TableWriter<'a>;
+    type SerializeStructVariant = TableWriter<'a>;
+
+    scalars! {
+        Boolean: serialize_bool(bool);
+        Integer: serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64);
+        Integer: serialize_u8(u8) serialize_u16(u16) serialize_u32(u32);
+        Float: serialize_f32(f32) serialize_f64(f64);
+        String: serialize_char(char);
     }
-    fn serialize_i8(self, value: i8) -> TomlSerializeResult {
-        self.number(value)
-    }
-    fn serialize_i16(self, value: i16) -> TomlSerializeResult {
-        self.number(value)
-    }
-    fn serialize_i32(self, value: i32) -> TomlSerializeResult {
-        self.number(value)
-    }
-    fn serialize_i64(self, value: i64) -> TomlSerializeResult {
-        self.number(value)
-    }
-    fn serialize_u8(self, value: u8) -> TomlSerializeResult {
-        self.number(value)
-    }
-    fn serialize_u16(self, value: u16) -> TomlSerializeResult {
-        self.number(value)
-    }
-    fn serialize_u32(self, value: u32) -> TomlSerializeResult {
-        self.number(value)
-    }
-    fn serialize_u64(self, value: u64) -> TomlSerializeResult {
-        self.number(value)
+
+    fn serialize_u64(self, value: u64) -> Result {
+        // The number is not shown, because it may be a secret.
+        let too_large = |_| refuse(self.path, format_args!("is over {}{OVER}", i64::MAX));
+        self.serialize_i64(value.try_into().map_err(too_large)?)
     }
     // The TOML parser does not return numbers of 128 bits.
-    fn serialize_i128(self, _: i128) -> TomlSerializeResult {
-        Err(self
-            .place
-            .refuse("is a number of 128 bits, which TOML does not have: make it a string"))
+    fn serialize_i128(self, _: i128) -> Result {
+        Err(refuse(self.path, WIDE))
     }
-    fn serialize_u128(self, value: u128) -> TomlSerializeResult {
-        self.serialize_i128(value.try_into().unwrap_or(i128::MAX))
+    fn serialize_u128(self, _: u128) -> Result {
+        Err(refuse(self.path, WIDE))
     }
-    fn serialize_f32(self, value: f32) -> TomlSerializeResult {
-        self.serialize_f64(value.into())
-    }
-    fn serialize_f64(self, value: f64) -> TomlSerializeResult {
-        Ok(Written::Scalar(Value::Float(value)))
-    }
-    fn serialize_char(self, value: char) -> TomlSerializeResult {
-        Ok(Written::Scalar(Value::String(value.into())))
-    }
-    fn serialize_str(self, value: &str) -> TomlSerializeResult {
+    fn serialize_str(self, value: &str) -> Result {
         Ok(match self.may_mask() {
             true => Written::OwnText(value.to_owned()),
             false => Written::Scalar(Value::String(value.to_owned())),
         })
     }
-    fn serialize_bytes(self, value: &[u8]) -> TomlSerializeResult {
+    fn serialize_bytes(self, value: &[u8]) -> Result {
         value.serialize(self)
     }
-    fn serialize_none(self) -> TomlSerializeResult {
+    fn serialize_none(self) -> Result {
         Ok(Written::None)
     }
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> TomlSerializeResult {
-        value.serialize(Self::of(value, self.place))
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result {
+        value.serialize(Self::new(value, self.path))
     }
-    fn serialize_unit(self) -> TomlSerializeResult {
-        Err(self.place.refuse("has no value, for which TOML has no form: leave it out"))
+    fn serialize_unit(self) -> Result {
+        Err(refuse(self.path, "has no value, for which TOML has no form: leave it out"))
     }
-    fn serialize_unit_struct(self, _: &'static str) -> TomlSerializeResult {
+    fn serialize_unit_struct(self, _: &str) -> Result {
         self.serialize_unit()
     }
-    fn serialize_unit_variant(
-        self,
-        _: &'static str,
-        _: u32,
-        variant: &'static str,
-    ) -> TomlSerializeResult {
+    fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Result {
         Ok(Written::Scalar(Value::String(variant.to_owned())))
     }
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(
-        self,
-        _: &str,
-        value: &T,
-    ) -> TomlSerializeResult {
-        value.serialize(Self::of(value, self.place))
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result {
+        value.serialize(Self::new(value, self.path))
     }
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        _: &'static str,
+        _: &str,
         _: u32,
         variant: &'static str,
         value: &T,
-    ) -> TomlSerializeResult {
-        match self.below(PathStep::Key(variant), value)? {
-            Written::None => Err(self.place.refuse(ABSENT)),
-            value => Ok(of_variant(Some(variant), value)),
+    ) -> Result {
+        match nested(value, &self.path.field(variant))? {
+            Written::None => Err(refuse(self.path, ABSENT)),
+            value => Ok(self.in_variant(variant).finish(value)),
         }
     }
-    fn serialize_seq(
-        self,
-        _: Option<usize>,
-    ) -> Result<TomlArraySerializer<'a>, TomlSerializeError> {
-        self.items(None)
+    fn serialize_seq(self, _: Option<usize>) -> Result<ArrayWriter<'a>> {
+        Ok(self.array())
     }
-    fn serialize_tuple(self, _: usize) -> Result<TomlArraySerializer<'a>, TomlSerializeError> {
-        self.items(None)
+    fn serialize_tuple(self, _: usize) -> Result<ArrayWriter<'a>> {
+        Ok(self.array())
     }
-    fn serialize_tuple_struct(
-        self,
-        _: &'static str,
-        _: usize,
-    ) -> Result<TomlArraySerializer<'a>, TomlSerializeError> {
-        self.items(None)
+    fn serialize_tuple_struct(self, _: &str, _: usize) -> Result<ArrayWriter<'a>> {
+        Ok(self.array())
     }
     fn serialize_tuple_variant(
         self,
-        _: &'static str,
+        _: &str,
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<TomlArraySerializer<'a>, TomlSerializeError> {
-        self.items(Some(variant))
+    ) -> Result<ArrayWriter<'a>> {
+        Ok(self.in_variant(variant).array())
     }
-    fn serialize_map(
-        self,
-        _: Option<usize>,
-    ) -> Result<TomlTableSerializer<'a>, TomlSerializeError> {
-        Ok(TomlTableSerializer { struct_type: None, ..self.entries(None)? })
+    fn serialize_map(self, _: Option<usize>) -> Result<TableWriter<'a>> {
+        Ok(TableWriter { struct_type: None, ..self.table() })
     }
-    fn serialize_struct(
-        self,
-        name: &'static str,
-        _: usize,
-    ) -> Result<TomlTableSerializer<'a>, TomlSerializeError> {
-        Ok(TomlTableSerializer { is_date: name == DATE, ..self.entries(None)? })
+    fn serialize_struct(self, name: &str, _: usize) -> Result<TableWriter<'a>> {
+        Ok(TableWriter { is_date: name == DATE, ..self.table() })
     }
     fn serialize_struct_variant(
         self,
-        _: &'static str,
+        _: &str,
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<TomlTableSerializer<'a>, TomlSerializeError> {
-        self.entries(Some(variant))
+    ) -> Result<TableWriter<'a>> {
+        Ok(self.in_variant(variant).table())
     }
 }
 
-const OVER: &str = ", the largest number of TOML: make it a string";
-const ABSENT: &str =
-    "is `None`, for which TOML has no form here: leave it out, or take a value that means it";
+/// Collects the elements of a sequence or a tuple.
+struct ArrayWriter<'a> {
+    to: TomlWriter<'a>,
+    items: Vec<Written>,
+}
+
+impl ArrayWriter<'_> {
+    fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
+        let array = self.to.content_path();
+        let path = array.index(self.items.len());
+        match nested(value, &path)? {
+            Written::None => return Err(refuse(&path, ABSENT)),
+            value => self.items.push(value),
+        }
+        Ok(())
+    }
+}
+
+/// Collects the entries of a map or a struct.
+struct TableWriter<'a> {
+    to: TomlWriter<'a>,
+    entries: SortedMap<String, Written>,
+    /// The key of a map whose value comes next.
+    key: Option<String>,
+    struct_type: Option<&'static str>,
+    is_date: bool,
+}
+
+impl TableWriter<'_> {
+    fn add<T: Serialize + ?Sized>(&mut self, key: &str, value: &T) -> Result<()> {
+        let value = nested(value, &self.to.content_path().field(key))?;
+        self.entries.insert(key.to_owned(), value);
+        Ok(())
+    }
+
+    fn finish(self) -> Result {
+        let Self { to, entries, struct_type, is_date, .. } = self;
+        if is_date && let Some(text) = entries.values().find_map(Written::text) {
+            return Ok(Written::Scalar(Value::Datetime(text.parse().map_err(Error::custom)?)));
+        }
+        Ok(to.finish(Written::Table { entries, struct_type }))
+    }
+}
+
+/// Implements the serde traits for sequences, tuples and structs.
+macro_rules! collects {
+    ($($kind:ident, $add:ident;)*) => {$(
+        impl ser::$kind for ArrayWriter<'_> {
+            type Ok = Written;
+            type Error = Error;
+            fn $add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
+                self.add(value)
+            }
+            fn end(self) -> Result {
+                Ok(self.to.finish(Written::Array(self.items)))
+            }
+        }
+    )*};
+    (fields $($kind:ident)*) => {$(
+        impl ser::$kind for TableWriter<'_> {
+            type Ok = Written;
+            type Error = Error;
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &str, it: &T) -> Result<()> {
+                self.add(key, it)
+            }
+            fn skip_field(&mut self, key: &str) -> Result<()> {
+                self.entries.insert(key.to_owned(), Written::Skipped);
+                Ok(())
+            }
+            fn end(self) -> Result {
+                self.finish()
+            }
+        }
+    )*};
+}
+
+collects! {
+    SerializeSeq, serialize_element;
+    SerializeTuple, serialize_element;
+    SerializeTupleStruct, serialize_field;
+    SerializeTupleVariant, serialize_field;
+}
+collects! { fields SerializeStruct SerializeStructVariant }
+
+impl ser::SerializeMap for TableWriter<'_> {
+    type Ok = Written;
+    type Error = Error;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<()> {
+        let reason = "has keys that are no strings, as those of TOML are: use a map with strings";
+        match key.serialize(self.to) {
+            Ok(Written::Scalar(Value::String(key)) | Written::OwnText(key)) => self.key = Some(key),
+            _ => return Err(refuse(self.to.path, reason)),
+        }
+        Ok(())
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
+        let key = self.key.take().unwrap_or_default();
+        self.add(&key, value)
+    }
+
+    fn end(self) -> Result {
+        self.finish()
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -331,7 +346,7 @@ mod tests {
 
     use super::*;
 
-    fn to_table(value: &impl Serialize) -> Result<Table, TomlSerializeError> {
+    fn to_table(value: &impl Serialize) -> Result<Table> {
         serialize(value).map(|written| written.to_table())
     }
 

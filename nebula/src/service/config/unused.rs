@@ -1,4 +1,4 @@
-//! Collects the keys that a configuration does not use.
+//! The keys that a configuration does not use.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -9,12 +9,9 @@ use super::layer::Origin;
 use super::node::ValueWithOrigin;
 use crate::cluster::closest;
 
-/// The maximum number of recorded keys for each configuration.
-const MOST: usize = 16;
-
 /// A key that a configuration does not use, probably because of a typo.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct UnusedKey {
+pub(super) struct UnusedKey {
     pub(super) key: String,
     pub(super) origin: Origin,
     close: Option<String>,
@@ -41,25 +38,5 @@ impl fmt::Display for UnusedKey {
             Some(close) => write!(f, ", did you mean `{close}`?"),
             None => Ok(()),
         }
-    }
-}
-
-#[derive(Default)]
-pub(super) struct UnusedKeyCollector(Vec<UnusedKey>);
-
-impl UnusedKeyCollector {
-    pub(super) fn note(
-        &mut self,
-        key: &KeyPath<'_>,
-        node: &ValueWithOrigin,
-        known: &'static [&'static str],
-    ) {
-        if self.0.len() < MOST {
-            self.0.push(UnusedKey::new(key, node, known.iter().copied()));
-        }
-    }
-
-    pub(super) fn into_keys(self) -> Vec<UnusedKey> {
-        self.0
     }
 }

@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use super::error::SectionId;
-use super::state::{ConfigSnapshot, typed};
+use super::state::ConfigSnapshot;
 
 /// The version that signals the end of the service.
 pub(super) const ENDED: u64 = u64::MAX;
@@ -29,7 +29,7 @@ impl<C: Send + Sync + 'static> Watched<C> {
         version: watch::Receiver<u64>,
         part: SectionId,
     ) -> Option<Self> {
-        let seen = typed(&state.load(), &part)?;
+        let seen = state.load().get(&part)?;
         Some(Self { state, version, part, seen })
     }
 
@@ -38,7 +38,7 @@ impl<C: Send + Sync + 'static> Watched<C> {
     /// the plugin was removed, it returns the last one seen. Never waits. This does not mark a
     /// change as seen: [`changed`](Self::changed) still returns it.
     pub fn current(&self) -> Arc<C> {
-        typed(&self.state.load(), &self.part).unwrap_or_else(|| self.seen.clone())
+        self.state.load().get(&self.part).unwrap_or_else(|| self.seen.clone())
     }
 
     /// Waits until the configuration differs from the one that this method returned last, or at

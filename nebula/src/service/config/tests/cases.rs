@@ -233,7 +233,7 @@ fn plan_lists_only_changed_sections() {
     assert_eq!(affected(""), []);
 
     let planned = cell.plan(vec![runtime("plugins.limit.per_second = 1")]).unwrap();
-    let limits = [planned.before(&plugin("limit")), planned.after(&plugin("limit"))];
+    let limits = [planned.before.value(&plugin("limit")), planned.after.value(&plugin("limit"))];
     let limits = limits.map(|value| value.unwrap().downcast_ref::<Limit>().unwrap().per_second);
     assert_eq!(limits, [100, 1]);
     assert_eq!(limit(&cell), 100);
@@ -358,11 +358,11 @@ fn environment_variables_match_plugin_names_in_any_case() {
     let variable = || environment(&[("USERS__PLUGINS__LIMIT__PER_SECOND", "7")]);
     let cell = ConfigCell::new(vec![ConfigChange::Sections(sections()), variable()]).unwrap();
     assert_eq!(cell.get::<Limit>(&name).unwrap().per_second, 7);
-    assert!(cell.plan(vec![variable()]).unwrap().unused().is_empty());
+    assert!(cell.plan(vec![variable()]).unwrap().unused.is_empty());
     // Names in a file are case sensitive.
     let other = file("[plugins.limit]\nper_second = 9");
     let planned = cell.plan(vec![other]).unwrap();
-    assert!(planned.unused()[0].to_string().starts_with("nobody asks for `plugins.limit`"));
+    assert!(planned.unused[0].to_string().starts_with("nobody asks for `plugins.limit`"));
     cell.commit(planned).unwrap();
     assert_eq!(cell.get::<Limit>(&name).unwrap().per_second, 7);
 }
@@ -399,7 +399,7 @@ fn unused_keys_are_reported_with_suggestions() {
     let cell = cell(vec![file("decimls = 3\n[pool]\nmaxx = 1")]);
     let unused = |changes| {
         let planned = cell.plan(changes).unwrap();
-        planned.unused().iter().map(UnusedKey::to_string).collect::<Vec<_>>()
+        planned.unused.iter().map(UnusedKey::to_string).collect::<Vec<_>>()
     };
     assert_eq!(unused(vec![runtime("decimals = 1")]), [""; 0]);
     assert_eq!(
@@ -414,7 +414,7 @@ fn unused_keys_are_reported_with_suggestions() {
     let plain = ConfigCell::new(vec![ConfigChange::Sections(adding())]).unwrap();
     let planned = plain.plan(vec![environment(&[("USERS__DECIMALS", "1")])]).unwrap();
     assert_eq!(
-        planned.unused()[0].to_string(),
+        planned.unused[0].to_string(),
         "nobody asks for `decimals` in the environment (USERS__DECIMALS)"
     );
 }
