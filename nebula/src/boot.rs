@@ -3,8 +3,6 @@
 //! Promise: a build never runs silently as a node whose services it leaves out.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::fmt;
-
 use macula::sorted::SortedSet;
 
 use crate::cluster::selector::short_name;
@@ -56,19 +54,9 @@ pub(crate) enum NodeStartDecision {
     /// It serves the services that it was given.
     Serve,
     /// It serves nothing, and its calls go to other nodes.
-    Generic { why: BuildRoleMismatch },
+    Generic { why: String },
     /// It does not start.
-    Refuse { why: BuildRoleMismatch },
-}
-
-/// Why a build does not fit a node.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct BuildRoleMismatch {
-    node: String,
-    /// The roles that the node has and the build leaves out. If this is empty, the node has none of
-    /// the roles of the build.
-    missing: Vec<&'static str>,
-    carried: Vec<&'static str>,
+    Refuse { why: String },
 }
 
 /// Decides how the node starts. A node has the roles that equal one of its tags or its short name.
@@ -89,42 +77,29 @@ pub(crate) fn boot(
     if missing.is_empty() && (fits || roles.carried().next().is_none()) {
         return NodeStartDecision::Serve;
     }
-    let why =
-        BuildRoleMismatch { node: name.to_owned(), missing, carried: roles.carried().collect() };
+    let why = mismatch(name, &missing, &roles.carried().collect::<Vec<_>>());
     match generic_on_mismatch {
         true => NodeStartDecision::Generic { why },
         false => NodeStartDecision::Refuse { why },
     }
 }
 
-/// The end of each message: how to start the node anyway.
-const OVERRIDE_HINT: &str =
-    "; `.generic_on_mismatch(true)` starts it as a node that serves nothing";
-
-impl fmt::Display for BuildRoleMismatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |roles: &[&str]| {
-            roles.iter().map(|role| format!("`{role}`")).collect::<Vec<_>>().join(", ")
-        };
-        let carried = match self.carried.as_slice() {
-            [] => "for none of its roles".to_owned(),
-            roles => format!("for {}", list(roles)),
-        };
-        write!(f, "this program was built {carried}, and started as the node `{}`", self.node)?;
-        if self.missing.is_empty() {
-            return write!(
-                f,
-                ", which has none of these as a tag or a name: give it one, or use the \
-                 default features{OVERRIDE_HINT}"
-            );
+/// Says why a build does not fit a node. `missing` are the roles that the node has and the build
+/// leaves out. If there are none, the node has none of the roles of the build.
+fn mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
+    let list = |roles: &[&str]| format!("`{}`", roles.join("`, `"));
+    let built = if carried.is_empty() { "none of its roles".to_owned() } else { list(carried) };
+    let remedy = match missing {
+        [] => ", which has none of these as a tag or a name: give it one".to_owned(),
+        _ => {
+            let (roles, features) = (list(missing), missing.join(","));
+            format!(" with the role {roles}: add `--features {features}` to the build")
         }
-        write!(
-            f,
-            " with the role {}: add `--features {}` to the build, or use the default features{OVERRIDE_HINT}",
-            list(&self.missing),
-            self.missing.join(","),
-        )
-    }
+    };
+    format!(
+        "this program was built for {built}, and started as the node `{node}`{remedy}, or use the \
+         default features; `.generic_on_mismatch(true)` starts it as a node that serves nothing"
+    )
 }
 
 #[cfg(test)]
@@ -184,7 +159,7 @@ mod tests {
     fn refusal(roles: Roles, name: &str, tags: &[&str]) -> String {
         let tags: Vec<_> = tags.iter().map(|tag| tag.to_string()).collect();
         match boot(Some(roles), name, &tags, false) {
-            NodeStartDecision::Refuse { why } => why.to_string(),
+            NodeStartDecision::Refuse { why } => why,
             other => panic!("{other:?}"),
         }
     }

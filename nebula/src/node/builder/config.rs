@@ -4,8 +4,10 @@ use std::ffi::OsString;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use serde::de::value::SeqAccessDeserializer;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::NodeBuilder;
@@ -19,10 +21,10 @@ use crate::service::config::{
 
 /// The settings that a file or the environment may contain. Absent ones keep the value from the
 /// code.
-#[derive(Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-struct NodeConfigOverrides {
-    tags: Option<FlexibleStringList>,
+struct SettingOverrides {
+    tags: Option<StringList>,
     realm: Option<String>,
     identity: Option<PathBuf>,
     #[serde(deserialize_with = "listen_addr")]
@@ -31,8 +33,8 @@ struct NodeConfigOverrides {
     advertise: Option<SocketAddr>,
     reach: Option<ReachName>,
     relay: Option<bool>,
-    seeds: Option<FlexibleStringList>,
-    seed_files: Option<FlexibleStringList>,
+    seeds: Option<StringList>,
+    seed_files: Option<StringList>,
     local_discovery: Option<bool>,
     #[cfg(feature = "lan")]
     lan: Option<bool>,
@@ -41,13 +43,13 @@ struct NodeConfigOverrides {
     default_timeout: Option<HumanDuration>,
     join_timeout: Option<HumanDuration>,
     grace: Option<HumanDuration>,
-    limits: LimitsConfigOverrides,
+    limits: LimitOverrides,
 }
 
 /// The fields of [`Limits`](crate::Limits).
-#[derive(Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
-struct LimitsConfigOverrides {
+struct LimitOverrides {
     max_body: Option<usize>,
     admission_timeout: Option<HumanDuration>,
     max_admissions: Option<usize>,
@@ -69,17 +71,17 @@ enum ReachName {
 
 /// Strings: an array, or one string separated by commas or white space, like `MACULA_SEEDS`.
 #[derive(Clone, Debug, Serialize)]
-struct FlexibleStringList(Vec<String>);
+struct StringList(Vec<String>);
 
-impl<'de> Deserialize<'de> for FlexibleStringList {
+impl<'de> Deserialize<'de> for StringList {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(FlexibleStringListVisitor).map(Self)
+        from.deserialize_any(StringListVisitor).map(Self)
     }
 }
 
-struct FlexibleStringListVisitor;
+struct StringListVisitor;
 
-impl<'de> de::Visitor<'de> for FlexibleStringListVisitor {
+impl<'de> de::Visitor<'de> for StringListVisitor {
     type Value = Vec<String>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -91,12 +93,8 @@ impl<'de> de::Visitor<'de> for FlexibleStringListVisitor {
         Ok(parts.filter(|part| !part.is_empty()).map(str::to_owned).collect())
     }
 
-    fn visit_seq<A: de::SeqAccess<'de>>(self, mut from: A) -> Result<Self::Value, A::Error> {
-        let mut texts = Vec::new();
-        while let Some(text) = from.next_element()? {
-            texts.push(text);
-        }
-        Ok(texts)
+    fn visit_seq<A: de::SeqAccess<'de>>(self, from: A) -> Result<Self::Value, A::Error> {
+        Vec::deserialize(SeqAccessDeserializer::new(from))
     }
 }
 
@@ -212,74 +210,62 @@ impl NodeSettings {
         mut self,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self> {
-        let schema = Schema::new(NodeConfigOverrides::default()).section(&SectionId::Service)?;
+        let schema = Schema::new(SettingOverrides::default()).section(&SectionId::Service)?;
         let mut changes =
             vec![ConfigChange::Sections(SectionDefinitions::from([(SectionId::Service, schema)]))];
         let (file, prefix) = (self.config_file.as_deref(), self.config_env.as_deref());
         changes.extend(read_layers(file, prefix, variables)?);
-        if let Some(config) =
-            ConfigCell::new(changes)?.get::<NodeConfigOverrides>(&SectionId::Service)
+        if let Some(config) = ConfigCell::new(changes)?.get::<SettingOverrides>(&SectionId::Service)
         {
-            self.replace(&config)?;
+            self.replace(Arc::unwrap_or_clone(config))?;
         }
         Ok(self)
     }
 
-    fn replace(&mut self, config: &NodeConfigOverrides) -> Result<()> {
-        fn set<T: Clone>(setting: &mut T, given: &Option<T>) {
+    fn replace(&mut self, config: SettingOverrides) -> Result<()> {
+        fn set<T>(setting: &mut T, given: Option<impl Into<T>>) {
             if let Some(given) = given {
-                setting.clone_from(given);
+                *setting = given.into();
             }
         }
-        fn set_some<T: Clone>(setting: &mut Option<T>, given: &Option<T>) {
-            if given.is_some() {
-                setting.clone_from(given);
-            }
-        }
-        let time = |time: &Option<HumanDuration>| time.map(|HumanDuration(time)| time);
-        let texts = |list: &Option<FlexibleStringList>| {
-            list.as_ref().map(|FlexibleStringList(texts)| texts.clone())
-        };
-        let paths = texts(&config.seed_files);
-        set(&mut self.tags, &texts(&config.tags));
-        set_some(&mut self.realm, &config.realm);
-        set_some(&mut self.identity, &config.identity);
-        set_some(&mut self.listen, &config.listen);
-        set_some(&mut self.advertise, &config.advertise);
+        let time = |time: Option<HumanDuration>| time.map(|time| time.0);
+        let paths = |list: StringList| Vec::from_iter(list.0.into_iter().map(PathBuf::from));
+        set(&mut self.tags, config.tags.map(|list| list.0));
+        set(&mut self.realm, config.realm);
+        set(&mut self.identity, config.identity);
+        set(&mut self.listen, config.listen);
+        set(&mut self.advertise, config.advertise);
         let reach = config.reach.map(|name| match name {
             ReachName::Auto => Reach::Auto,
             ReachName::Direct => Reach::Direct,
         });
-        set_some(&mut self.reach, &reach);
+        set(&mut self.reach, reach);
         if let Some(is_relay) = config.relay {
             self.relay = is_relay.then(|| self.relay.unwrap_or_default());
         }
-        set(&mut self.seeds, &texts(&config.seeds));
-        set(
-            &mut self.seed_files,
-            &paths.map(|paths| paths.into_iter().map(PathBuf::from).collect()),
-        );
-        set(&mut self.local_discovery, &config.local_discovery);
+        set(&mut self.seeds, config.seeds.map(|list| list.0));
+        set(&mut self.seed_files, config.seed_files.map(paths));
+        set(&mut self.local_discovery, config.local_discovery);
         #[cfg(feature = "lan")]
-        set(&mut self.lan, &config.lan);
-        set_some(&mut self.runtime_dir, &config.runtime_dir);
-        set_some(&mut self.default_timeout, &time(&config.default_timeout));
-        set(&mut self.join_timeout, &time(&config.join_timeout));
-        set(&mut self.grace, &time(&config.grace));
+        set(&mut self.lan, config.lan);
+        set(&mut self.runtime_dir, config.runtime_dir);
+        set(&mut self.default_timeout, time(config.default_timeout));
+        set(&mut self.join_timeout, time(config.join_timeout));
+        set(&mut self.grace, time(config.grace));
         if let Some(path) = &config.topology {
             self.topology = Some(Topology::from_file(path)?);
         }
-        let given = &config.limits;
+        let given = config.limits;
         let limits = self.limits.get_or_insert_default();
-        set(&mut limits.max_body, &given.max_body);
-        set(&mut limits.admission_timeout, &time(&given.admission_timeout));
-        set(&mut limits.max_admissions, &given.max_admissions);
-        set(&mut limits.dial_timeout, &time(&given.dial_timeout));
-        set(&mut limits.idle_timeout, &time(&given.idle_timeout));
-        set(&mut limits.kept_connections, &given.kept_connections);
-        set(&mut limits.unused_connection_time, &time(&given.unused_connection_time));
-        set(&mut limits.max_calls_per_peer, &given.max_calls_per_peer);
-        set(&mut limits.max_members, &given.max_members);
+        set(&mut limits.max_body, given.max_body);
+        set(&mut limits.admission_timeout, time(given.admission_timeout));
+        set(&mut limits.max_admissions, given.max_admissions);
+        set(&mut limits.dial_timeout, time(given.dial_timeout));
+        set(&mut limits.idle_timeout, time(given.idle_timeout));
+        set(&mut limits.kept_connections, given.kept_connections);
+        set(&mut limits.unused_connection_time, time(given.unused_connection_time));
+        set(&mut limits.max_calls_per_peer, given.max_calls_per_peer);
+        set(&mut limits.max_members, given.max_members);
         Ok(())
     }
 }

@@ -54,6 +54,6 @@ pub(super) fn is_generic(settings: &NodeSettings) -> Result<bool> {
             tracing::warn!(%why, "this node serves nothing; its calls go to other nodes");
             Ok(true)
         }
-        NodeStartDecision::Refuse { why } => Err(Error::msg(why.to_string())),
+        NodeStartDecision::Refuse { why } => Err(Error::msg(why)),
     }
 }

@@ -20,7 +20,7 @@ const GRACE: Duration = Duration::from_secs(10);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// All settings of a node except its services.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct NodeSettings {
     pub(crate) config_file: Option<PathBuf>,
     pub(crate) config_env: Option<String>,
@@ -64,41 +64,13 @@ impl NodeSettings {
     /// The defaults.
     pub(super) fn new(name: String) -> Self {
         Self {
-            config_file: None,
-            config_env: None,
             name,
-            tags: Vec::new(),
-            realm: None,
-            cookie: None,
-            identity: None,
-            identity_variable: None,
-            key: None,
-            listen: None,
-            advertise: None,
-            reach: None,
-            relay: None,
-            hidden: false,
-            seeds: Vec::new(),
-            seed_files: Vec::new(),
             seeds_from_env: true,
             local_discovery: true,
-            #[cfg(feature = "lan")]
-            lan: false,
-            runtime_dir: None,
-            memory: None,
-            limits: None,
-            io: Io::default(),
-            topology: None,
-            default_timeout: None,
-            interceptors: NodeInterceptorChain::default(),
-            policy: None,
-            random_seed: None,
-            max_extensions: None,
             join_timeout: JOIN_TIMEOUT,
             grace: GRACE,
-            roles: None,
-            generic_on_mismatch: false,
             encode_local_calls: cfg!(debug_assertions),
+            ..Self::default()
         }
     }
 
