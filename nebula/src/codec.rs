@@ -38,7 +38,7 @@ pub struct CodecError {
 }
 
 impl CodecError {
-    fn of(reason: String) -> Self {
+    fn new(reason: String) -> Self {
         Self { reason, needs_names: false, is_too_deep: false }
     }
 
@@ -113,7 +113,7 @@ pub fn encode_unchecked<T: Wire>(
 fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecError> {
     let unreadable = |error| format!("it could not be read again: {error}");
     if format == Format::Cbor {
-        return decode::<T>(bytes, format).map(drop).map_err(|it| CodecError::of(unreadable(it)));
+        return decode::<T>(bytes, format).map(drop).map_err(|it| CodecError::new(unreadable(it)));
     }
     let by_position = comes_back::<T>(bytes, format);
     if by_position == Ok(true) {
@@ -154,7 +154,7 @@ fn count_bytes(bytes: &[u8]) -> [usize; 256] {
 ///
 /// The bytes are not a value of this type, or its `Deserialize` fails or panics.
 pub fn decode<T: Wire>(bytes: &[u8], format: Format) -> Result<T, CodecError> {
-    catch_panic(|| wire::decode(bytes, format)).map_err(CodecError::of)
+    catch_panic(|| wire::decode(bytes, format)).map_err(CodecError::new)
 }
 
 /// A hash of the names, order and kinds of all fields and variants inside `T`. Two programs with

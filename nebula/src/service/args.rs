@@ -15,7 +15,7 @@ use macula::text::Safe;
 #[cfg(feature = "json")]
 use super::named_args::JsonArgs;
 use super::values::Format;
-use super::values::cbor::{self, put_head};
+use super::values::cbor::{self, put_head, put_text};
 use super::values::read::{self, ReadError};
 #[cfg(feature = "testing")]
 use super::values::shape::samples_of;
@@ -43,7 +43,7 @@ pub trait Args: Sized + Send + 'static {
 }
 
 macro_rules! args {
-    ($($name:ident)*) => {
+    ($count:literal $($name:ident)*) => {
         impl<$($name: Wire),*> Args for ($($name,)*) {
             #[allow(non_snake_case)]
             fn encode(
@@ -53,10 +53,13 @@ macro_rules! args {
                 out: &mut Vec<u8>,
             ) -> Result<(), Unencodable> {
                 let before = out.len();
-                let mut names = begin_args(format, count(&[$(stringify!($name)),*]), names, out);
+                begin_args(format, $count, out);
+                let mut names = names.iter();
                 let ($($name,)*) = self;
                 $(
-                    names.put_next(out);
+                    if format == Format::Cbor {
+                        put_text(names.next().copied().unwrap_or_default(), out);
+                    }
                     if let Err(error) = encode($name, format, out) {
                         out.truncate(before);
                         return Err(error);
@@ -68,8 +71,7 @@ macro_rules! args {
 
             #[allow(non_snake_case)]
             fn decode(bytes: &[u8], format: Format, names: &[&str]) -> Result<Self, Malformed> {
-                let takes = count(&[$(stringify!($name)),*]);
-                let given = &mut ArgDecoder::new(bytes, format, takes, names)?;
+                let given = &mut ArgDecoder::new(bytes, format, $count, names)?;
                 $(let $name = given.next::<$name>()?;)*
                 expect_end(given.rest)?;
                 Ok(($($name,)*))
@@ -87,58 +89,30 @@ macro_rules! args {
 
             #[cfg(feature = "json")]
             fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String> {
-                let takes = count(&[$(stringify!($name)),*]);
-                let _given = &mut JsonArgs::new(bytes, takes, names)?;
+                let _given = &mut JsonArgs::new(bytes, $count, names)?;
                 Ok(($(_given.next::<$name>()?,)*))
             }
         }
     };
 }
 
-args!();
-args!(A);
-args!(A B);
-args!(A B C);
-args!(A B C D);
-args!(A B C D E);
-args!(A B C D E F);
-args!(A B C D E F G);
-args!(A B C D E F G H);
+args!(0);
+args!(1 A);
+args!(2 A B);
+args!(3 A B C);
+args!(4 A B C D);
+args!(5 A B C D E);
+args!(6 A B C D E F);
+args!(7 A B C D E F G);
+args!(8 A B C D E F G H);
 
 /// The maximum number of arguments of a method.
 const MAX_ARGS: usize = 8;
 
-const fn count(arguments: &[&str]) -> usize {
-    arguments.len()
-}
-
-/// The argument names that are still to be written.
-struct ArgNameWriter<'n> {
-    format: Format,
-    names: std::slice::Iter<'n, &'n str>,
-}
-
 #[inline]
-fn begin_args<'n>(
-    format: Format,
-    arguments: usize,
-    names: &'n [&'n str],
-    out: &mut Vec<u8>,
-) -> ArgNameWriter<'n> {
+fn begin_args(format: Format, arguments: usize, out: &mut Vec<u8>) {
     if format == Format::Cbor {
         put_head(cbor::MAP, arguments as u64, out);
-    }
-    ArgNameWriter { format, names: names.iter() }
-}
-
-impl ArgNameWriter<'_> {
-    #[inline]
-    fn put_next(&mut self, out: &mut Vec<u8>) {
-        if self.format == Format::Cbor {
-            let name = self.names.next().copied().unwrap_or_default();
-            put_head(cbor::TEXT, name.len() as u64, out);
-            out.extend_from_slice(name.as_bytes());
-        }
     }
 }
 
@@ -261,9 +235,9 @@ pub(super) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Ve
     let most = arguments.iter().map(Vec::len).max().unwrap_or(1);
     let join = |number: usize| {
         let mut out = Vec::new();
-        let mut names = begin_args(Format::Cbor, arguments.len(), names, &mut out);
-        for samples in arguments {
-            names.put_next(&mut out);
+        begin_args(Format::Cbor, arguments.len(), &mut out);
+        for (at, samples) in arguments.iter().enumerate() {
+            put_text(names.get(at).copied().unwrap_or_default(), &mut out);
             out.extend(samples.get(number.checked_rem(samples.len())?)?);
         }
         Some(out)

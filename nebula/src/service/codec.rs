@@ -81,7 +81,7 @@ impl CallCodec {
     /// # Errors
     ///
     /// This node does not support the encoding. The method has not run.
-    pub(crate) fn of(headers: &Headers) -> Result<Self, HandlerError> {
+    pub(crate) fn from_headers(headers: &Headers) -> Result<Self, HandlerError> {
         match headers.get(HEADER) {
             None => Ok(Self::Postcard),
             Some(CBOR) => Ok(Self::Cbor),
@@ -95,7 +95,7 @@ impl CallCodec {
 
     /// Returns the encoding that the headers name, and removes what belongs to it: it is not for the handler.
     pub(crate) fn take_from(headers: &mut Headers) -> Result<Self, HandlerError> {
-        let codec = Self::of(headers)?;
+        let codec = Self::from_headers(headers)?;
         if codec != Self::Postcard {
             headers.remove(HEADER);
             headers.remove(ERRORS_HEADER);
@@ -201,16 +201,16 @@ mod tests {
     fn of(name: &str) -> Result<CallCodec, HandlerError> {
         let mut headers = Headers::new();
         headers.insert(HEADER, name).unwrap();
-        CallCodec::of(&headers)
+        CallCodec::from_headers(&headers)
     }
 
     #[test]
     fn codec_is_chosen_by_its_header_and_refused_when_unknown() {
-        assert_eq!(CallCodec::of(&Headers::new()), Ok(CallCodec::Postcard));
+        assert_eq!(CallCodec::from_headers(&Headers::new()), Ok(CallCodec::Postcard));
         #[cfg(feature = "json")]
         assert_eq!(of("json"), Ok(CallCodec::Json));
-        let fault = of(&"x\u{7}".repeat(100)).unwrap_err();
-        let HandlerError::Malformed(text) = fault else { panic!("{fault:?}") };
+        let error = of(&"x\u{7}".repeat(100)).unwrap_err();
+        let HandlerError::Malformed(text) = error else { panic!("{error:?}") };
         assert!(text.starts_with("they are in the form `x\\u{7}") && text.len() < 700, "{text}");
         assert!(unsupported("json").contains("without the feature `json`"));
     }

@@ -3,8 +3,7 @@
 use std::fmt;
 
 use macula::text::Safe;
-use serde::Deserialize;
-use serde::de::{DeserializeOwned, Deserializer, MapAccess, Visitor};
+use serde::de::{DeserializeOwned, Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::args::wrong_count;
@@ -63,7 +62,9 @@ impl<'j> JsonArgs<'j> {
 
 /// Puts the entries of an object into the order of the method.
 fn in_order<'j>(json: &'j [u8], names: &[&str]) -> Result<Vec<Option<&'j RawValue>>, String> {
-    let NamedArgs(mut given) = serde_json::from_slice(json).map_err(|error| error.to_string())?;
+    let mut reader = serde_json::Deserializer::from_slice(json);
+    let given = reader.deserialize_map(NamedArgsVisitor).and_then(|it| reader.end().map(|()| it));
+    let mut given = given.map_err(|error| error.to_string())?;
     let take = |name: &&str| {
         let at = given.iter().position(|(known, _)| known == name)?;
         Some(given.swap_remove(at).1)
@@ -80,30 +81,18 @@ fn in_order<'j>(json: &'j [u8], names: &[&str]) -> Result<Vec<Option<&'j RawValu
     })
 }
 
-/// The entries of a JSON object, in their order. A name may be there twice.
-struct NamedArgs<'j>(Vec<(String, &'j RawValue)>);
+/// Collects the entries of a JSON object, in their order. A name may be there twice.
+struct NamedArgsVisitor;
 
-impl<'j> Deserialize<'j> for NamedArgs<'j> {
-    fn deserialize<D: Deserializer<'j>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Entries;
+impl<'j> Visitor<'j> for NamedArgsVisitor {
+    type Value = Vec<(String, &'j RawValue)>;
 
-        impl<'j> Visitor<'j> for Entries {
-            type Value = NamedArgs<'j>;
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with the arguments")
+    }
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object with the arguments")
-            }
-
-            fn visit_map<M: MapAccess<'j>>(self, mut map: M) -> Result<Self::Value, M::Error> {
-                let mut entries = Vec::new();
-                while let Some(entry) = map.next_entry()? {
-                    entries.push(entry);
-                }
-                Ok(NamedArgs(entries))
-            }
-        }
-
-        deserializer.deserialize_map(Entries)
+    fn visit_map<M: MapAccess<'j>>(self, mut map: M) -> Result<Self::Value, M::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
     }
 }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::args::{NULL, split_args, too_many_args};
 use super::codec::CallCodec;
 use super::info::MethodInfo;
-use super::values::cbor::{self, put_head};
+use super::values::cbor::{self, put_head, put_text};
 use super::values::read::take_map_head;
 use super::wire::Malformed;
 
@@ -53,8 +53,7 @@ pub(crate) fn complete_args(
             put_head(cbor::MAP, (given + missing) as u64, &mut out);
             out.extend_from_slice(entries);
             for name in own.iter().skip(common) {
-                put_head(cbor::TEXT, name.len() as u64, &mut out);
-                out.extend_from_slice(name.as_bytes());
+                put_text(name, &mut out);
                 out.extend_from_slice(NULL);
             }
             Ok(out.into())
@@ -72,8 +71,7 @@ pub(crate) fn leave_out(missing: usize, args: &Bytes) -> Option<Bytes> {
     let kept = given.checked_sub(missing)?;
     for (name, value) in names.iter().zip(values).skip(kept).rev() {
         let mut entry = Vec::new();
-        put_head(cbor::TEXT, name.len() as u64, &mut entry);
-        entry.extend_from_slice(name.as_bytes());
+        put_text(name, &mut entry);
         entry.extend_from_slice(NULL);
         entries = (value == NULL).then(|| entries.strip_suffix(&entry[..]))??;
     }

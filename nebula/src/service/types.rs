@@ -85,21 +85,11 @@ fn look_up(
         return *types;
     }
     // No lock is held while the application's code runs.
-    let types = find(info, shapes, input);
-    FOUND.write().insert(method, types);
-    types
-}
-
-fn find(
-    info: &'static MethodInfo,
-    shapes: [fn() -> Result<u64, ShapeError>; 2],
-    input: fn() -> Option<Result<u64, ShapeError>>,
-) -> MethodTypesFingerprint {
     let names = u64::from_le_bytes(info.key());
     let names = info.arguments().iter().fold(names, |hash, name| fnv1a_text(hash, name));
     let shapes = shapes.iter().map(|shape| shape()).chain(input());
     let hash = { shapes }.try_fold(names, |hash, shape| Ok(fnv1a(hash, &shape?.to_le_bytes())));
-    match hash {
+    let types = match hash {
         Ok(hash) => MethodTypesFingerprint::Known(hash.to_le_bytes()),
         Err(why) => {
             let (service, method) = (info.service_name(), info.method_name());
@@ -109,5 +99,7 @@ fn find(
                 ShapeError::Asymmetric(_) => MethodTypesFingerprint::NeedNames,
             }
         }
-    }
+    };
+    FOUND.write().insert(method, types);
+    types
 }

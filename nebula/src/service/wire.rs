@@ -75,21 +75,18 @@ pub struct Unencodable {
 }
 
 impl Unencodable {
+    fn new(reason: impl ToString) -> Self {
+        Self { reason: reason.to_string(), needs_names: false, is_too_deep: false }
+    }
+
     /// The value has already been taken.
     pub(crate) fn taken() -> Self {
-        Self {
-            reason: "the value was given away".to_owned(),
-            needs_names: false,
-            is_too_deep: false,
-        }
+        Self::new("the value was given away")
     }
 
     /// The value is a stream. Its items are sent one by one, by the method that returns it.
     pub(crate) fn stream() -> Self {
-        Self {
-            reason: "it is a stream, which no plugin can keep or replace".to_owned(),
-            ..Self::taken()
-        }
+        Self::new("it is a stream, which no plugin can keep or replace")
     }
 
     /// Whether the value can be encoded with names.
@@ -318,13 +315,12 @@ pub(crate) fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<
     let mut named = Vec::new();
     write(value, Format::Cbor, &mut named)?;
     if cbor::has_infinite(&named) {
-        let reason = "JSON has no form for NaN and infinite numbers".to_owned();
-        return Err(Unencodable { reason, needs_names: false, is_too_deep: false });
+        return Err(Unencodable::new("JSON has no form for NaN and infinite numbers"));
     }
     let before = out.len();
     serde_json::to_writer(&mut *out, value).map_err(|error| {
         out.truncate(before);
-        Unencodable { reason: error.to_string(), needs_names: false, is_too_deep: false }
+        Unencodable::new(error)
     })
 }
 

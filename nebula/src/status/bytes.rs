@@ -97,15 +97,5 @@ fn cut(text: &str, most: usize) -> String {
         return text.to_owned();
     }
     let room = most.saturating_sub(MARK.len_utf8());
-    let mut end = 0;
-    let mut short = String::with_capacity(most);
-    for letter in text.chars() {
-        end += letter.len_utf8();
-        if end > room {
-            break;
-        }
-        short.push(letter);
-    }
-    short.push(MARK);
-    short
+    format!("{}{MARK}", text.get(..text.floor_char_boundary(room)).unwrap_or_default())
 }

@@ -52,6 +52,12 @@ pub(crate) fn put_head(kind: u8, number: u64, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends a text with its head.
+pub(crate) fn put_text(text: &str, out: &mut Vec<u8>) {
+    put_head(TEXT, text.len() as u64, out);
+    out.extend_from_slice(text.as_bytes());
+}
+
 /// A value, or the start of a value that contains others.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum CborToken<'de> {

@@ -8,7 +8,6 @@
 //! does not cover the names of types.
 
 use std::any::type_name;
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::Format;
@@ -23,19 +22,14 @@ const MAX_PASSES: usize = 1_000;
 const RANDOM_VALUES: usize = 64;
 
 /// The reason why a type has no shape.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ShapeError {
     /// The shape cannot be determined.
+    #[error("{0}")]
     Unknown(String),
     /// Without names, a value is not decoded as it was encoded.
+    #[error("{0}")]
     Asymmetric(String),
-}
-
-impl fmt::Display for ShapeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Unknown(why) | Self::Asymmetric(why)) = self;
-        f.write_str(why)
-    }
 }
 
 /// Returns a hash of the shape of `T`.

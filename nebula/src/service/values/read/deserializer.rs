@@ -3,9 +3,9 @@
 use serde::de::value::SeqDeserializer;
 use serde::de::{Deserializer, Error as _, Visitor};
 
-use super::entries::{ListOrMapReader, Variant};
+use super::entries::{ListOrMapReader, VariantReader};
 use super::numbers::{exact_f32, exact_f64, unexpected};
-use super::{ReadError, ValueReader};
+use super::{ReadError, Result, ValueReader};
 use crate::service::values::Format;
 use crate::service::values::cbor::{self, CborToken, take_array};
 use crate::service::values::samples::TypeKind;
@@ -13,7 +13,7 @@ use crate::service::values::samples::TypeKind;
 /// Values that contain no others. Postcard encodes them without their type.
 macro_rules! leaves {
     ($($method:ident $kind:ident $visit:ident($reader:ident) $read:expr, $named:expr;)*) => {$(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
             self.begin_leaf::<V>(TypeKind::$kind)?;
             let $reader = &mut *self;
             let value = visitor.$visit(if $reader.is_postcard() { $read } else { $named })?;
@@ -26,7 +26,7 @@ macro_rules! leaves {
 impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
     type Error = ReadError;
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if self.is_postcard() {
             let reason = "its type can be read only with names";
             if let Some(probe) = &mut self.probe {
@@ -77,40 +77,20 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
             reader.signed(i32::BITS)? as i32, reader.integer("i32")?;
         deserialize_i64 I64 visit_i64(reader) reader.signed(i64::BITS)?, reader.integer("i64")?;
         deserialize_i128 I128 visit_i128(reader) reader.signed_128()?, reader.integer("i128")?;
+        deserialize_f32 F32 visit_f32(reader) f32::from_le_bytes(take_array(&mut reader.bytes)?),
+            exact_f32(cbor::take(&mut reader.bytes)?)?;
+        deserialize_f64 F64 visit_f64(reader) f64::from_le_bytes(take_array(&mut reader.bytes)?),
+            exact_f64(cbor::take(&mut reader.bytes)?)?;
         deserialize_bool Bool visit_bool(reader) reader.flag()?, reader.named_flag()?;
         deserialize_char Char visit_char(reader) reader.character()?, reader.character()?;
         deserialize_str Text visit_borrowed_str(reader) reader.text()?, reader.text()?;
     }
 
-    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
-        if !self.is_postcard() {
-            let number = match cbor::take(&mut self.bytes)? {
-                CborToken::Float32(number) => number,
-                item => exact_f32(item)?,
-            };
-            return visitor.visit_f32(number);
-        }
-        self.begin_leaf::<V>(TypeKind::F32)?;
-        let value = visitor.visit_f32(f32::from_le_bytes(take_array(&mut self.bytes)?))?;
-        self.end_leaf();
-        Ok(value)
-    }
-
-    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
-        if !self.is_postcard() {
-            return visitor.visit_f64(exact_f64(cbor::take(&mut self.bytes)?)?);
-        }
-        self.begin_leaf::<V>(TypeKind::F64)?;
-        let value = visitor.visit_f64(f64::from_le_bytes(take_array(&mut self.bytes)?))?;
-        self.end_leaf();
-        Ok(value)
-    }
-
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_str(visitor)
     }
 
-    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if !self.is_postcard() {
             // The bytes may be encoded as a list.
             return self.deserialize_any(visitor);
@@ -121,11 +101,11 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         Ok(value)
     }
 
-    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_byte_buf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_bytes(visitor)
     }
 
-    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.begin::<V>(TypeKind::Option, &[], 0)?;
         let is_some = match (self.format, self.bytes.first()) {
             (_, None) => return Err(ReadError::end()),
@@ -148,7 +128,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         Ok(value)
     }
 
-    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_unit<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.begin_leaf::<V>(TypeKind::Unit)?;
         if !self.is_postcard() {
             match cbor::take(&mut self.bytes)? {
@@ -161,25 +141,17 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         Ok(value)
     }
 
-    fn deserialize_unit_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {
         self.deserialize_unit(visitor)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {
         let value = visitor.visit_newtype_struct(self.descend()?)?;
         self.ascend();
         Ok(value)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if self.is_postcard() {
             self.begin::<V>(TypeKind::List, &[], 0)?;
             let length = self.length()?;
@@ -198,11 +170,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        length: usize,
-        visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
         if !self.is_postcard() {
             return self.deserialize_seq(visitor);
         }
@@ -212,14 +180,14 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        _: &str,
         length: usize,
         visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    ) -> Result<V::Value> {
         self.deserialize_tuple(length, visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         if self.is_postcard() {
             self.begin::<V>(TypeKind::Map, &[], 0)?;
             let length = self.length()?;
@@ -237,10 +205,10 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     fn deserialize_struct<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        _: &str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    ) -> Result<V::Value> {
         if !self.is_postcard() {
             return self.deserialize_map(visitor);
         }
@@ -250,10 +218,10 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
 
     fn deserialize_enum<V: Visitor<'de>>(
         self,
-        _: &'static str,
+        _: &str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    ) -> Result<V::Value> {
         self.begin::<V>(TypeKind::Enum, variants, variants.len())?;
         let has_content = match (self.format, self.bytes.first()) {
             (Format::Postcard, _) => true,
@@ -264,30 +232,27 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
                 item => return Err(ReadError::invalid_type(unexpected(item), &visitor)),
             },
         };
-        let value = visitor.visit_enum(Variant { reader: &mut *self, has_content })?;
+        let value = visitor.visit_enum(VariantReader { reader: &mut *self, has_content })?;
         self.end();
         Ok(value)
     }
 
-    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         match self.format {
             Format::Postcard => self.deserialize_any(visitor),
             Format::Cbor => match cbor::take(&mut self.bytes)? {
                 CborToken::Text(name) => visitor.visit_borrowed_str(name),
                 // A map with number keys may be flattened into a struct.
                 CborToken::Unsigned(key) => visitor.visit_u64(key),
-                CborToken::Negative(key) => match i64::try_from(key) {
-                    Ok(key) => visitor.visit_i64(!key),
-                    Err(_) => {
-                        Err(ReadError::invalid_type(unexpected(CborToken::Negative(key)), &visitor))
-                    }
-                },
+                CborToken::Negative(key) if let Ok(key) = i64::try_from(key) => {
+                    visitor.visit_i64(!key)
+                }
                 item => Err(ReadError::invalid_type(unexpected(item), &visitor)),
             },
         }
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ReadError> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.deserialize_any(visitor)
     }
 

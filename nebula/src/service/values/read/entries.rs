@@ -6,7 +6,7 @@ use serde::de::{
     self, DeserializeSeed, Deserializer, Error as _, IntoDeserializer as _, Unexpected, Visitor,
 };
 
-use super::{ReadError, ValueReader};
+use super::{ReadError, Result, ValueReader};
 use crate::service::values::Format;
 use crate::service::values::cbor::{self, CborToken};
 
@@ -26,7 +26,7 @@ impl<'r, 'de> ListOrMapReader<'r, 'de> {
     }
 
     /// Whether another entry follows.
-    fn has_next(&mut self) -> Result<bool, ReadError> {
+    fn has_next(&mut self) -> Result<bool> {
         match &mut self.left {
             Some(0) => Ok(false),
             Some(left) => {
@@ -43,7 +43,7 @@ impl<'r, 'de> ListOrMapReader<'r, 'de> {
     }
 
     /// Checks that no entries are left.
-    pub(super) fn finish(&mut self) -> Result<(), ReadError> {
+    pub(super) fn finish(&mut self) -> Result<()> {
         match self.has_next()? {
             false => Ok(()),
             true => Err(ReadError::new("there are more elements than its type takes")),
@@ -54,10 +54,7 @@ impl<'r, 'de> ListOrMapReader<'r, 'de> {
 impl<'de> de::SeqAccess<'de> for ListOrMapReader<'_, 'de> {
     type Error = ReadError;
 
-    fn next_element_seed<S: DeserializeSeed<'de>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, ReadError> {
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         match self.has_next()? {
             true => seed.deserialize(&mut *self.reader).map(Some),
             false => Ok(None),
@@ -72,10 +69,7 @@ impl<'de> de::SeqAccess<'de> for ListOrMapReader<'_, 'de> {
 impl<'de> de::MapAccess<'de> for ListOrMapReader<'_, 'de> {
     type Error = ReadError;
 
-    fn next_key_seed<S: DeserializeSeed<'de>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, ReadError> {
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
         if !self.has_next()? {
             return Ok(None);
         }
@@ -83,7 +77,7 @@ impl<'de> de::MapAccess<'de> for ListOrMapReader<'_, 'de> {
         seed.deserialize(&mut *self.reader).map(Some)
     }
 
-    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, ReadError> {
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value> {
         let value = seed.deserialize(&mut *self.reader);
         value.map_err(|error| match (self.reader.format, cbor::take(&mut self.from_key)) {
             (Format::Cbor, Ok(CborToken::Text(field))) => error.within(field),
@@ -97,16 +91,16 @@ impl<'de> de::MapAccess<'de> for ListOrMapReader<'_, 'de> {
 }
 
 /// A variant of an enum with its content.
-pub(super) struct Variant<'r, 'de> {
+pub(super) struct VariantReader<'r, 'de> {
     pub(super) reader: &'r mut ValueReader<'de>,
     pub(super) has_content: bool,
 }
 
-impl<'r, 'de> de::EnumAccess<'de> for Variant<'r, 'de> {
+impl<'r, 'de> de::EnumAccess<'de> for VariantReader<'r, 'de> {
     type Error = ReadError;
     type Variant = Self;
 
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), ReadError> {
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self)> {
         let variant = match self.reader.format {
             Format::Postcard => {
                 let number = self.reader.varint(u32::BITS)? as u32;
@@ -123,8 +117,8 @@ impl<'r, 'de> de::EnumAccess<'de> for Variant<'r, 'de> {
     }
 }
 
-impl Variant<'_, '_> {
-    fn check_content(&self, expected: &str) -> Result<(), ReadError> {
+impl VariantReader<'_, '_> {
+    fn check_content(&self, expected: &str) -> Result<()> {
         match self.has_content {
             true => Ok(()),
             false => Err(ReadError::invalid_type(Unexpected::UnitVariant, &expected)),
@@ -140,10 +134,10 @@ impl Variant<'_, '_> {
     }
 }
 
-impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
+impl<'de> de::VariantAccess<'de> for VariantReader<'_, 'de> {
     type Error = ReadError;
 
-    fn unit_variant(mut self) -> Result<(), ReadError> {
+    fn unit_variant(mut self) -> Result<()> {
         self.set_form("unit", &[]);
         match self.has_content && !self.reader.is_postcard() {
             true => de::Deserialize::deserialize(self.reader),
@@ -151,10 +145,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         }
     }
 
-    fn newtype_variant_seed<S: DeserializeSeed<'de>>(
-        mut self,
-        seed: S,
-    ) -> Result<S::Value, ReadError> {
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(mut self, seed: S) -> Result<S::Value> {
         self.check_content("a variant with content")?;
         self.set_form("newtype", &[]);
         let value = seed.deserialize(self.reader.descend()?)?;
@@ -162,11 +153,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         Ok(value)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(
-        mut self,
-        length: usize,
-        visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    fn tuple_variant<V: Visitor<'de>>(mut self, length: usize, visitor: V) -> Result<V::Value> {
         self.check_content("a variant with content")?;
         self.set_form("tuple", &[]);
         match self.reader.format {
@@ -179,7 +166,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         mut self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    ) -> Result<V::Value> {
         self.check_content("a variant with fields")?;
         self.set_form("struct", fields);
         match self.reader.format {

@@ -27,11 +27,10 @@ use super::{Format, MAX_DEPTH, too_deep};
 /// The maximum number of elements without bytes in a message.
 const MAX_EMPTY_ELEMENTS: usize = 4096;
 
+type Result<T> = std::result::Result<T, ReadError>;
+
 /// Decodes a value from the start of `bytes`, and returns it with the remaining bytes.
-pub(crate) fn take<T: DeserializeOwned>(
-    bytes: &[u8],
-    format: Format,
-) -> Result<(T, &[u8]), ReadError> {
+pub(crate) fn take<T: DeserializeOwned>(bytes: &[u8], format: Format) -> Result<(T, &[u8])> {
     let elements = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
     let mut reader = ValueReader { bytes, format, depth: 0, elements, probe: None };
     let value = read_next(&mut reader)?;
@@ -40,17 +39,14 @@ pub(crate) fn take<T: DeserializeOwned>(
 
 /// Decodes the next value. It is not inlined, so that it is compiled once for each type.
 #[inline(never)]
-pub(super) fn read_next<T: DeserializeOwned>(reader: &mut ValueReader<'_>) -> Result<T, ReadError> {
+pub(super) fn read_next<T: DeserializeOwned>(reader: &mut ValueReader<'_>) -> Result<T> {
     T::deserialize(reader)
 }
-
-/// A byte string, and the bytes after it.
-type BytesAndRest<'b> = Option<(&'b [u8], &'b [u8])>;
 
 /// Decodes a byte string from the start of `bytes`, and returns it with the remaining bytes.
 /// Returns `None` if the bytes are encoded as a list of numbers.
 #[inline]
-pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<BytesAndRest<'_>, ReadError> {
+pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<Option<(&[u8], &[u8])>> {
     if format == Format::Postcard {
         if let Some((length @ 0..=0x7f, rest)) = bytes.split_first()
             && let Some(short) = rest.split_at_checked(usize::from(*length))
@@ -67,7 +63,7 @@ pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<BytesAndRes
 }
 
 /// Decodes the head of a map in CBOR. Returns the number of entries and the remaining bytes.
-pub(crate) fn take_map_head(mut bytes: &[u8]) -> Result<(usize, &[u8]), ReadError> {
+pub(crate) fn take_map_head(mut bytes: &[u8]) -> Result<(usize, &[u8])> {
     match cbor::take(&mut bytes)? {
         CborToken::Map(Some(entries)) => Ok((entries, bytes)),
         _ => Err(ReadError::new("the arguments are no map")),
@@ -100,7 +96,7 @@ impl ValueReader<'static> {
 impl<'de> ValueReader<'de> {
     /// Starts a value that contains no others.
     #[inline]
-    fn begin_leaf<V: Visitor<'de>>(&mut self, kind: TypeKind) -> Result<(), ReadError> {
+    fn begin_leaf<V: Visitor<'de>>(&mut self, kind: TypeKind) -> Result<()> {
         if let Some(probe) = &mut self.probe {
             self.bytes = probe.leaf(kind, type_name::<V>())?;
         }
@@ -122,7 +118,7 @@ impl<'de> ValueReader<'de> {
         kind: TypeKind,
         names: &'static [&'static str],
         length: usize,
-    ) -> Result<(), ReadError> {
+    ) -> Result<()> {
         if let Some(probe) = &mut self.probe {
             let (visitor, value) = (type_name::<V>(), type_name::<V::Value>());
             self.bytes = probe.enter(kind, (visitor, value), names, length)?;
@@ -139,7 +135,7 @@ impl<'de> ValueReader<'de> {
     }
 
     /// Enters a nested value. A call of [`ascend`](Self::ascend) must follow.
-    fn descend(&mut self) -> Result<&mut Self, ReadError> {
+    fn descend(&mut self) -> Result<&mut Self> {
         // One level more than the writer allows, for an empty list in the innermost value.
         if self.depth > MAX_DEPTH {
             return Err(ReadError::new(too_deep()));
@@ -152,12 +148,12 @@ impl<'de> ValueReader<'de> {
         self.depth -= 1;
     }
 
-    fn byte(&mut self) -> Result<u8, ReadError> {
+    fn byte(&mut self) -> Result<u8> {
         Ok(take_array::<1>(&mut self.bytes)?[0])
     }
 
     /// Decodes a postcard number with at most `bits` bits: seven bits per byte, the lowest first.
-    fn varint(&mut self, bits: u32) -> Result<u64, ReadError> {
+    fn varint(&mut self, bits: u32) -> Result<u64> {
         match self.bytes.split_first() {
             Some((byte @ 0..=0x7f, rest)) => {
                 self.bytes = rest;
@@ -167,7 +163,7 @@ impl<'de> ValueReader<'de> {
         }
     }
 
-    fn long_varint(&mut self, bits: u32) -> Result<u128, ReadError> {
+    fn long_varint(&mut self, bits: u32) -> Result<u128> {
         let (mut number, mut shift) = (0_u128, 0);
         loop {
             let byte = self.byte()?;
@@ -186,17 +182,17 @@ impl<'de> ValueReader<'de> {
         }
     }
 
-    fn signed(&mut self, bits: u32) -> Result<i64, ReadError> {
+    fn signed(&mut self, bits: u32) -> Result<i64> {
         let number = self.varint(bits)?;
         Ok((number >> 1) as i64 ^ -((number & 1) as i64))
     }
 
-    fn signed_128(&mut self) -> Result<i128, ReadError> {
+    fn signed_128(&mut self) -> Result<i128> {
         let number = self.long_varint(u128::BITS)?;
         Ok((number >> 1) as i128 ^ -((number & 1) as i128))
     }
 
-    fn flag(&mut self) -> Result<bool, ReadError> {
+    fn flag(&mut self) -> Result<bool> {
         match self.byte()? {
             0 => Ok(false),
             1 => Ok(true),
@@ -204,7 +200,7 @@ impl<'de> ValueReader<'de> {
         }
     }
 
-    fn named_flag(&mut self) -> Result<bool, ReadError> {
+    fn named_flag(&mut self) -> Result<bool> {
         match cbor::take(&mut self.bytes)? {
             CborToken::Bool(value) => Ok(value),
             item => Err(ReadError::invalid_type(unexpected(item), &"a boolean")),
@@ -212,10 +208,7 @@ impl<'de> ValueReader<'de> {
     }
 
     /// Decodes an integer in CBOR, if it fits the type.
-    fn integer<T: TryFrom<i128> + TryFrom<u128>>(
-        &mut self,
-        expected: &'static str,
-    ) -> Result<T, ReadError> {
+    fn integer<T: TryFrom<i128> + TryFrom<u128>>(&mut self, expected: &'static str) -> Result<T> {
         let item = cbor::take(&mut self.bytes)?;
         let number = match item {
             CborToken::Unsigned(number) => T::try_from(u128::from(number)).ok(),
@@ -229,7 +222,7 @@ impl<'de> ValueReader<'de> {
         number.ok_or_else(|| ReadError::invalid_value(unexpected(item), &expected))
     }
 
-    fn character(&mut self) -> Result<char, ReadError> {
+    fn character(&mut self) -> Result<char> {
         let mut chars = self.text()?.chars();
         match (chars.next(), chars.next()) {
             (Some(one), None) => Ok(one),
@@ -238,12 +231,12 @@ impl<'de> ValueReader<'de> {
     }
 
     /// Decodes a byte string in postcard: its length and its bytes.
-    fn slice(&mut self) -> Result<&'de [u8], ReadError> {
+    fn slice(&mut self) -> Result<&'de [u8]> {
         let length = self.varint(u64::BITS)?;
         take_slice(&mut self.bytes, length)
     }
 
-    fn text(&mut self) -> Result<&'de str, ReadError> {
+    fn text(&mut self) -> Result<&'de str> {
         if !self.is_postcard() {
             return match cbor::take(&mut self.bytes)? {
                 CborToken::Text(text) => Ok(text),
@@ -254,7 +247,7 @@ impl<'de> ValueReader<'de> {
     }
 
     /// Decodes the length of a list or a map in postcard.
-    fn length(&mut self) -> Result<usize, ReadError> {
+    fn length(&mut self) -> Result<usize> {
         let length = self.varint(u64::BITS)? as usize;
         match self.elements.checked_sub(length) {
             Some(left) => {
@@ -270,33 +263,21 @@ impl<'de> ValueReader<'de> {
     }
 
     /// Decodes `length` entries by position.
-    fn entries<V: Visitor<'de>>(
-        &mut self,
-        length: usize,
-        visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    fn entries<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
         let value = visitor.visit_seq(ListOrMapReader::new(self.descend()?, Some(length)))?;
         self.ascend();
         Ok(value)
     }
 
     /// Decodes the entries of a value after [`begin`](Self::begin), and ends the value.
-    fn fields<V: Visitor<'de>>(
-        &mut self,
-        length: usize,
-        visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    fn fields<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
         let value = self.entries(length, visitor)?;
         self.end();
         Ok(value)
     }
 
     /// Decodes all entries of a list in CBOR. `length` is `None` if the list has an end marker.
-    fn list<V: Visitor<'de>>(
-        &mut self,
-        length: Option<usize>,
-        visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    fn list<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
         let mut entries = ListOrMapReader::new(self.descend()?, length);
         let value = visitor.visit_seq(&mut entries)?;
         entries.finish()?;
@@ -304,11 +285,7 @@ impl<'de> ValueReader<'de> {
         Ok(value)
     }
 
-    fn map<V: Visitor<'de>>(
-        &mut self,
-        length: Option<usize>,
-        visitor: V,
-    ) -> Result<V::Value, ReadError> {
+    fn map<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
         let mut entries = ListOrMapReader::new(self.descend()?, length);
         let value = visitor.visit_map(&mut entries)?;
         entries.finish()?;

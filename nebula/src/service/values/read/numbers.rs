@@ -25,6 +25,9 @@ pub(super) fn exact_f64(item: CborToken<'_>) -> Result<f64, ReadError> {
 
 /// Converts a number to `f32`, or returns an error if that would change it.
 pub(super) fn exact_f32(item: CborToken<'_>) -> Result<f32, ReadError> {
+    if let CborToken::Float32(number) = item {
+        return Ok(number);
+    }
     let number = exact_f64(item)?;
     let short = number as f32;
     match f64::from(short) == number || number.is_nan() {

@@ -2,20 +2,20 @@
 
 use serde::{Serialize, ser};
 
-use super::{ValueWriter, WriteError};
+use super::{Result, ValueWriter, WriteError};
 use crate::service::values::Format;
 use crate::service::values::cbor;
 
 /// Writes the elements or fields of a value one after the other.
-pub(crate) struct ElementOrFieldWriter<'w, 'o> {
+pub(crate) struct EntryWriter<'w, 'o> {
     pub(super) writer: &'w mut ValueWriter<'o>,
     /// The number of entries that are still to be written, if the length is known.
     pub(super) left: Option<usize>,
 }
 
-impl ElementOrFieldWriter<'_, '_> {
+impl EntryWriter<'_, '_> {
     /// Starts an entry. In CBOR, a field starts with its name.
-    fn begin(&mut self, name: Option<&str>) -> Result<(), WriteError> {
+    fn begin(&mut self, name: Option<&str>) -> Result {
         if let (Some(name), Format::Cbor) = (name, self.writer.format) {
             self.writer.text(name);
         }
@@ -25,7 +25,7 @@ impl ElementOrFieldWriter<'_, '_> {
         self.writer.descend().map(|_| ())
     }
 
-    fn skip(&self, name: &str) -> Result<(), WriteError> {
+    fn skip(&self, name: &str) -> Result {
         match self.writer.format {
             Format::Postcard => Err(WriteError::NeedsNames(format!(
                 "the field `{name}` is left out, by an attribute such as `skip_serializing_if`"
@@ -34,7 +34,7 @@ impl ElementOrFieldWriter<'_, '_> {
         }
     }
 
-    fn finish(self) -> Result<(), WriteError> {
+    fn finish(self) -> Result {
         match self.left {
             Some(0) => Ok(()),
             Some(_) => Err(wrong_entry_count()),
@@ -52,18 +52,18 @@ fn wrong_entry_count() -> WriteError {
 
 macro_rules! lists {
     ($($part:ident $method:ident)*) => {$(
-        impl ser::$part for ElementOrFieldWriter<'_, '_> {
+        impl ser::$part for EntryWriter<'_, '_> {
             type Ok = ();
             type Error = WriteError;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), WriteError> {
+            fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
                 self.begin(None)?;
                 value.serialize(&mut *self.writer)?;
                 self.writer.ascend();
                 Ok(())
             }
 
-            fn end(self) -> Result<(), WriteError> {
+            fn end(self) -> Result {
                 self.finish()
             }
         }
@@ -79,26 +79,22 @@ lists! {
 
 macro_rules! structs {
     ($($part:ident)*) => {$(
-        impl ser::$part for ElementOrFieldWriter<'_, '_> {
+        impl ser::$part for EntryWriter<'_, '_> {
             type Ok = ();
             type Error = WriteError;
 
-            fn serialize_field<T: Serialize + ?Sized>(
-                &mut self,
-                name: &'static str,
-                value: &T,
-            ) -> Result<(), WriteError> {
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result {
                 self.begin(Some(name))?;
                 value.serialize(&mut *self.writer)?;
                 self.writer.ascend();
                 Ok(())
             }
 
-            fn skip_field(&mut self, name: &'static str) -> Result<(), WriteError> {
+            fn skip_field(&mut self, name: &'static str) -> Result {
                 self.skip(name)
             }
 
-            fn end(self) -> Result<(), WriteError> {
+            fn end(self) -> Result {
                 self.finish()
             }
         }
@@ -107,24 +103,24 @@ macro_rules! structs {
 
 structs! { SerializeStruct SerializeStructVariant }
 
-impl ser::SerializeMap for ElementOrFieldWriter<'_, '_> {
+impl ser::SerializeMap for EntryWriter<'_, '_> {
     type Ok = ();
     type Error = WriteError;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), WriteError> {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result {
         self.begin(None)?;
         key.serialize(&mut *self.writer)?;
         self.writer.ascend();
         Ok(())
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), WriteError> {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result {
         value.serialize(self.writer.descend()?)?;
         self.writer.ascend();
         Ok(())
     }
 
-    fn end(self) -> Result<(), WriteError> {
+    fn end(self) -> Result {
         self.finish()
     }
 }

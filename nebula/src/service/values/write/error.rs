@@ -7,13 +7,16 @@ use serde::ser;
 use crate::service::values::too_deep;
 
 /// The reason why a value cannot be encoded.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum WriteError {
     /// The value leaves something out, so without names it would be decoded as another value.
+    #[error("{0}")]
     NeedsNames(String),
     /// The value exceeds the maximum nesting depth.
+    #[error("{}", too_deep())]
     TooDeep,
     /// The value cannot be encoded in any format.
+    #[error("{0}")]
     Refused(String),
 }
 
@@ -22,14 +25,3 @@ impl ser::Error for WriteError {
         Self::Refused(reason.to_string())
     }
 }
-
-impl fmt::Display for WriteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NeedsNames(reason) | Self::Refused(reason) => f.write_str(reason),
-            Self::TooDeep => f.write_str(&too_deep()),
-        }
-    }
-}
-
-impl std::error::Error for WriteError {}

@@ -5,19 +5,17 @@ mod error;
 
 use serde::{Serialize, Serializer};
 
-use self::entries::ElementOrFieldWriter;
+use self::entries::EntryWriter;
 pub(crate) use self::error::WriteError;
 use super::cbor::{self, put_head};
 use super::{Format, MAX_DEPTH};
 
+type Result<T = ()> = std::result::Result<T, WriteError>;
+
 /// Encodes a value, and appends it to `out`. On error `out` may contain a part of the value. The
 /// function is not inlined, so that it is compiled once for each type.
 #[inline(never)]
-pub(crate) fn write<T: Serialize + ?Sized>(
-    value: &T,
-    format: Format,
-    out: &mut Vec<u8>,
-) -> Result<(), WriteError> {
+pub(crate) fn write<T: Serialize + ?Sized>(value: &T, format: Format, out: &mut Vec<u8>) -> Result {
     value.serialize(&mut ValueWriter { out, format, depth: 0 })
 }
 
@@ -40,7 +38,7 @@ pub(crate) struct ValueWriter<'o> {
 
 impl ValueWriter<'_> {
     /// Enters a nested value. A call of [`ascend`](Self::ascend) must follow.
-    fn descend(&mut self) -> Result<&mut Self, WriteError> {
+    fn descend(&mut self) -> Result<&mut Self> {
         if self.depth == MAX_DEPTH {
             return Err(WriteError::TooDeep);
         }
@@ -113,11 +111,7 @@ impl ValueWriter<'_> {
 
 impl<'w, 'o> ValueWriter<'o> {
     /// Starts a list or a map. `entries` is `None` if the length is unknown.
-    fn entries(
-        &'w mut self,
-        kind: u8,
-        entries: Option<usize>,
-    ) -> Result<ElementOrFieldWriter<'w, 'o>, WriteError> {
+    fn entries(&'w mut self, kind: u8, entries: Option<usize>) -> Result<EntryWriter<'w, 'o>> {
         match (self.format, entries) {
             (Format::Postcard, Some(entries)) => self.varint(entries as u64),
             (Format::Postcard, None) => {
@@ -128,22 +122,22 @@ impl<'w, 'o> ValueWriter<'o> {
             (Format::Cbor, None) if kind == cbor::MAP => self.out.push(cbor::MAP_OPEN),
             (Format::Cbor, None) => self.out.push(cbor::ARRAY_OPEN),
         }
-        Ok(ElementOrFieldWriter { writer: self, left: entries })
+        Ok(EntryWriter { writer: self, left: entries })
     }
 
     /// Starts fields by position. Postcard does not write their number.
-    fn fields(&'w mut self, kind: u8, fields: usize) -> ElementOrFieldWriter<'w, 'o> {
+    fn fields(&'w mut self, kind: u8, fields: usize) -> EntryWriter<'w, 'o> {
         if self.format == Format::Cbor {
             put_head(kind, fields as u64, self.out);
         }
-        ElementOrFieldWriter { writer: self, left: Some(fields) }
+        EntryWriter { writer: self, left: Some(fields) }
     }
 }
 
 /// Numbers that both formats encode by their value only.
 macro_rules! numbers {
     ($($method:ident($type:ty) $way:ident)*) => {$(
-        fn $method(self, number: $type) -> Result<(), WriteError> {
+        fn $method(self, number: $type) -> Result {
             self.$way(number.into());
             Ok(())
         }
@@ -153,20 +147,20 @@ macro_rules! numbers {
 impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     type Ok = ();
     type Error = WriteError;
-    type SerializeSeq = ElementOrFieldWriter<'w, 'o>;
-    type SerializeTuple = ElementOrFieldWriter<'w, 'o>;
-    type SerializeTupleStruct = ElementOrFieldWriter<'w, 'o>;
-    type SerializeTupleVariant = ElementOrFieldWriter<'w, 'o>;
-    type SerializeMap = ElementOrFieldWriter<'w, 'o>;
-    type SerializeStruct = ElementOrFieldWriter<'w, 'o>;
-    type SerializeStructVariant = ElementOrFieldWriter<'w, 'o>;
+    type SerializeSeq = EntryWriter<'w, 'o>;
+    type SerializeTuple = EntryWriter<'w, 'o>;
+    type SerializeTupleStruct = EntryWriter<'w, 'o>;
+    type SerializeTupleVariant = EntryWriter<'w, 'o>;
+    type SerializeMap = EntryWriter<'w, 'o>;
+    type SerializeStruct = EntryWriter<'w, 'o>;
+    type SerializeStructVariant = EntryWriter<'w, 'o>;
 
     numbers! {
         serialize_u16(u16) unsigned serialize_u32(u32) unsigned serialize_u64(u64) unsigned
         serialize_i16(i16) signed serialize_i32(i32) signed serialize_i64(i64) signed
     }
 
-    fn serialize_u8(self, number: u8) -> Result<(), WriteError> {
+    fn serialize_u8(self, number: u8) -> Result {
         match self.format {
             Format::Postcard => self.out.push(number),
             Format::Cbor => self.unsigned(number.into()),
@@ -174,7 +168,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_i8(self, number: i8) -> Result<(), WriteError> {
+    fn serialize_i8(self, number: i8) -> Result {
         match self.format {
             Format::Postcard => self.out.push(number as u8),
             Format::Cbor => self.signed(number.into()),
@@ -182,7 +176,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_u128(self, number: u128) -> Result<(), WriteError> {
+    fn serialize_u128(self, number: u128) -> Result {
         match self.format {
             Format::Postcard => self.varint_128(number),
             Format::Cbor => self.big(cbor::UNSIGNED, cbor::BIG, number),
@@ -190,7 +184,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_i128(self, number: i128) -> Result<(), WriteError> {
+    fn serialize_i128(self, number: i128) -> Result {
         match self.format {
             Format::Postcard => self.varint_128(((number << 1) ^ (number >> 127)) as u128),
             Format::Cbor if number < 0 => {
@@ -201,7 +195,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_bool(self, value: bool) -> Result<(), WriteError> {
+    fn serialize_bool(self, value: bool) -> Result {
         self.out.push(match self.format {
             Format::Postcard => u8::from(value),
             Format::Cbor if value => cbor::TRUE,
@@ -210,7 +204,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_f32(self, number: f32) -> Result<(), WriteError> {
+    fn serialize_f32(self, number: f32) -> Result {
         match self.format {
             Format::Postcard => self.out.extend(number.to_le_bytes()),
             Format::Cbor => {
@@ -221,7 +215,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_f64(self, number: f64) -> Result<(), WriteError> {
+    fn serialize_f64(self, number: f64) -> Result {
         match self.format {
             Format::Postcard => self.out.extend(number.to_le_bytes()),
             Format::Cbor => {
@@ -232,17 +226,17 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_char(self, value: char) -> Result<(), WriteError> {
+    fn serialize_char(self, value: char) -> Result {
         self.text(value.encode_utf8(&mut [0; 4]));
         Ok(())
     }
 
-    fn serialize_str(self, text: &str) -> Result<(), WriteError> {
+    fn serialize_str(self, text: &str) -> Result {
         self.text(text);
         Ok(())
     }
 
-    fn serialize_bytes(self, bytes: &[u8]) -> Result<(), WriteError> {
+    fn serialize_bytes(self, bytes: &[u8]) -> Result {
         match self.format {
             Format::Postcard => self.varint(bytes.len() as u64),
             Format::Cbor => put_head(cbor::BYTES, bytes.len() as u64, self.out),
@@ -251,7 +245,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_none(self) -> Result<(), WriteError> {
+    fn serialize_none(self) -> Result {
         self.out.push(match self.format {
             Format::Postcard => 0,
             Format::Cbor => cbor::NULL,
@@ -259,7 +253,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), WriteError> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result {
         if self.format == Format::Postcard {
             self.out.push(1);
         }
@@ -275,23 +269,18 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_unit(self) -> Result<(), WriteError> {
+    fn serialize_unit(self) -> Result {
         if self.format == Format::Cbor {
             self.out.push(cbor::NULL);
         }
         Ok(())
     }
 
-    fn serialize_unit_struct(self, _: &'static str) -> Result<(), WriteError> {
+    fn serialize_unit_struct(self, _: &str) -> Result {
         self.serialize_unit()
     }
 
-    fn serialize_unit_variant(
-        self,
-        _: &'static str,
-        number: u32,
-        name: &'static str,
-    ) -> Result<(), WriteError> {
+    fn serialize_unit_variant(self, _: &str, number: u32, name: &str) -> Result {
         match self.format {
             Format::Postcard => self.varint(number.into()),
             Format::Cbor => self.text(name),
@@ -299,11 +288,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
         Ok(())
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(
-        self,
-        _: &'static str,
-        value: &T,
-    ) -> Result<(), WriteError> {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result {
         value.serialize(self.descend()?)?;
         self.ascend();
         Ok(())
@@ -311,69 +296,55 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
-        _: &'static str,
+        _: &str,
         number: u32,
-        name: &'static str,
+        name: &str,
         value: &T,
-    ) -> Result<(), WriteError> {
+    ) -> Result {
         self.variant(number, name);
         value.serialize(self.descend()?)?;
         self.ascend();
         Ok(())
     }
 
-    fn serialize_seq(
-        self,
-        length: Option<usize>,
-    ) -> Result<ElementOrFieldWriter<'w, 'o>, WriteError> {
+    fn serialize_seq(self, length: Option<usize>) -> Result<EntryWriter<'w, 'o>> {
         self.entries(cbor::ARRAY, length)
     }
 
-    fn serialize_tuple(self, length: usize) -> Result<ElementOrFieldWriter<'w, 'o>, WriteError> {
+    fn serialize_tuple(self, length: usize) -> Result<EntryWriter<'w, 'o>> {
         Ok(self.fields(cbor::ARRAY, length))
     }
 
-    fn serialize_tuple_struct(
-        self,
-        _: &'static str,
-        length: usize,
-    ) -> Result<ElementOrFieldWriter<'w, 'o>, WriteError> {
+    fn serialize_tuple_struct(self, _: &str, length: usize) -> Result<EntryWriter<'w, 'o>> {
         Ok(self.fields(cbor::ARRAY, length))
     }
 
     fn serialize_tuple_variant(
         self,
-        _: &'static str,
+        _: &str,
         number: u32,
-        name: &'static str,
+        name: &str,
         length: usize,
-    ) -> Result<ElementOrFieldWriter<'w, 'o>, WriteError> {
+    ) -> Result<EntryWriter<'w, 'o>> {
         self.variant(number, name);
         Ok(self.fields(cbor::ARRAY, length))
     }
 
-    fn serialize_map(
-        self,
-        length: Option<usize>,
-    ) -> Result<ElementOrFieldWriter<'w, 'o>, WriteError> {
+    fn serialize_map(self, length: Option<usize>) -> Result<EntryWriter<'w, 'o>> {
         self.entries(cbor::MAP, length)
     }
 
-    fn serialize_struct(
-        self,
-        _: &'static str,
-        length: usize,
-    ) -> Result<ElementOrFieldWriter<'w, 'o>, WriteError> {
+    fn serialize_struct(self, _: &str, length: usize) -> Result<EntryWriter<'w, 'o>> {
         Ok(self.fields(cbor::MAP, length))
     }
 
     fn serialize_struct_variant(
         self,
-        _: &'static str,
+        _: &str,
         number: u32,
-        name: &'static str,
+        name: &str,
         length: usize,
-    ) -> Result<ElementOrFieldWriter<'w, 'o>, WriteError> {
+    ) -> Result<EntryWriter<'w, 'o>> {
         self.variant(number, name);
         Ok(self.fields(cbor::MAP, length))
     }
