@@ -6,8 +6,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::release;
-use crate::service::serve::Dispatch;
+use crate::service::info::ServiceInfo;
 
 /// The comment at the beginning of each file.
 const HEADER: &str = "\
@@ -57,16 +56,9 @@ pub(super) struct Samples {
 }
 
 impl ContractFile {
-    /// The contract of this service.
-    pub(super) fn of(service: &dyn Dispatch) -> Self {
-        let info = service.info();
-        let methods = info.methods().iter().filter_map(|info| release::describe(service, info));
-        Self {
-            format: FORMAT,
-            service: info.service_name().to_owned(),
-            global: info.is_global(),
-            methods: methods.collect(),
-        }
+    pub(super) fn new(service: &ServiceInfo, methods: Vec<MethodFile>) -> Self {
+        let (service, global) = (service.service_name().to_owned(), service.is_global());
+        Self { format: FORMAT, service, global, methods }
     }
 
     /// Reads a file; `None` if it does not exist.

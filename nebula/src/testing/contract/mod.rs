@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use self::file::ContractFile;
+use self::release::{compare, describe};
 use crate::service::serve::Serve;
 
 /// Checks that a service is compatible with the clients and servers of the last release, whose
@@ -55,13 +56,14 @@ fn check<S: 'static>(service: impl Serve<S>, path: &Path) -> Result<(), String> 
     let service = service.erase();
     let (name, file) = (service.info().service_name(), path.display());
     let Some(last) = ContractFile::load(path)? else {
-        ContractFile::of(&*service).save(path)?;
+        let methods = service.info().methods().iter().filter_map(|info| describe(&*service, info));
+        ContractFile::new(service.info(), methods.collect()).save(path)?;
         return Err(format!(
             "there was no contract of `{name}` to compare with: today's is now in {file}; add that file to the \
              repository and run the test again"
         ));
     };
-    let breaks = release::compare(&last, &*service);
+    let breaks = compare(&last, &*service);
     if breaks.is_empty() {
         return Ok(());
     }

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::service::values::cbor::{self, ARRAY, BREAK, CborToken, MAP, SOME, TEXT, put_head};
+use crate::service::values::cbor::{self, ARRAY, BREAK, CborToken, MAP, SOME, put_head, put_text};
 
 /// A CBOR value as this process encodes it.
+#[derive(Clone)]
 pub(super) enum CborTree<'b> {
     Leaf(&'b [u8]),
     Some(Box<CborTree<'b>>),
@@ -16,130 +17,123 @@ impl<'b> CborTree<'b> {
     /// Takes a value off the front of `bytes`; `None` if they are invalid.
     pub(super) fn take(bytes: &mut &'b [u8]) -> Option<Self> {
         let whole = *bytes;
-        let length = match cbor::take(bytes).ok()? {
-            CborToken::Some => return Some(Self::Some(Box::new(Self::take(bytes)?))),
-            CborToken::Array(length) => (length, false),
-            CborToken::Map(length) => (length, true),
-            _ => return whole.get(..whole.len() - bytes.len()).map(Self::Leaf),
-        };
-        let (mut list, mut map) = (Vec::new(), Vec::new());
-        let mut left = length.0.unwrap_or(usize::MAX);
-        while left > 0 {
-            if length.0.is_none() && bytes.first() == Some(&BREAK) {
-                *bytes = bytes.get(1..)?;
-                break;
+        match cbor::take(bytes).ok()? {
+            CborToken::Some => Some(Self::Some(Box::new(Self::take(bytes)?))),
+            CborToken::Array(length) => take_each(bytes, length, Self::take).map(Self::List),
+            CborToken::Map(length) => {
+                let entry = |bytes: &mut &'b [u8]| Some((Self::take(bytes)?, Self::take(bytes)?));
+                take_each(bytes, length, entry).map(Self::Map)
             }
-            match length.1 {
-                true => map.push((Self::take(bytes)?, Self::take(bytes)?)),
-                false => list.push(Self::take(bytes)?),
-            }
-            left -= 1;
+            _ => whole.get(..whole.len() - bytes.len()).map(Self::Leaf),
         }
-        Some(if length.1 { Self::Map(map) } else { Self::List(list) })
-    }
-
-    /// Appends the encoded value with this change.
-    fn write(&self, path: &str, change: &mut MapEntryMutation, out: &mut Vec<u8>) {
-        match self {
-            Self::Leaf(bytes) => out.extend_from_slice(bytes),
-            Self::Some(inner) => {
-                out.push(SOME);
-                inner.write(path, change, out);
-            }
-            Self::List(list) => {
-                put_head(ARRAY, list.len() as u64, out);
-                let path = format!("{path}/[]");
-                list.iter().for_each(|one| one.write(&path, change, out));
-            }
-            Self::Map(map) => {
-                let (mut entries, mut written) = (Vec::new(), 0);
-                for (key, value) in map {
-                    let entry = format!("{path}/{}", key.name());
-                    if !change.leaves_out(&entry) {
-                        key.write(&entry, &mut MapEntryMutation::default(), &mut entries);
-                        value.write(&entry, change, &mut entries);
-                        written += 1;
-                    }
-                }
-                if let Some((_, value)) = map.first()
-                    && change.adds_to(path)
-                {
-                    put_head(TEXT, UNKNOWN.len() as u64, &mut entries);
-                    entries.extend_from_slice(UNKNOWN.as_bytes());
-                    value.write(path, &mut MapEntryMutation::default(), &mut entries);
-                    written += 1;
-                }
-                put_head(MAP, written, out);
-                out.extend(entries);
-            }
-        }
-    }
-
-    /// Adds the fields of this value, which is at `path`.
-    fn add_to(&self, path: &str, found: &mut FieldPaths) {
-        let kind = match self {
-            Self::Leaf(bytes) => match cbor::take(&mut &**bytes) {
-                Ok(CborToken::Text(_)) => CborValueKind::Text,
-                Ok(CborToken::Bytes(_)) => CborValueKind::List,
-                Ok(CborToken::Bool(_)) => CborValueKind::Bool,
-                Ok(CborToken::Float32(_) | CborToken::Float64(_)) => CborValueKind::Fraction,
-                Ok(CborToken::Null) | Err(_) => return,
-                Ok(_) => CborValueKind::Number,
-            },
-            Self::Some(inner) => return inner.add_to(path, found),
-            Self::List(list) => {
-                list.iter().for_each(|one| one.add_to(&format!("{path}/[]"), found));
-                CborValueKind::List
-            }
-            Self::Map(map) => {
-                for (key, value) in map {
-                    let entry = format!("{path}/{}", key.name());
-                    value.add_to(&entry, found);
-                    found.entries.insert(entry);
-                }
-                CborValueKind::Map
-            }
-        };
-        found.kinds.entry(path.to_owned()).or_default().insert(kind);
     }
 
     /// Passes to `see` the value without one of its entries, for each entry, with the path of that
     /// entry.
-    pub(super) fn without_each(&self, see: impl FnMut(String, &[u8])) {
-        self.changed(MapEntryMutation::LeaveOut, see);
+    pub(super) fn without_each(&self, mut see: impl FnMut(String, &[u8])) {
+        self.walk("", &mut |path, part| {
+            let Self::Map(map) = part else { return };
+            for (at, (key, _)) in map.iter().enumerate() {
+                let (mut fewer, mut bytes) = (map.clone(), Vec::new());
+                fewer.remove(at);
+                self.write_replacing(part, &Self::Map(fewer), &mut bytes);
+                see(key.entry_path(path), &bytes);
+            }
+        });
     }
 
-    /// Passes to `see` the value with an additional entry in one of its maps, for each map, with
-    /// the path of that map.
-    pub(super) fn with_one_more(&self, see: impl FnMut(String, &[u8])) {
-        self.changed(MapEntryMutation::Add, see);
+    /// Passes to `see` the value with an additional entry in one of its maps, for each map that is
+    /// not empty, with the path of that map.
+    pub(super) fn with_one_more(&self, mut see: impl FnMut(String, &[u8])) {
+        let mut key = Vec::new();
+        put_text(UNKNOWN, &mut key);
+        self.walk("", &mut |path, part| {
+            let Self::Map(map) = part else { return };
+            let Some((_, value)) = map.first() else { return };
+            let (mut more, mut bytes) = (map.clone(), Vec::new());
+            more.push((CborTree::Leaf(&key), value.clone()));
+            self.write_replacing(part, &CborTree::Map(more), &mut bytes);
+            see(path.to_owned(), &bytes);
+        });
     }
 
-    fn changed(
-        &self,
-        change: impl Fn(usize) -> MapEntryMutation,
-        mut see: impl FnMut(String, &[u8]),
-    ) {
-        for number in 0.. {
-            let (mut change, mut bytes) = (change(number), Vec::new());
-            self.write("", &mut change, &mut bytes);
-            let MapEntryMutation::Done(path) = change else { break };
-            see(path, &bytes);
-        }
-    }
-
-    /// The name of this key in a path.
-    fn name(&self) -> String {
+    /// Passes to `see` this value, which is at `path`, and each value inside it, with their paths.
+    fn walk(&self, path: &str, see: &mut dyn FnMut(&str, &Self)) {
+        see(path, self);
         match self {
-            Self::Leaf(bytes) => match cbor::take(&mut &**bytes) {
-                // No field has an empty name: it is a map key of the samples.
-                Ok(CborToken::Text("")) => "*".to_owned(),
-                Ok(CborToken::Text(name)) => name.replace('/', "\\/"),
-                other => format!("{other:?}"),
-            },
-            _ => "?".to_owned(),
+            Self::Leaf(_) => {}
+            Self::Some(inner) => inner.walk(path, see),
+            Self::List(list) => list.iter().for_each(|one| one.walk(&format!("{path}/[]"), see)),
+            Self::Map(map) => map.iter().for_each(|(key, it)| it.walk(&key.entry_path(path), see)),
         }
     }
+
+    /// Appends the encoded value, with `new` in the place of `old`, which is a part of it.
+    fn write_replacing(&self, old: &Self, new: &Self, out: &mut Vec<u8>) {
+        match if std::ptr::eq(self, old) { new } else { self } {
+            Self::Leaf(bytes) => out.extend_from_slice(bytes),
+            Self::Some(inner) => {
+                out.push(SOME);
+                inner.write_replacing(old, new, out);
+            }
+            Self::List(list) => {
+                put_head(ARRAY, list.len() as u64, out);
+                list.iter().for_each(|one| one.write_replacing(old, new, out));
+            }
+            Self::Map(map) => {
+                put_head(MAP, map.len() as u64, out);
+                for (key, value) in map {
+                    key.write_replacing(old, new, out);
+                    value.write_replacing(old, new, out);
+                }
+            }
+        }
+    }
+
+    /// The kind of this value. Null has none, and that of a `Some` is the kind of its content.
+    fn kind(&self) -> Option<CborValueKind> {
+        Some(match self {
+            Self::Leaf(bytes) => match cbor::take(&mut &**bytes).ok()? {
+                CborToken::Text(_) => CborValueKind::Text,
+                CborToken::Bytes(_) => CborValueKind::List,
+                CborToken::Bool(_) => CborValueKind::Bool,
+                CborToken::Float32(_) | CborToken::Float64(_) => CborValueKind::Fraction,
+                CborToken::Null => return None,
+                _ => CborValueKind::Number,
+            },
+            Self::Some(inner) => inner.kind()?,
+            Self::List(_) => CborValueKind::List,
+            Self::Map(_) => CborValueKind::Map,
+        })
+    }
+
+    /// The path of the entry with this key in the map at the path `map`.
+    fn entry_path(&self, map: &str) -> String {
+        let Self::Leaf(bytes) = self else { return format!("{map}/?") };
+        match cbor::take(&mut &**bytes) {
+            // No field has an empty name: it is a map key of the samples.
+            Ok(CborToken::Text("")) => format!("{map}/*"),
+            Ok(CborToken::Text(name)) => format!("{map}/{}", name.replace('/', "\\/")),
+            other => format!("{map}/{other:?}"),
+        }
+    }
+}
+
+/// Takes `length` items off the front of `bytes`, or without a length those before the end marker.
+fn take_each<'b, T>(
+    bytes: &mut &'b [u8],
+    length: Option<usize>,
+    take: impl Fn(&mut &'b [u8]) -> Option<T>,
+) -> Option<Vec<T>> {
+    let mut items = Vec::new();
+    while length != Some(items.len()) {
+        if let (None, [BREAK, rest @ ..]) = (length, *bytes) {
+            *bytes = rest;
+            break;
+        }
+        items.push(take(bytes)?);
+    }
+    Some(items)
 }
 
 /// The fields of values and their kinds, by path.
@@ -165,9 +159,15 @@ enum CborValueKind {
 impl FieldPaths {
     /// Adds the fields of this value, if it is valid.
     pub(super) fn add(&mut self, mut value: &[u8]) {
-        if let Some(tree) = CborTree::take(&mut value) {
-            tree.add_to("", self);
-        }
+        let Some(tree) = CborTree::take(&mut value) else { return };
+        tree.walk("", &mut |path, part| {
+            if let CborTree::Map(map) = part {
+                self.entries.extend(map.iter().map(|(key, _)| key.entry_path(path)));
+            }
+            if let Some(kind) = part.kind() {
+                self.kinds.entry(path.to_owned()).or_default().insert(kind);
+            }
+        });
     }
 
     /// Whether the map that should contain this entry exists without it.
@@ -227,38 +227,3 @@ impl CborValueKind {
 
 /// The key of an entry that no type has.
 const UNKNOWN: &str = "unknown to all releases";
-
-/// A change to a value when it is written, applied once at the place with this number.
-#[derive(Default)]
-enum MapEntryMutation {
-    #[default]
-    None,
-    LeaveOut(usize),
-    Add(usize),
-    /// The change was made at this path.
-    Done(String),
-}
-
-impl MapEntryMutation {
-    /// Whether to leave out the next entry, which has this path.
-    fn leaves_out(&mut self, path: &str) -> bool {
-        let Self::LeaveOut(number) = self else { return false };
-        Self::is_here(number, path).map(|done| *self = done).is_some()
-    }
-
-    /// Whether to add an entry to the next map, which has this path.
-    fn adds_to(&mut self, path: &str) -> bool {
-        let Self::Add(number) = self else { return false };
-        Self::is_here(number, path).map(|done| *self = done).is_some()
-    }
-
-    fn is_here(number: &mut usize, path: &str) -> Option<Self> {
-        match number.checked_sub(1) {
-            None => Some(Self::Done(path.to_owned())),
-            Some(next) => {
-                *number = next;
-                None
-            }
-        }
-    }
-}
