@@ -93,8 +93,10 @@ impl TestNodeBuilder {
                  builder could not: start it with `service.start_on(&node)`",
             ));
         }
-        self.shared.machine(self.place, |machine| machine.prepare(self.builder, self.services));
-        SharedClusterState::launch(&self.shared, self.place).await
+        self.shared.machine(self.place, |machine| {
+            (machine.base, machine.services) = (self.builder, self.services);
+        });
+        self.shared.launch(self.place).await
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use macula::sync::{Mutex, MutexGuard};
+use macula::sync::Mutex;
 use macula::{Faults, MemoryNetwork};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -83,11 +83,11 @@ impl Cluster {
     /// # Panics
     /// At the 65,536th machine.
     pub fn node(&mut self, name: impl Into<String>) -> TestNodeBuilder {
-        let mut machines = self.shared.lock();
+        let mut machines = self.shared.machines.lock();
         let place = machines.len();
         let Ok(number) = u16::try_from(place + 1) else { panic!("too many machines: {place}") };
         let machine = TestMachine::new(self.shared.seed, number, name.into());
-        let builder = machine.base();
+        let builder = machine.base.again();
         machines.push(machine);
         TestNodeBuilder::new(builder, place, self.shared.clone())
     }
@@ -121,8 +121,8 @@ impl Cluster {
     pub fn repair(&self) {
         self.network().heal();
         self.network().faults(|_| Faults::none());
-        let mut machines = self.shared.lock();
-        machines.iter_mut().for_each(|machine| machine.set_clock(0));
+        let mut machines = self.shared.machines.lock();
+        machines.iter_mut().for_each(|machine| machine.clock = 0);
         let addrs: Vec<_> = machines.iter().map(|machine| machine.addr).collect();
         drop(machines);
         addrs.into_iter().for_each(|addr| self.network().resume(addr));
@@ -144,7 +144,8 @@ impl Cluster {
     /// All links to and from a node, for all machines that have been prepared so far.
     pub fn around(&self, node: &TestNode) -> Links<'_> {
         let addr = self.addr(node);
-        let others: Vec<_> = self.shared.lock().iter().map(|machine| machine.addr).collect();
+        let others: Vec<_> =
+            self.shared.machines.lock().iter().map(|machine| machine.addr).collect();
         let others = others.into_iter().filter(|other| *other != addr);
         let ways = others.flat_map(|other| [(addr, other), (other, addr)]).collect();
         Links::new(self.network(), LinkSelection::These(ways))
@@ -174,20 +175,20 @@ impl Cluster {
     /// next start (see [the module](super)).
     pub fn clock_ahead(&self, node: &TestNode, by: Duration) {
         let by = i64::try_from(by.as_millis()).unwrap_or(i64::MAX);
-        self.machine(node, |machine| machine.set_clock(by));
+        self.machine(node, |machine| machine.clock = by);
     }
 
     /// Sets the clock of a node back by this duration, like [`clock_ahead`](Self::clock_ahead).
     pub fn clock_behind(&self, node: &TestNode, by: Duration) {
         let by = i64::try_from(by.as_millis()).unwrap_or(i64::MAX);
-        self.machine(node, |machine| machine.set_clock(-by));
+        self.machine(node, |machine| machine.clock = -by);
     }
 
     /// Stops a node like a crash of its process: other nodes are not notified, its connections are
     /// lost, and its handlers are dropped at their next await. Does nothing if the node does not
     /// run.
     pub fn kill(&self, node: &TestNode) {
-        let running = self.machine(node, TestMachine::take_node);
+        let running = self.machine(node, |machine| machine.node.take());
         if let Some(running) = running {
             // Before the crash, so that no connection is closed gracefully.
             self.network().unplug(self.addr(node));
@@ -201,7 +202,7 @@ impl Cluster {
     /// # Errors
     /// Calls were still running after the grace period of the node. It has stopped nevertheless.
     pub async fn shutdown(&self, node: &TestNode) -> Result<()> {
-        let stopped = match self.machine(node, TestMachine::take_node) {
+        let stopped = match self.machine(node, |machine| machine.node.take()) {
             Some(running) => running.shutdown().await,
             None => Ok(()),
         };
@@ -222,7 +223,7 @@ impl Cluster {
     /// If the node does not start.
     pub async fn restart(&self, node: &TestNode) -> TestNode {
         self.kill(node);
-        let started = SharedClusterState::launch(&self.shared, node.place).await;
+        let started = self.shared.launch(node.place).await;
         started.unwrap_or_else(|error| self.shared.does_not_start(node.place, &error))
     }
 
@@ -279,22 +280,22 @@ impl Cluster {
 
 impl SharedClusterState {
     pub(super) fn machine<T>(&self, place: usize, access: impl FnOnce(&mut TestMachine) -> T) -> T {
-        access(&mut self.lock()[place])
+        access(&mut self.machines.lock()[place])
     }
 
     /// Starts the node of a machine.
-    pub(super) fn launch(shared: &Arc<Self>, place: usize) -> BoxFuture<'_, Result<TestNode>> {
+    pub(super) fn launch(self: &Arc<Self>, place: usize) -> BoxFuture<'_, Result<TestNode>> {
         Box::pin(async move {
             let builder = {
-                let mut machines = shared.lock();
+                let mut machines = self.machines.lock();
                 let running = machines.iter().filter(|machine| machine.running().is_some());
                 let running: Vec<_> = running.map(|machine| machine.addr).collect();
-                machines[place].next_life(&shared.network, &running, shared.began.elapsed())
+                machines[place].next_life(&self.network, &running, self.began.elapsed())
             };
             let node = builder.start().await?;
-            shared.machine(place, |machine| machine.set_node(node.clone()));
-            shared.notify();
-            Ok(TestNode { node, place, shared: shared.clone() })
+            self.machine(place, |machine| machine.node = Some(node.clone()));
+            self.notify();
+            Ok(TestNode { node, place, shared: self.clone() })
         })
     }
 
@@ -305,7 +306,7 @@ impl SharedClusterState {
 
     /// The running nodes, and which of them can reach each other.
     fn observe(&self) -> ClusterSnapshot {
-        let machines = self.lock();
+        let machines = self.machines.lock();
         let nodes = |machine: &TestMachine| Some((machine.addr, Node::clone(machine.running()?)));
         let (addrs, nodes): (Vec<_>, Vec<_>) = machines.iter().filter_map(nodes).unzip();
         let open = |from, to| self.network.is_open(from, to) && self.network.is_open(to, from);
@@ -322,10 +323,6 @@ impl SharedClusterState {
     fn notify(&self) {
         self.changed.send_replace(());
     }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<TestMachine>> {
-        self.machines.lock()
-    }
 }
 
 impl Drop for Cluster {
@@ -338,7 +335,7 @@ impl Drop for Cluster {
 
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let machines = self.shared.lock();
+        let machines = self.shared.machines.lock();
         let running = machines.iter().map(|machine| (&machine.name, machine.running()));
         f.debug_struct("Cluster")
             .field("seed", &self.shared.seed)

@@ -27,15 +27,16 @@ pub(super) struct TestMachine {
     pub(super) name: String,
     pub(super) addr: SocketAddr,
     /// The node of this machine; it may have stopped by itself.
-    node: Option<Node>,
-    base: NodeBuilder,
-    services: Vec<ServiceFactory>,
+    pub(super) node: Option<Node>,
+    /// The settings and the services that all starts share.
+    pub(super) base: NodeBuilder,
+    pub(super) services: Vec<ServiceFactory>,
     /// The seeds of the node, set at its first start.
     seeds: Option<Vec<SocketAddr>>,
     rng: StdRng,
     key: SecretKey,
     /// The offset of its clock, in milliseconds.
-    clock: i64,
+    pub(super) clock: i64,
     /// The incarnation of the latest start.
     life: u64,
 }
@@ -54,21 +55,6 @@ impl TestMachine {
         let addr = SocketAddr::from((Ipv4Addr::new(10, 0, high, low), PORT));
         let services = Vec::new();
         Self { name, addr, node: None, base, services, seeds: None, rng, key, clock: 0, life: 0 }
-    }
-
-    /// The builder with the settings that all starts share.
-    pub(super) fn base(&self) -> NodeBuilder {
-        self.base.again()
-    }
-
-    /// Sets the settings and services of all later starts.
-    pub(super) fn prepare(&mut self, base: NodeBuilder, services: Vec<ServiceFactory>) {
-        (self.base, self.services) = (base, services);
-    }
-
-    /// Sets the offset of its clock, in milliseconds.
-    pub(super) fn set_clock(&mut self, apart: i64) {
-        self.clock = apart;
     }
 
     /// The builder of the next start, while nodes run at the addresses `running`. `age` is the time
@@ -106,14 +92,6 @@ impl TestMachine {
     pub(super) fn change_key(&mut self) {
         self.life = 0;
         self.key = SecretKey::from_bytes(self.rng.random());
-    }
-
-    pub(super) fn set_node(&mut self, node: Node) {
-        self.node = Some(node);
-    }
-
-    pub(super) fn take_node(&mut self) -> Option<Node> {
-        self.node.take()
     }
 
     /// The running node, if there is one.

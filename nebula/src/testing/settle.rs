@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::pin::Pin;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use macula::identity::NodeId;
 use tokio::sync::watch;
@@ -60,31 +60,23 @@ pub(super) async fn settle(
         } else {
             settled = None;
         }
-        let views = views.iter_mut().map(|view| next_change(view.changed()));
-        let shown = shown.iter_mut().map(|shown| next_change(shown.changed()));
-        let any = select_all(views.chain(shown).chain([next_change(changed.changed())]));
+        // These also complete when their node has ended.
+        let views = views.iter_mut().map(|view| view.changed().map(drop).boxed());
+        let shown = shown.iter_mut().map(|shown| shown.changed().map(drop).boxed());
+        let any = select_all(views.chain(shown).chain([changed.changed().map(drop).boxed()]));
         if timeout_at(wake, any).await.is_err() && settled.is_none() {
             return Err(table(&lacks));
         }
     }
 }
 
-/// Completes at the next change, or when the node has ended.
-fn next_change<'a, T>(
-    of: impl Future<Output = T> + Send + 'a,
-) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
-    Box::pin(async {
-        of.await;
-    })
-}
-
 /// The differences of each node, by name, without nodes that have none.
 fn lacks(observed: &ClusterSnapshot) -> Vec<(String, Vec<String>)> {
     let groups = groups(&observed.reach);
-    let states: Vec<_> = observed.nodes.iter().map(node_state).collect();
+    let states: Vec<_> = observed.nodes.iter().map(view_of).collect();
     let of_each = states.iter().zip(&groups).map(|(mine, group)| {
         let reached = states.iter().zip(&groups).filter(|(_, other)| *other == group);
-        let reached: Vec<_> = reached.map(|(node_state, _)| node_state).collect();
+        let reached: Vec<_> = reached.map(|(view, _)| view).collect();
         (mine.name.clone(), differences(mine, &reached))
     });
     of_each.filter(|(_, lacks)| !lacks.is_empty()).collect()
@@ -131,7 +123,7 @@ struct NodeClusterView {
     shown: BTreeSet<NodeId>,
 }
 
-fn node_state(node: &Node) -> NodeClusterView {
+fn view_of(node: &Node) -> NodeClusterView {
     let view = node.mesh().view();
     let records = || view.nodes().iter().map(|node| (node.id, node.record.as_deref()));
     let version = |record: &macula::directory::NodeRecord| (record.incarnation, record.version);
@@ -163,10 +155,9 @@ fn differences(mine: &NodeClusterView, reached: &[&NodeClusterView]) -> Vec<Stri
         }
     }
     let reached: BTreeSet<_> = reached.iter().map(|other| other.id).collect();
-    let members = mine.members.keys().collect::<BTreeSet<_>>();
     for id in mine.members.keys().chain(&mine.shown).collect::<BTreeSet<_>>() {
         let name = || mine.names.get(id).cloned().unwrap_or_else(|| id.short());
-        match (reached.contains(id), members.contains(id)) {
+        match (reached.contains(id), mine.members.contains_key(id)) {
             (true, _) => {}
             (false, true) => found.push(format!("still knows {}", name())),
             (false, false) => found.push(format!("still shows {}", name())),
