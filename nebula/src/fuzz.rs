@@ -12,8 +12,8 @@ use crate::service::shape::{Shape, ShapeOf};
 use crate::service::values::Format;
 
 /// The arguments of a method with one parameter of each kind.
-type Arguments = (u64, String, Vec<Option<Vec<String>>>, BTreeMap<String, u32>, Selector);
-type Reply = Result<Vec<(i32, String)>, String>;
+type FuzzedArgs = (u64, String, Vec<Option<Vec<String>>>, BTreeMap<String, u32>, Selector);
+type FuzzedReply = Result<Vec<(i32, String)>, String>;
 
 /// All fuzz targets of this crate.
 ///
@@ -53,10 +53,10 @@ const FORMATS: [Format; 2] = [Format::Postcard, Format::Cbor];
 
 fn arguments(bytes: &[u8]) {
     for format in FORMATS {
-        if let Ok(args) = Arguments::decode(bytes, format, NAMES) {
+        if let Ok(args) = FuzzedArgs::decode(bytes, format, NAMES) {
             let mut again = Vec::new();
             if args.encode(format, NAMES, &mut again).is_ok() {
-                assert!(Arguments::decode(&again, format, NAMES).is_ok(), "it reads back");
+                assert!(FuzzedArgs::decode(&again, format, NAMES).is_ok(), "it reads back");
             }
         }
     }
@@ -66,7 +66,7 @@ fn argument_lists() -> Vec<Vec<u8>> {
     let map = BTreeMap::from([("a".to_owned(), 1), ("b".to_owned(), u32::MAX)]);
     let list = vec![None, Some(vec!["x".to_owned(), String::new()]), Some(Vec::new())];
     let on: Selector = crate::cluster::tag("db") & !crate::cluster::node("db-2");
-    let args: Arguments = (u64::MAX, "name".into(), list, map, on);
+    let args: FuzzedArgs = (u64::MAX, "name".into(), list, map, on);
     let encode = |format| {
         let mut out = Vec::new();
         // These values can always be encoded.
@@ -78,10 +78,10 @@ fn argument_lists() -> Vec<Vec<u8>> {
 
 fn reply(bytes: &[u8]) {
     for format in FORMATS {
-        let read = |bytes: &[u8]| <Shape<true> as ShapeOf<Reply>>::decode(bytes, format);
+        let read = |bytes: &[u8]| <Shape<true> as ShapeOf<FuzzedReply>>::decode(bytes, format);
         if let Ok(reply) = read(bytes) {
             let mut again = Vec::new();
-            let written = <Shape<true> as ShapeOf<Reply>>::encode(&reply, format, &mut again);
+            let written = <Shape<true> as ShapeOf<FuzzedReply>>::encode(&reply, format, &mut again);
             assert!(written.is_ok());
             assert_eq!(read(&again), Ok(reply), "it reads back");
         }
@@ -89,11 +89,12 @@ fn reply(bytes: &[u8]) {
 }
 
 fn replies() -> Vec<Vec<u8>> {
-    let all: [Reply; 2] = [Ok(vec![(-5, "five".into()), (0, String::new())]), Err("no".into())];
-    let encode = |reply: &Reply, format| {
+    let all: [FuzzedReply; 2] =
+        [Ok(vec![(-5, "five".into()), (0, String::new())]), Err("no".into())];
+    let encode = |reply: &FuzzedReply, format| {
         let mut out = Vec::new();
         // This value can always be encoded.
-        let _ = <Shape<true> as ShapeOf<Reply>>::encode(reply, format, &mut out);
+        let _ = <Shape<true> as ShapeOf<FuzzedReply>>::encode(reply, format, &mut out);
         out
     };
     all.iter().flat_map(|reply| FORMATS.map(|format| encode(reply, format))).collect()

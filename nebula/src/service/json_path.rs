@@ -3,6 +3,7 @@
 //! It reads the text up to the position of the error. A deserializer that tracks the path would be
 //! compiled once more for each type of each method.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
 
 /// The most bytes of a path, so that the reason has room behind it.

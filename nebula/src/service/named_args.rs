@@ -1,5 +1,7 @@
 //! Arguments in JSON: by position as in `[42]`, or by name as in `{"id": 42}`.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 use std::fmt;
 
 use macula::text::Safe;
@@ -9,7 +11,8 @@ use serde_json::value::RawValue;
 use super::args::wrong_count;
 use super::json_path::locate;
 
-/// Decodes arguments one after the other. One that is not given is read from `null`, so that it may be optional.
+/// Decodes arguments one after the other. One that is not given is read from `null`, so that it may
+/// be optional.
 pub(super) struct JsonArgs<'j> {
     /// In the order of the method.
     given: Vec<Option<&'j RawValue>>,

@@ -6,6 +6,8 @@
 //! a long body in memory. Short bodies are copied as well, since they share a receive buffer with
 //! other messages.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 use std::cell::RefCell;
 
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::cluster::SharedClusterState;
+use super::cluster::SimulatedCluster;
 use super::machine::ServiceFactory;
 use super::node::TestNode;
 use crate::error::{Error, Result};
@@ -19,11 +19,11 @@ pub struct TestNodeBuilder {
     builder: NodeBuilder,
     services: Vec<ServiceFactory>,
     place: usize,
-    shared: Arc<SharedClusterState>,
+    shared: Arc<SimulatedCluster>,
 }
 
 impl TestNodeBuilder {
-    pub(super) fn new(builder: NodeBuilder, place: usize, shared: Arc<SharedClusterState>) -> Self {
+    pub(super) fn new(builder: NodeBuilder, place: usize, shared: Arc<SimulatedCluster>) -> Self {
         Self { builder, services: Vec::new(), place, shared }
     }
 

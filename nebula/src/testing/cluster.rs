@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use super::builder::TestNodeBuilder;
 use super::links::{LinkSelection, Links};
-use super::machine::TestMachine;
+use super::machine::SimulatedMachine;
 use super::node::TestNode;
-use super::settle::{self, ClusterSnapshot};
+use super::settle::{self, RunningNodes};
 use crate::error::{Error, Result};
 use crate::node::Node;
 
@@ -27,15 +27,15 @@ const CLOCK_CHECK: Duration = Duration::from_micros(20);
 /// If a test panics, the cluster prints its seed when it is dropped. The nodes run until the
 /// runtime of the test ends.
 pub struct Cluster {
-    shared: Arc<SharedClusterState>,
+    shared: Arc<SimulatedCluster>,
 }
 
 /// The state that the cluster shares with the handles of its nodes.
-pub(super) struct SharedClusterState {
+pub(super) struct SimulatedCluster {
     seed: u64,
     began: Instant,
     network: MemoryNetwork,
-    machines: Mutex<Vec<TestMachine>>,
+    machines: Mutex<Vec<SimulatedMachine>>,
     /// Notified after every fault, start and stop.
     changed: watch::Sender<()>,
     /// Whether a fault was changed since the nodes last settled, so that a node may be suspected
@@ -56,7 +56,7 @@ impl Cluster {
             "a cluster in a test needs a paused clock: write \
              `#[tokio::test(start_paused = true)]`, or run the test by `nebula::testing::run`"
         );
-        let shared = SharedClusterState {
+        let shared = SimulatedCluster {
             seed,
             began: Instant::now(),
             network: MemoryNetwork::new(seed),
@@ -86,7 +86,7 @@ impl Cluster {
         let mut machines = self.shared.machines.lock();
         let place = machines.len();
         let Ok(number) = u16::try_from(place + 1) else { panic!("too many machines: {place}") };
-        let machine = TestMachine::new(self.shared.seed, number, name.into());
+        let machine = SimulatedMachine::new(self.shared.seed, number, name.into());
         let builder = machine.base.again();
         machines.push(machine);
         TestNodeBuilder::new(builder, place, self.shared.clone())
@@ -233,7 +233,7 @@ impl Cluster {
     /// # Panics
     /// If the node does not start.
     pub async fn restart_as_new(&self, node: &TestNode) -> TestNode {
-        self.machine(node, TestMachine::change_key);
+        self.machine(node, SimulatedMachine::change_key);
         self.restart(node).await
     }
 
@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     /// Accesses the machine of a node.
-    fn machine<T>(&self, node: &TestNode, access: impl FnOnce(&mut TestMachine) -> T) -> T {
+    fn machine<T>(&self, node: &TestNode, access: impl FnOnce(&mut SimulatedMachine) -> T) -> T {
         assert!(
             Arc::ptr_eq(&self.shared, &node.shared),
             "`{}` is a node of another cluster",
@@ -278,8 +278,12 @@ impl Cluster {
     }
 }
 
-impl SharedClusterState {
-    pub(super) fn machine<T>(&self, place: usize, access: impl FnOnce(&mut TestMachine) -> T) -> T {
+impl SimulatedCluster {
+    pub(super) fn machine<T>(
+        &self,
+        place: usize,
+        access: impl FnOnce(&mut SimulatedMachine) -> T,
+    ) -> T {
         access(&mut self.machines.lock()[place])
     }
 
@@ -305,13 +309,14 @@ impl SharedClusterState {
     }
 
     /// The running nodes, and which of them can reach each other.
-    fn observe(&self) -> ClusterSnapshot {
+    fn observe(&self) -> RunningNodes {
         let machines = self.machines.lock();
-        let nodes = |machine: &TestMachine| Some((machine.addr, Node::clone(machine.running()?)));
+        let nodes =
+            |machine: &SimulatedMachine| Some((machine.addr, Node::clone(machine.running()?)));
         let (addrs, nodes): (Vec<_>, Vec<_>) = machines.iter().filter_map(nodes).unzip();
         let open = |from, to| self.network.is_open(from, to) && self.network.is_open(to, from);
         let reach = |from| addrs.iter().map(|to| open(from, *to)).collect();
-        ClusterSnapshot { reach: addrs.iter().map(|from| reach(*from)).collect(), nodes }
+        RunningNodes { reach: addrs.iter().map(|from| reach(*from)).collect(), nodes }
     }
 
     /// Notifies waiters that a fault has changed.

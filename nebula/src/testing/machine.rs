@@ -23,7 +23,7 @@ const PORT: u16 = 7000;
 pub(super) type ServiceFactory = Arc<dyn Fn() -> Arc<dyn Dispatch> + Send + Sync>;
 
 /// A machine of the cluster, which runs at most one node at a time.
-pub(super) struct TestMachine {
+pub(super) struct SimulatedMachine {
     pub(super) name: String,
     pub(super) addr: SocketAddr,
     /// The node of this machine; it may have stopped by itself.
@@ -41,7 +41,7 @@ pub(super) struct TestMachine {
     life: u64,
 }
 
-impl TestMachine {
+impl SimulatedMachine {
     /// Creates the machine number `place` of a cluster, without a running node.
     pub(super) fn new(seed: u64, place: u16, name: String) -> Self {
         let mut bytes = [0; 32];

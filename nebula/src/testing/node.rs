@@ -2,7 +2,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::cluster::SharedClusterState;
+use super::cluster::SimulatedCluster;
 use crate::node::Node;
 
 /// The handle of a node in a [`Cluster`](super::Cluster): a [`Node`], and the machine on which it
@@ -15,7 +15,7 @@ use crate::node::Node;
 pub struct TestNode {
     pub(super) node: Node,
     pub(super) place: usize,
-    pub(super) shared: Arc<SharedClusterState>,
+    pub(super) shared: Arc<SimulatedCluster>,
 }
 
 impl Deref for TestNode {

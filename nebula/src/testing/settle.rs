@@ -21,7 +21,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 const SUSPICION: Duration = Duration::from_secs(8);
 
 /// The running nodes at one moment.
-pub(super) struct ClusterSnapshot {
+pub(super) struct RunningNodes {
     pub(super) nodes: Vec<Node>,
     /// Whether one node and another exchange packets directly.
     pub(super) reach: Vec<Vec<bool>>,
@@ -33,7 +33,7 @@ pub(super) struct ClusterSnapshot {
 /// # Errors
 /// The differences, one line for each node, after the timeout.
 pub(super) async fn settle(
-    observe: impl Fn() -> ClusterSnapshot,
+    observe: impl Fn() -> RunningNodes,
     changed: &mut watch::Receiver<()>,
     may_suspect: bool,
 ) -> Result<(), String> {
@@ -71,7 +71,7 @@ pub(super) async fn settle(
 }
 
 /// The differences of each node, by name, without nodes that have none.
-fn lacks(observed: &ClusterSnapshot) -> Vec<(String, Vec<String>)> {
+fn lacks(observed: &RunningNodes) -> Vec<(String, Vec<String>)> {
     let groups = groups(&observed.reach);
     let states: Vec<_> = observed.nodes.iter().map(view_of).collect();
     let of_each = states.iter().zip(&groups).map(|(mine, group)| {
@@ -111,7 +111,7 @@ type RecordVersion = (u64, u64);
 
 /// A node's own record and its view of the others.
 #[derive(Clone, Debug)]
-struct NodeClusterView {
+struct MembershipView {
     id: NodeId,
     name: String,
     own_version: Option<RecordVersion>,
@@ -123,12 +123,12 @@ struct NodeClusterView {
     shown: BTreeSet<NodeId>,
 }
 
-fn view_of(node: &Node) -> NodeClusterView {
+fn view_of(node: &Node) -> MembershipView {
     let view = node.mesh().view();
     let records = || view.nodes().iter().map(|node| (node.id, node.record.as_deref()));
     let version = |record: &macula::directory::NodeRecord| (record.incarnation, record.version);
     let members: BTreeMap<_, _> = records().map(|(id, record)| (id, record.map(version))).collect();
-    NodeClusterView {
+    MembershipView {
         id: node.id(),
         name: node.name().to_owned(),
         own_version: node.mesh().record(&node.id()).map(|record| version(&record)),
@@ -139,7 +139,7 @@ fn view_of(node: &Node) -> NodeClusterView {
 }
 
 /// The differences between a node's view and the nodes that it reaches, including itself.
-fn differences(mine: &NodeClusterView, reached: &[&NodeClusterView]) -> Vec<String> {
+fn differences(mine: &MembershipView, reached: &[&MembershipView]) -> Vec<String> {
     let mut found = Vec::new();
     for other in reached {
         match mine.members.get(&other.id) {
@@ -175,8 +175,8 @@ mod tests {
     }
 
     /// A node that knows these members in their first version.
-    fn knows(number: u8, members: &[u8]) -> NodeClusterView {
-        NodeClusterView {
+    fn knows(number: u8, members: &[u8]) -> MembershipView {
+        MembershipView {
             id: id(number),
             name: format!("n{number}"),
             own_version: Some((1, 1)),
@@ -205,7 +205,7 @@ mod tests {
         assert!(differences(&one, &[&one, &two]).is_empty());
         assert_eq!(differences(&one, &[&one]), ["still knows n2"]);
         assert_eq!(differences(&one, &[&one, &two, &knows(3, &[])]), ["does not know n3"]);
-        let newer = NodeClusterView { own_version: Some((1, 2)), ..two.clone() };
+        let newer = MembershipView { own_version: Some((1, 2)), ..two.clone() };
         assert_eq!(differences(&one, &[&one, &newer]), ["has an old record of n2"]);
         let mut lacking = one.clone();
         lacking.members.insert(id(2), None);

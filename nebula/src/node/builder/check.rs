@@ -6,7 +6,7 @@ use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use macula::sorted::SortedSet;
 use macula::text::Safe;
 
-use super::NodeSettings;
+use super::settings::NodeSettings;
 use crate::cluster::topology::{name_fault, tag_fault};
 use crate::context::limits::TIMEOUT_MAX;
 use crate::error::Error;

@@ -1,6 +1,7 @@
 //! The settings of a node about the roles of its build.
 
-use super::{NodeBuilder, NodeSettings};
+use super::NodeBuilder;
+use super::settings::NodeSettings;
 use crate::boot::{NodeStartDecision, Roles, boot};
 use crate::error::Error;
 use crate::error::Result;

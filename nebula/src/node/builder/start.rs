@@ -10,10 +10,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::NodeBuilder;
 use super::check::check;
+use super::roles::is_generic;
 use super::start_services::start_services;
 use super::table::table;
-use super::{NodeBuilder, roles};
 use crate::client::background::BackgroundCalls;
 use crate::client::candidates::routes::MethodProviderCache;
 use crate::client::history::LearnedMethodDataTable;
@@ -85,7 +86,7 @@ impl NodeBuilder {
             };
             check(&settings)?;
             let mut services = table(services, &settings.name)?;
-            let generic = roles::is_generic(&settings)?;
+            let generic = is_generic(&settings)?;
             let own_tags: BTreeSet<String> = settings.tags.iter().cloned().collect();
             let later = managed.iter().map(Service::info).collect::<Result<Vec<_>, _>>()?;
             let infos = || {

@@ -22,23 +22,23 @@ use toml::Value;
 use super::error::ConfigError;
 use super::key::KeyPath;
 use super::layer::{Layer, MAX_DEPTH, Origin};
-use super::node::{ValueContent, ValueWithOrigin};
+use super::node::{ConfigValue, ValueKind};
 use super::text::{MAX_TEXT, parse_value};
 
 /// The separator between the prefix and the keys.
 const SEPARATOR: &str = "__";
 
 /// Returns the variables with this prefix as one table.
-pub(super) fn parse(
+pub(super) fn parse_environment(
     prefix: &str,
     variables: impl IntoIterator<Item = (OsString, OsString)>,
-) -> Result<ValueWithOrigin, ConfigError> {
+) -> Result<ConfigValue, ConfigError> {
     check_prefix(prefix)?;
     let begin = format!("{prefix}{SEPARATOR}");
     // Sorted, so that the error about conflicting variables is deterministic.
     let has_prefix = |(name, _): &(OsString, _)| name.to_string_lossy().starts_with(&begin);
     let matching: SortedMap<_, _> = variables.into_iter().filter(has_prefix).collect();
-    let mut all = ValueWithOrigin::empty(Origin::whole(Layer::Environment));
+    let mut all = ConfigValue::empty(Origin::whole(Layer::Environment));
     for (name, value) in matching {
         let one = variable(&name, &value, &begin)?;
         join(&mut all, one, &KeyPath::Top)?;
@@ -56,7 +56,7 @@ fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
 }
 
 /// Returns the table of one variable.
-fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ValueWithOrigin, ConfigError> {
+fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ConfigValue, ConfigError> {
     let refuse =
         |reason| ConfigError::Variable { variable: name.to_string_lossy().into_owned(), reason };
     let origin = Origin::in_variable(name);
@@ -76,24 +76,20 @@ fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ValueWithOrigin,
     }
     let leaf = match parse_value(value, &origin)? {
         Some(node) => {
-            let is_string = matches!(node.kind, ValueContent::Scalar(Value::String(_)));
-            ValueWithOrigin { raw: (!is_string).then(|| Arc::from(value)), ..node }
+            let is_string = matches!(node.kind, ValueKind::Scalar(Value::String(_)));
+            ConfigValue { raw: (!is_string).then(|| Arc::from(value)), ..node }
         }
-        None => ValueWithOrigin::new(ValueContent::Scalar(value.into()), origin.clone()),
+        None => ConfigValue::new(ValueKind::Scalar(value.into()), origin.clone()),
     };
     Ok(keys.into_iter().rev().fold(leaf, |inner, key| {
-        ValueWithOrigin::new(ValueContent::Table(SortedMap::from([(key, inner)])), origin.clone())
+        ConfigValue::new(ValueKind::Table(SortedMap::from([(key, inner)])), origin.clone())
     }))
 }
 
 /// Merges the table of a variable into those before it. A repeated key is an error.
-fn join(
-    all: &mut ValueWithOrigin,
-    one: ValueWithOrigin,
-    key: &KeyPath<'_>,
-) -> Result<(), ConfigError> {
+fn join(all: &mut ConfigValue, one: ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
     match (&mut all.kind, one.kind) {
-        (ValueContent::Table(nodes), ValueContent::Table(others)) => {
+        (ValueKind::Table(nodes), ValueKind::Table(others)) => {
             // The raw text belongs to a single variable.
             all.raw = None;
             for (name, other) in others {

@@ -9,7 +9,7 @@ use serde::de::{self, Expected, Unexpected};
 use super::error::ConfigError;
 use super::key::KeyPath;
 use super::layer::Origin;
-use super::node::{ValueContent, ValueWithOrigin};
+use super::node::{ConfigValue, ValueKind};
 use super::shown::shown;
 use crate::cluster::closest;
 
@@ -50,14 +50,14 @@ struct ErrorLocation {
 }
 
 impl ErrorLocation {
-    fn new(key: &KeyPath<'_>, node: &ValueWithOrigin) -> Box<Self> {
+    fn new(key: &KeyPath<'_>, node: &ConfigValue) -> Box<Self> {
         let secret = key.is_secret();
         Box::new(Self {
             key: key.to_string(),
             origin: node.origin.clone(),
             shown: shown(node, secret),
             secret,
-            is_table: matches!(node.kind, ValueContent::Table(_)),
+            is_table: matches!(node.kind, ValueKind::Table(_)),
         })
     }
 }
@@ -76,14 +76,14 @@ impl DeserializeError {
     }
 
     /// Sets the location, unless an inner value has already set it.
-    pub(super) fn at(mut self, key: &KeyPath<'_>, node: &ValueWithOrigin) -> Self {
+    pub(super) fn at(mut self, key: &KeyPath<'_>, node: &ConfigValue) -> Self {
         self.location.get_or_insert_with(|| ErrorLocation::new(key, node));
         self
     }
 
     /// Converts this to a [`ConfigError`]. Without a location, the error refers to the whole
     /// `node`.
-    pub(super) fn into_error(self, key: &KeyPath<'_>, node: &ValueWithOrigin) -> ConfigError {
+    pub(super) fn into_error(self, key: &KeyPath<'_>, node: &ConfigValue) -> ConfigError {
         let ErrorLocation { key, origin, shown, secret, is_table } =
             *self.location.unwrap_or_else(|| ErrorLocation::new(key, node));
         let origin = Box::new(origin);

@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use macula::sorted::SortedMap;
 
-use super::environment;
+use super::environment::parse_environment;
 use super::error::{ConfigError, SectionId};
 use super::key::KeyPath;
 use super::layer::{Layer, Origin};
-use super::node::{ValueContent, ValueWithOrigin};
+use super::node::{ConfigValue, ValueKind};
 use super::patch::Patch;
 use super::shown::shown;
-use super::text;
-use super::written::Written;
+use super::text::parse_text;
+use super::written::WrittenValue;
 
 /// The top-level keys that are reserved for the identity of a service.
 pub(super) const RESERVED: [&str; 5] = ["class", "name", "paused", "silent", "version"];
@@ -30,9 +30,9 @@ pub(crate) struct LayerValues {
     pub(super) layer: Layer,
     /// Whether the values were given with an added plugin, and are removed with it.
     pub(super) added: bool,
-    pub(super) parts: SortedMap<SectionId, ValueWithOrigin>,
+    pub(super) parts: SortedMap<SectionId, ConfigValue>,
     /// The sections as `Serialize` wrote them, if they come from [`Patch::of`].
-    pub(super) written: Vec<(SectionId, Written)>,
+    pub(super) written: Vec<(SectionId, WrittenValue)>,
 }
 
 impl LayerValues {
@@ -43,11 +43,11 @@ impl LayerValues {
     /// Invalid TOML, exceeded limits and reserved keys.
     pub(crate) fn file(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let path = Arc::from(path);
-        let node = text::parse(text, &|line| Origin::in_file(&path, line))?;
+        let node = parse_text(text, &|line| Origin::in_file(&path, line))?;
         Self::split(Layer::File, node)
     }
 
-    /// Parses the variables with this prefix; see [`environment`].
+    /// Parses the variables with this prefix; see [`parse_environment`].
     ///
     /// # Errors
     ///
@@ -57,7 +57,7 @@ impl LayerValues {
         prefix: &str,
         variables: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, ConfigError> {
-        Self::split(Layer::Environment, environment::parse(prefix, variables)?)
+        Self::split(Layer::Environment, parse_environment(prefix, variables)?)
     }
 
     /// Converts the values that are given at the start.
@@ -94,7 +94,7 @@ impl LayerValues {
         let mut written = Vec::new();
         if let Some(all) = patch.written() {
             written.push((SectionId::Service, all.clone()));
-            if let Some(Written::Table { entries, .. }) = all.get(PLUGINS) {
+            if let Some(WrittenValue::Table { entries, .. }) = all.get(PLUGINS) {
                 let part = |name: &str| SectionId::Plugin(name.into());
                 written.extend(entries.iter().map(|(name, it)| (part(name), it.clone())));
             }
@@ -115,9 +115,9 @@ impl LayerValues {
         plugins.collect()
     }
 
-    fn split(layer: Layer, mut node: ValueWithOrigin) -> Result<Self, ConfigError> {
+    fn split(layer: Layer, mut node: ConfigValue) -> Result<Self, ConfigError> {
         let mut parts = SortedMap::new();
-        if let ValueContent::Table(nodes) = &mut node.kind {
+        if let ValueKind::Table(nodes) = &mut node.kind {
             if let Some(key) = RESERVED.into_iter().find(|&key| nodes.contains_key(key)) {
                 let origin = nodes.get(key).map_or(&node.origin, |node| &node.origin).clone();
                 return Err(ConfigError::Reserved {
@@ -144,13 +144,13 @@ impl LayerValues {
 }
 
 fn table(
-    node: ValueWithOrigin,
+    node: ConfigValue,
     key: &KeyPath<'_>,
     expected: &str,
-) -> Result<SortedMap<String, ValueWithOrigin>, ConfigError> {
+) -> Result<SortedMap<String, ConfigValue>, ConfigError> {
     let value = shown(&node, false);
     match node.kind {
-        ValueContent::Table(nodes) => Ok(nodes),
+        ValueKind::Table(nodes) => Ok(nodes),
         _ => Err(ConfigError::Value {
             key: key.to_string(),
             origin: Box::new(node.origin),

@@ -5,7 +5,7 @@
 use std::fmt;
 
 /// The maximum number of characters of a key that are shown.
-const SHOWN: usize = 64;
+const MAX_SHOWN_KEY: usize = 64;
 
 /// A path of keys. It is a linked list on the stack of the functions that traverse the
 /// configuration.
@@ -20,17 +20,17 @@ pub(super) enum KeyPath<'a> {
 
 /// One part of a path that is stored.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Step {
+pub(super) enum KeyStep {
     Field(String),
     Index(usize),
 }
 
 impl KeyPath<'_> {
-    pub(super) fn steps(&self) -> Vec<Step> {
+    pub(super) fn steps(&self) -> Vec<KeyStep> {
         let (parent, step) = match *self {
             Self::Top => return Vec::new(),
-            Self::Field(parent, name) => (parent, Step::Field(name.to_owned())),
-            Self::Index(parent, index) => (parent, Step::Index(index)),
+            Self::Field(parent, name) => (parent, KeyStep::Field(name.to_owned())),
+            Self::Index(parent, index) => (parent, KeyStep::Index(index)),
         };
         let mut steps = parent.steps();
         steps.push(step);
@@ -46,11 +46,11 @@ impl KeyPath<'_> {
     }
 
     /// Returns this path with more steps, as text.
-    pub(super) fn join(&self, steps: &[Step]) -> String {
+    pub(super) fn join(&self, steps: &[KeyStep]) -> String {
         match steps {
             [] => self.to_string(),
-            [Step::Field(name), rest @ ..] => self.field(name).join(rest),
-            [Step::Index(index), rest @ ..] => self.index(*index).join(rest),
+            [KeyStep::Field(name), rest @ ..] => self.field(name).join(rest),
+            [KeyStep::Index(index), rest @ ..] => self.index(*index).join(rest),
         }
     }
 
@@ -101,9 +101,9 @@ impl fmt::Display for KeyPath<'_> {
                 }
                 let bare = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
                 if !name.is_empty() && name.chars().all(bare) {
-                    write!(f, "{name:.SHOWN$}")
+                    write!(f, "{name:.MAX_SHOWN_KEY$}")
                 } else {
-                    write!(f, "{:?}", name.chars().take(SHOWN).collect::<String>())
+                    write!(f, "{:?}", name.chars().take(MAX_SHOWN_KEY).collect::<String>())
                 }
             }
         }

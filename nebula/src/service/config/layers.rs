@@ -5,10 +5,10 @@
 //! separately and merged again after each change, so that an update at run time is not lost when
 //! the file is read again.
 //!
-//! Protocol: [`set`](OverrideLayers::set) stores the values of a layer. It replaces the previous values of
-//! that layer, except at run time, where each update is merged over earlier ones.
-//! [`fold`](OverrideLayers::fold) begins with the defaults in code and merges the layers. A custom merge is
-//! called once for each layer, and at run time once for each update, in their order.
+//! Protocol: [`set`](OverrideLayers::set) stores the values of a layer. It replaces the previous
+//! values of that layer, except at run time, where each update is merged over earlier ones.
+//! [`fold`](OverrideLayers::fold) begins with the defaults in code and merges the layers. A custom
+//! merge is called once for each layer, and at run time once for each update, in their order.
 //!
 //! Limits: 10 000 values for each layer. For a section with a custom merge, up to 64 updates are
 //! stored separately. Beyond that, they are stored as their merged result, which includes the lower
@@ -21,20 +21,20 @@ use macula::sorted::SortedMap;
 use super::error::{ConfigError, SectionId};
 use super::given::LayerValues;
 use super::layer::{Layer, MAX_VALUES};
-use super::node::ValueWithOrigin;
+use super::node::ConfigValue;
 use super::section::{SectionDefinition, SectionDefinitions};
 
 /// The maximum number of separate updates of a section with a custom merge.
-const KEPT: usize = 64;
+const MAX_KEPT: usize = 64;
 
 /// The layers above the code.
 #[derive(Clone, Default)]
 pub(super) struct OverrideLayers {
     /// The sections of each layer below run time.
-    given: SortedMap<Layer, SortedMap<SectionId, ValueWithOrigin>>,
+    given: SortedMap<Layer, SortedMap<SectionId, ConfigValue>>,
     /// The values that were given with plugins added at run time. They override the start layer,
     /// and updates override them.
-    added: SortedMap<SectionId, ValueWithOrigin>,
+    added: SortedMap<SectionId, ConfigValue>,
     updates: SortedMap<SectionId, RuntimeUpdates>,
 }
 
@@ -42,15 +42,15 @@ pub(super) struct OverrideLayers {
 #[derive(Clone, Default)]
 struct RuntimeUpdates {
     /// The merged result of older updates, which includes all lower layers.
-    base: Option<ValueWithOrigin>,
-    kept: Vec<ValueWithOrigin>,
+    base: Option<ConfigValue>,
+    kept: Vec<ConfigValue>,
     /// Whether the values that were given with the plugin are among these updates, because they
     /// came after some of them.
     with_added: bool,
 }
 
 impl RuntimeUpdates {
-    fn nodes(&self) -> impl Iterator<Item = &ValueWithOrigin> {
+    fn nodes(&self) -> impl Iterator<Item = &ConfigValue> {
         self.base.iter().chain(&self.kept)
     }
 }
@@ -90,7 +90,7 @@ impl OverrideLayers {
         let crowded = self.count() > MAX_VALUES;
         for (part, section) in sections.iter().filter(|(_, section)| section.has_merge()) {
             let kept = self.updates.get(part).map_or(0, |updates| updates.kept.len());
-            if kept > KEPT || crowded && kept > 0 {
+            if kept > MAX_KEPT || crowded && kept > 0 {
                 let base = Some(self.fold(part, section)?);
                 let folded = RuntimeUpdates { base, ..RuntimeUpdates::default() };
                 self.updates.insert(part.clone(), folded);
@@ -104,7 +104,7 @@ impl OverrideLayers {
 
     /// Returns the number of values in all updates.
     fn count(&self) -> usize {
-        self.updates.values().flat_map(RuntimeUpdates::nodes).map(ValueWithOrigin::count).sum()
+        self.updates.values().flat_map(RuntimeUpdates::nodes).map(ConfigValue::count).sum()
     }
 
     /// Removes all updates at run time.
@@ -135,7 +135,7 @@ impl OverrideLayers {
         &self,
         part: &SectionId,
         section: &SectionDefinition,
-    ) -> Result<ValueWithOrigin, ConfigError> {
+    ) -> Result<ConfigValue, ConfigError> {
         match self.updates.get(part) {
             Some(RuntimeUpdates { base: Some(base), kept, .. }) => {
                 section.fold(part, Some(base), kept.iter())
@@ -151,7 +151,7 @@ impl OverrideLayers {
     }
 
     /// Returns the values of a section, from the first layer to the last.
-    pub(super) fn values_of(&self, part: &SectionId) -> impl Iterator<Item = &ValueWithOrigin> {
+    pub(super) fn values_of(&self, part: &SectionId) -> impl Iterator<Item = &ConfigValue> {
         let lower = part.lower_case();
         let given = self.given.iter().filter_map(move |(layer, values)| {
             // Names in variables are always in lower case.

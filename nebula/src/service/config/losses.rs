@@ -25,12 +25,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Value;
 
-use super::key::{KeyPath, Step};
+use super::key::{KeyPath, KeyStep};
 use super::layer::Layer;
-use super::node::{ValueContent, ValueWithOrigin};
-use super::reader::{ReadNotes, ReadStruct, read_with_notes};
+use super::node::{ConfigValue, ValueKind};
+use super::reader::{DeserializeTrace, TracedStruct, read_traced};
 use super::to_table::serialize;
-use super::written::Written;
+use super::written::WrittenValue;
 
 /// The number of values that the search for masks may read.
 const MAX_READ: usize = 1_000_000;
@@ -39,36 +39,36 @@ const MAX_READ: usize = 1_000_000;
 const MASKS: [&str; 4] = ["*", "•", "redacted", "xxx"];
 
 /// The way from a section to one of its values.
-type Path = Vec<Step>;
+type OwnedKeyPath = Vec<KeyStep>;
 
 /// The result of reading a section as its type and writing it again.
 #[derive(Default)]
 pub(super) struct RoundTrip {
-    notes: ReadNotes,
+    trace: DeserializeTrace,
     /// `None` after an error.
-    written: Option<Written>,
+    written: Option<WrittenValue>,
     /// Whether a field was given by two of its names.
     has_duplicate: bool,
 }
 
 /// [`round_trip`] for the type of a section.
-pub(super) type RoundTripFn = fn(&ValueWithOrigin) -> RoundTrip;
+pub(super) type RoundTripFn = fn(&ConfigValue) -> RoundTrip;
 
-pub(super) fn round_trip<C: DeserializeOwned + Serialize>(node: &ValueWithOrigin) -> RoundTrip {
+pub(super) fn round_trip<C: DeserializeOwned + Serialize>(node: &ConfigValue) -> RoundTrip {
     let run = || {
-        let (value, notes) = read_with_notes::<C>(node, &KeyPath::Top);
+        let (value, trace) = read_traced::<C>(node, &KeyPath::Top);
         let has_duplicate = value.as_ref().is_err_and(|error| error.is_duplicate());
         let written = value.ok().and_then(|value| serialize(&value).ok());
-        RoundTrip { notes, written, has_duplicate }
+        RoundTrip { trace, written, has_duplicate }
     };
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_default()
 }
 
 /// Compares a value from code with the section into which it was merged.
 pub(super) struct LossCheck<'a> {
-    merged: &'a ValueWithOrigin,
+    merged: &'a ConfigValue,
     /// The arrays, tables and own texts of the value that no other layer has replaced.
-    remaining: SortedMap<Path, (&'a Written, &'a ValueWithOrigin)>,
+    remaining: SortedMap<OwnedKeyPath, (&'a WrittenValue, &'a ConfigValue)>,
     round_trip: RoundTripFn,
     /// The round trip of `merged`.
     again: RoundTrip,
@@ -77,15 +77,15 @@ pub(super) struct LossCheck<'a> {
 impl<'a> LossCheck<'a> {
     /// `source` is the value from code, and `layer` the one that it is in.
     pub(super) fn new(
-        source: &'a Written,
+        source: &'a WrittenValue,
         layer: Layer,
-        merged: &'a ValueWithOrigin,
+        merged: &'a ConfigValue,
         round_trip: RoundTripFn,
     ) -> Self {
         let mut check =
             Self { merged, remaining: SortedMap::new(), round_trip, again: round_trip(merged) };
         if !cfg!(mutant = "unwritten_settings_are_lost") {
-            check.add_remaining(source, merged, layer, Path::new());
+            check.add_remaining(source, merged, layer, OwnedKeyPath::new());
         }
         check
     }
@@ -96,7 +96,7 @@ impl<'a> LossCheck<'a> {
     /// # Errors
     ///
     /// The path of a value that would be lost.
-    pub(super) fn check_defaults(&self, code: &ValueWithOrigin) -> Result<ValueWithOrigin, Path> {
+    pub(super) fn check_defaults(&self, code: &ConfigValue) -> Result<ConfigValue, OwnedKeyPath> {
         let lost = self.never_written(|_, _| true, true).or_else(|| self.short_tuple());
         if let Some(path) = lost.or_else(|| self.masked()) {
             return Err(path);
@@ -111,23 +111,24 @@ impl<'a> LossCheck<'a> {
             if !is_none && !self.is_left_out_as_none(&path) {
                 return Err(path);
             }
-            complete.put(&path, ValueContent::None);
+            complete.put(&path, ValueKind::None);
         }
         Ok(complete)
     }
 
     /// Returns the path of a value of a patch that would be lost. A patch of another type than the
     /// configuration leaves out what it does not change.
-    pub(super) fn lost_in_patch(&self) -> Option<Path> {
+    pub(super) fn lost_in_patch(&self) -> Option<OwnedKeyPath> {
         let skipped = self.structs().filter(|(_, read, written, _)| is_same_type(read, written));
         let mut skipped = skipped.flat_map(|(path, read, written, _)| {
-            let is_skipped = |name: &&&str| matches!(written.get(name), Some(Written::Skipped));
+            let is_skipped =
+                |name: &&&str| matches!(written.get(name), Some(WrittenValue::Skipped));
             read.fields.iter().filter(is_skipped).map(|name| below(path, name))
         });
-        let has_other_value = |path: &Path| {
+        let has_other_value = |path: &OwnedKeyPath| {
             let back = self.again.written.as_ref().and_then(|back| back.at(path));
             // A `None` changes nothing, also if it is skipped.
-            back.is_some() && !self.again.notes.options.contains(path)
+            back.is_some() && !self.again.trace.options.contains(path)
         };
         let lost = self.never_written(is_same_type, false);
         lost.or_else(|| skipped.find(has_other_value)).or_else(|| self.masked())
@@ -135,14 +136,14 @@ impl<'a> LossCheck<'a> {
 
     fn add_remaining(
         &mut self,
-        written: &'a Written,
-        node: &'a ValueWithOrigin,
+        written: &'a WrittenValue,
+        node: &'a ConfigValue,
         layer: Layer,
-        path: Path,
+        path: OwnedKeyPath,
     ) {
-        let is_of_layer = |node: &ValueWithOrigin| node.origin.layer() == layer;
+        let is_of_layer = |node: &ConfigValue| node.origin.layer() == layer;
         match (written, &node.kind) {
-            (Written::Table { entries, .. }, ValueContent::Table(nodes)) => {
+            (WrittenValue::Table { entries, .. }, ValueKind::Table(nodes)) => {
                 for (name, entry) in entries {
                     if let Some(node) = nodes.get(name) {
                         self.add_remaining(entry, node, layer, below(&path, name));
@@ -150,10 +151,10 @@ impl<'a> LossCheck<'a> {
                 }
             }
             // A custom merge may keep some of the elements.
-            (Written::Array(items), ValueContent::Array(nodes)) => {
+            (WrittenValue::Array(items), ValueKind::Array(nodes)) => {
                 for (index, (item, node)) in items.iter().zip(nodes).enumerate() {
                     if is_of_layer(node) {
-                        let path = [&path[..], &[Step::Index(index)]].concat();
+                        let path = [&path[..], &[KeyStep::Index(index)]].concat();
                         self.add_remaining(item, node, layer, path);
                     }
                 }
@@ -161,17 +162,19 @@ impl<'a> LossCheck<'a> {
                     return;
                 }
             }
-            (Written::OwnText(_), _) if is_of_layer(node) => {}
+            (WrittenValue::OwnText(_), _) if is_of_layer(node) => {}
             _ => return,
         }
         self.remaining.insert(path, (written, node));
     }
 
     /// The remaining values that were written and read as structs.
-    fn structs(&self) -> impl Iterator<Item = (&Path, &ReadStruct, &Written, &ValueWithOrigin)> {
-        self.again.notes.structs.iter().filter_map(|(path, read)| {
+    fn structs(
+        &self,
+    ) -> impl Iterator<Item = (&OwnedKeyPath, &TracedStruct, &WrittenValue, &ConfigValue)> {
+        self.again.trace.structs.iter().filter_map(|(path, read)| {
             let &(written, node) = self.remaining.get(path)?;
-            let is_struct = matches!(written, Written::Table { struct_type: Some(_), .. });
+            let is_struct = matches!(written, WrittenValue::Table { struct_type: Some(_), .. });
             is_struct.then_some((path, read, written, node))
         })
     }
@@ -180,9 +183,9 @@ impl<'a> LossCheck<'a> {
     /// `may_be_given`, it is no loss if another layer has that field.
     fn never_written(
         &self,
-        counts: impl Fn(&ReadStruct, &Written) -> bool,
+        counts: impl Fn(&TracedStruct, &WrittenValue) -> bool,
         may_be_given: bool,
-    ) -> Option<Path> {
+    ) -> Option<OwnedKeyPath> {
         let mut checked = SortedSet::new();
         let mut structs = self.structs().filter(|(_, read, written, _)| counts(read, written));
         structs.find_map(|(path, read, written, node)| {
@@ -201,18 +204,18 @@ impl<'a> LossCheck<'a> {
     }
 
     /// Identifies the field of the struct at `path` that this name stands for.
-    fn field_id(&self, path: &Path, name: &str) -> Option<String> {
+    fn field_id(&self, path: &OwnedKeyPath, name: &str) -> Option<String> {
         let (mut probe, field) = (self.merged.clone(), below(path, name));
-        probe.put(path, ValueContent::Table(SortedMap::new()));
-        probe.put(&field, ValueContent::None);
-        (self.round_trip)(&probe).notes.field_ids.remove(&field)
+        probe.put(path, ValueKind::Table(SortedMap::new()));
+        probe.put(&field, ValueKind::None);
+        (self.round_trip)(&probe).trace.field_ids.remove(&field)
     }
 
     /// Finds a tuple struct or variant that reads more fields than it has written.
-    fn short_tuple(&self) -> Option<Path> {
-        self.again.notes.tuples.iter().find_map(|(path, length)| {
+    fn short_tuple(&self) -> Option<OwnedKeyPath> {
+        self.again.trace.tuples.iter().find_map(|(path, length)| {
             match self.remaining.get(path)? {
-                (Written::Array(items), _) if items.len() < *length => Some(path.clone()),
+                (WrittenValue::Array(items), _) if items.len() < *length => Some(path.clone()),
                 _ => None,
             }
         })
@@ -220,13 +223,14 @@ impl<'a> LossCheck<'a> {
 
     /// The fields that no layer has, and that have a value once they are read. Each comes with
     /// whether it was written as `None`.
-    fn filled_in(&self) -> Vec<(Path, bool)> {
+    fn filled_in(&self) -> Vec<(OwnedKeyPath, bool)> {
         let mut found = Vec::new();
         for (path, (written, node)) in &self.remaining {
             let back = self.again.written.as_ref().and_then(|back| back.at(path));
-            let Some(back @ Written::Table { entries, .. }) = back else { continue };
-            let ValueContent::Table(nodes) = &node.kind else { continue };
-            if path.iter().any(|step| matches!(step, Step::Index(_))) && !includes(back, written) {
+            let Some(back @ WrittenValue::Table { entries, .. }) = back else { continue };
+            let ValueKind::Table(nodes) = &node.kind else { continue };
+            if path.iter().any(|step| matches!(step, KeyStep::Index(_))) && !includes(back, written)
+            {
                 // The elements of a set come back in another order.
                 continue;
             }
@@ -235,31 +239,31 @@ impl<'a> LossCheck<'a> {
                 let field = below(path, name);
                 if value.is_present() && !(may_have_alias && self.is_given_by_alias(&field, value))
                 {
-                    found.push((field, matches!(written.get(name), Some(Written::None))));
+                    found.push((field, matches!(written.get(name), Some(WrittenValue::None))));
                 }
             }
         }
         found
     }
 
-    fn is_given_by_alias(&self, field: &Path, value: &Written) -> bool {
-        let node = value.to_value().map(|it| ValueWithOrigin::from_value(it, &self.merged.origin));
+    fn is_given_by_alias(&self, field: &OwnedKeyPath, value: &WrittenValue) -> bool {
+        let node = value.to_value().map(|it| ConfigValue::from_value(it, &self.merged.origin));
         node.and_then(Result::ok).is_some_and(|node| self.try_with(field, node.kind).has_duplicate)
     }
 
     /// Whether the field can be `None`, and is left out then.
-    fn is_left_out_as_none(&self, field: &Path) -> bool {
-        self.try_with(field, ValueContent::None).written.is_some_and(|it| it.at(field).is_none())
+    fn is_left_out_as_none(&self, field: &OwnedKeyPath) -> bool {
+        self.try_with(field, ValueKind::None).written.is_some_and(|it| it.at(field).is_none())
     }
 
-    fn try_with(&self, path: &Path, value: ValueContent) -> RoundTrip {
+    fn try_with(&self, path: &OwnedKeyPath, value: ValueKind) -> RoundTrip {
         let mut probe = self.merged.clone();
         probe.put(path, value);
         (self.round_trip)(&probe)
     }
 
     /// Finds a text that is written also after its type has read another one.
-    fn masked(&self) -> Option<Path> {
+    fn masked(&self) -> Option<OwnedKeyPath> {
         let texts = self.remaining.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
         let texts: Vec<_> = texts.filter(|(_, text)| may_be_mask(text)).collect();
         // All texts are changed at once. If that is refused, each half is tried.
@@ -268,14 +272,15 @@ impl<'a> LossCheck<'a> {
             let group = groups.pop_front().filter(|group| !group.is_empty())?;
             let mut probe = self.merged.clone();
             for (path, text) in group {
-                probe.put(path, ValueContent::Scalar(Value::String(other_text(text))));
+                probe.put(path, ValueKind::Scalar(Value::String(other_text(text))));
             }
             match (self.round_trip)(&probe).written {
                 Some(back) => {
-                    let is_unchanged =
-                        |path: &Path, text| back.at(path).and_then(Written::text) == Some(text);
+                    let is_unchanged = |path: &OwnedKeyPath, text| {
+                        back.at(path).and_then(WrittenValue::text) == Some(text)
+                    };
                     if let Some((path, _)) = group.iter().find(|it| is_unchanged(it.0, it.1)) {
-                        return Some(Path::clone(path));
+                        return Some(OwnedKeyPath::clone(path));
                     }
                 }
                 None if group.len() > 1 => {
@@ -288,22 +293,22 @@ impl<'a> LossCheck<'a> {
     }
 }
 
-fn below(path: &[Step], name: &str) -> Path {
-    [path, &[Step::Field(name.to_owned())]].concat()
+fn below(path: &[KeyStep], name: &str) -> OwnedKeyPath {
+    [path, &[KeyStep::Field(name.to_owned())]].concat()
 }
 
 /// Whether a struct was written by the type that reads it, or by a reference or a box of that.
-fn is_same_type(read: &ReadStruct, written: &Written) -> bool {
-    let Written::Table { struct_type: Some(name), .. } = written else { return false };
+fn is_same_type(read: &TracedStruct, written: &WrittenValue) -> bool {
+    let WrittenValue::Table { struct_type: Some(name), .. } = written else { return false };
     name.trim_end_matches('>').ends_with(read.type_name.trim_end_matches('>'))
 }
 
 /// Whether the table `all` has each scalar of the table `part`.
-fn includes(all: &Written, part: &Written) -> bool {
-    let Written::Table { entries, .. } = part else { return false };
+fn includes(all: &WrittenValue, part: &WrittenValue) -> bool {
+    let WrittenValue::Table { entries, .. } = part else { return false };
     entries.iter().all(|(name, value)| match value {
-        Written::Scalar(_) | Written::OwnText(_) => {
-            all.get(name).and_then(Written::to_value) == value.to_value()
+        WrittenValue::Scalar(_) | WrittenValue::OwnText(_) => {
+            all.get(name).and_then(WrittenValue::to_value) == value.to_value()
         }
         _ => true,
     })

@@ -4,12 +4,12 @@
 //! either the old or the new configuration as a whole. An error contains the key, the layer, the
 //! value and what was expected.
 //!
-//! Protocol: each [`SectionDefinition`] (the service, each plugin) defines its type, its defaults and its
-//! validation. Each layer is parsed into a [`LayerValues`], whose values contain their origins. The
-//! [`ConfigCell`] stores the layers separately ([`layers`]). To plan a change, all layers are
-//! merged again and deserialized ([`reader`]); then the change is committed. The plan lists the
-//! changed sections, so that only their plugins are notified, and only those that request it are
-//! restarted.
+//! Protocol: each [`SectionDefinition`] (the service, each plugin) defines its type, its defaults
+//! and its validation. Each layer is parsed into a [`LayerValues`], whose values contain their
+//! origins. The [`ConfigCell`] stores the layers separately ([`layers`]). To plan a change, all
+//! layers are merged again and deserialized ([`reader`]); then the change is committed. The plan
+//! lists the changed sections, so that only their plugins are notified, and only those that request
+//! it are restarted.
 //!
 //! Limits: 1 MiB for each text, 32 nested keys, 10 000 values for each layer. Integers are those of
 //! TOML: from `i64::MIN` to `i64::MAX`.

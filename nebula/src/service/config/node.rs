@@ -8,13 +8,13 @@ use macula::sorted::SortedMap;
 use toml::{Table, Value};
 
 use super::error::ConfigError;
-use super::key::{KeyPath, Step};
+use super::key::{KeyPath, KeyStep};
 use super::layer::{MAX_DEPTH, MAX_VALUES, Origin};
 
 /// A value with its origin. Nested values have their own origins.
 #[derive(Clone)]
-pub(crate) struct ValueWithOrigin {
-    pub(super) kind: ValueContent,
+pub(crate) struct ConfigValue {
+    pub(super) kind: ValueKind,
     pub(super) origin: Origin,
     /// The text of the variable, for a value that was not written as a string. It is used if a
     /// string is expected (`007`, not `7`).
@@ -25,22 +25,22 @@ pub(crate) struct ValueWithOrigin {
 }
 
 #[derive(Clone)]
-pub(super) enum ValueContent {
+pub(super) enum ValueKind {
     /// Neither an array nor a table.
     Scalar(Value),
-    Array(Vec<ValueWithOrigin>),
-    Table(SortedMap<String, ValueWithOrigin>),
+    Array(Vec<ConfigValue>),
+    Table(SortedMap<String, ConfigValue>),
     /// An `Option` without a value. No layer has it: it is only put in for the reader.
     None,
 }
 
-impl ValueWithOrigin {
-    pub(super) fn new(kind: ValueContent, origin: Origin) -> Self {
+impl ConfigValue {
+    pub(super) fn new(kind: ValueKind, origin: Origin) -> Self {
         Self { kind, origin, raw: None, replaces: false }
     }
 
     pub(super) fn empty(origin: Origin) -> Self {
-        Self::new(ValueContent::Table(SortedMap::new()), origin)
+        Self::new(ValueKind::Table(SortedMap::new()), origin)
     }
 
     /// Converts a value that has a single origin, and checks the limits.
@@ -50,16 +50,16 @@ impl ValueWithOrigin {
 
     pub(super) fn to_value(&self) -> Value {
         match &self.kind {
-            ValueContent::Scalar(value) => value.clone(),
-            ValueContent::Array(nodes) => Value::Array(nodes.iter().map(Self::to_value).collect()),
-            ValueContent::Table(_) | ValueContent::None => Value::Table(self.to_table()),
+            ValueKind::Scalar(value) => value.clone(),
+            ValueKind::Array(nodes) => Value::Array(nodes.iter().map(Self::to_value).collect()),
+            ValueKind::Table(_) | ValueKind::None => Value::Table(self.to_table()),
         }
     }
 
     /// Returns the table without origins. Returns an empty table for other values.
     pub(super) fn to_table(&self) -> Table {
         match &self.kind {
-            ValueContent::Table(nodes) => {
+            ValueKind::Table(nodes) => {
                 nodes.iter().map(|(k, n)| (k.clone(), n.to_value())).collect()
             }
             _ => Table::new(),
@@ -77,16 +77,16 @@ impl ValueWithOrigin {
     /// Returns the number of values, including this one.
     pub(super) fn count(&self) -> usize {
         1 + match &self.kind {
-            ValueContent::Scalar(_) | ValueContent::None => 0,
-            ValueContent::Array(nodes) => nodes.iter().map(Self::count).sum(),
-            ValueContent::Table(nodes) => nodes.values().map(Self::count).sum(),
+            ValueKind::Scalar(_) | ValueKind::None => 0,
+            ValueKind::Array(nodes) => nodes.iter().map(Self::count).sum(),
+            ValueKind::Table(nodes) => nodes.values().map(Self::count).sum(),
         }
     }
 
     /// Returns the entry of this table with this name.
     pub(super) fn get(&self, name: &str) -> Option<&Self> {
         match &self.kind {
-            ValueContent::Table(nodes) => nodes.get(name),
+            ValueKind::Table(nodes) => nodes.get(name),
             _ => None,
         }
     }
@@ -97,7 +97,7 @@ impl ValueWithOrigin {
             let mut parts = step.split('[');
             let named = at.get(parts.next()?)?;
             parts.try_fold(named, |at, index| match &at.kind {
-                ValueContent::Array(nodes) => {
+                ValueKind::Array(nodes) => {
                     nodes.get(index.strip_suffix(']')?.parse::<usize>().ok()?)
                 }
                 _ => None,
@@ -106,18 +106,18 @@ impl ValueWithOrigin {
     }
 
     /// Sets the value at a path. Does nothing if there is no table or element for it.
-    pub(super) fn put(&mut self, path: &[Step], kind: ValueContent) {
+    pub(super) fn put(&mut self, path: &[KeyStep], kind: ValueKind) {
         let Some((step, rest)) = path.split_first() else {
             *self = Self::new(kind, self.origin.clone());
             return;
         };
         let next = match (step, &mut self.kind) {
-            (Step::Field(name), ValueContent::Table(nodes)) if rest.is_empty() => {
+            (KeyStep::Field(name), ValueKind::Table(nodes)) if rest.is_empty() => {
                 nodes.insert(name.clone(), Self::new(kind, self.origin.clone()));
                 return;
             }
-            (Step::Field(name), ValueContent::Table(nodes)) => nodes.get_mut(name),
-            (Step::Index(index), ValueContent::Array(nodes)) => nodes.get_mut(*index),
+            (KeyStep::Field(name), ValueKind::Table(nodes)) => nodes.get_mut(name),
+            (KeyStep::Index(index), ValueKind::Array(nodes)) => nodes.get_mut(*index),
             _ => None,
         };
         if let Some(next) = next {
@@ -133,14 +133,14 @@ impl ValueWithOrigin {
     fn same_kind(&self, other: &Self) -> bool {
         match (&self.kind, &other.kind) {
             // NaN is not equal to itself, so the bits are compared.
-            (ValueContent::Scalar(Value::Float(a)), ValueContent::Scalar(Value::Float(b))) => {
+            (ValueKind::Scalar(Value::Float(a)), ValueKind::Scalar(Value::Float(b))) => {
                 a.to_bits() == b.to_bits()
             }
-            (ValueContent::Scalar(a), ValueContent::Scalar(b)) => a == b,
-            (ValueContent::Array(a), ValueContent::Array(b)) => {
+            (ValueKind::Scalar(a), ValueKind::Scalar(b)) => a == b,
+            (ValueKind::Array(a), ValueKind::Array(b)) => {
                 a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.same(b))
             }
-            (ValueContent::Table(a), ValueContent::Table(b)) => {
+            (ValueKind::Table(a), ValueKind::Table(b)) => {
                 a.len() == b.len()
                     && a.iter().zip(b).all(|((k, a), (other, b))| k == other && a.same(b))
             }
@@ -155,8 +155,8 @@ impl ValueWithOrigin {
     pub(super) fn merge(&mut self, over: Self) {
         match (&mut self.kind, over) {
             (
-                ValueContent::Table(nodes),
-                Self { kind: ValueContent::Table(others), origin, replaces: false, .. },
+                ValueKind::Table(nodes),
+                Self { kind: ValueKind::Table(others), origin, replaces: false, .. },
             ) => {
                 for (name, other) in others {
                     match nodes.get_mut(&name) {
@@ -178,18 +178,18 @@ impl ValueWithOrigin {
     pub(super) fn attribute<'a>(&mut self, current: Option<&'a Self>, update: Option<&'a Self>) {
         for known in [update, current].into_iter().flatten() {
             // A table is attributed by its values.
-            if !matches!(self.kind, ValueContent::Table(_)) && self.same_kind(known) {
+            if !matches!(self.kind, ValueKind::Table(_)) && self.same_kind(known) {
                 *self = known.clone();
                 return;
             }
         }
-        if let ValueContent::Table(nodes) = &mut self.kind {
+        if let ValueKind::Table(nodes) = &mut self.kind {
             for (name, node) in nodes {
                 let of = |known: Option<&'a Self>| known.and_then(|known| known.get(name));
                 node.attribute(of(current), of(update));
             }
         }
-        if let (ValueContent::Array(nodes), Some(ValueContent::Array(known))) =
+        if let (ValueKind::Array(nodes), Some(ValueKind::Array(known))) =
             (&mut self.kind, current.map(|current| &current.kind))
         {
             let kept = nodes.iter_mut().zip(known).filter(|(node, known)| node.same_kind(known));
@@ -218,14 +218,14 @@ impl ValueBudget {
         Ok(())
     }
 
-    fn enter_all(&mut self, node: &ValueWithOrigin, key: &KeyPath<'_>) -> Result<(), ConfigError> {
+    fn enter_all(&mut self, node: &ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
         self.enter(key, &node.origin)?;
         match &node.kind {
-            ValueContent::Scalar(_) | ValueContent::None => Ok(()),
-            ValueContent::Array(nodes) => {
+            ValueKind::Scalar(_) | ValueKind::None => Ok(()),
+            ValueKind::Array(nodes) => {
                 nodes.iter().enumerate().try_for_each(|(i, it)| self.enter_all(it, &key.index(i)))
             }
-            ValueContent::Table(nodes) => {
+            ValueKind::Table(nodes) => {
                 nodes.iter().try_for_each(|(name, it)| self.enter_all(it, &key.field(name)))
             }
         }
@@ -236,23 +236,23 @@ impl ValueBudget {
         value: Value,
         origin: &Origin,
         key: &KeyPath<'_>,
-    ) -> Result<ValueWithOrigin, ConfigError> {
+    ) -> Result<ConfigValue, ConfigError> {
         self.enter(key, origin)?;
         let kind = match value {
             Value::Array(values) => {
                 let nodes = values.into_iter().enumerate();
                 let nodes = nodes.map(|(i, v)| self.value(v, origin, &key.index(i)));
-                ValueContent::Array(nodes.collect::<Result<_, _>>()?)
+                ValueKind::Array(nodes.collect::<Result<_, _>>()?)
             }
             Value::Table(values) => {
                 let nodes = values.into_iter().map(|(name, v)| {
                     let node = self.value(v, origin, &key.field(&name))?;
                     Ok((name, node))
                 });
-                ValueContent::Table(nodes.collect::<Result<_, _>>()?)
+                ValueKind::Table(nodes.collect::<Result<_, _>>()?)
             }
-            scalar => ValueContent::Scalar(scalar),
+            scalar => ValueKind::Scalar(scalar),
         };
-        Ok(ValueWithOrigin::new(kind, origin.clone()))
+        Ok(ConfigValue::new(kind, origin.clone()))
     }
 }

@@ -9,10 +9,10 @@ use toml::Table;
 
 use super::error::ConfigError;
 use super::layer::{Layer, Origin};
-use super::node::ValueWithOrigin;
-use super::text;
+use super::node::ConfigValue;
+use super::text::parse_text;
 use super::to_table::serialize;
-use super::written::Written;
+use super::written::WrittenValue;
 
 /// Values that override a part of a configuration: a TOML text, a [`Table`], or any value that
 /// serde can serialize as a table.
@@ -45,7 +45,7 @@ pub struct Patch(PatchContent);
 enum PatchContent {
     Text(String),
     Table(Table),
-    Written(Written),
+    Written(WrittenValue),
 }
 
 impl Patch {
@@ -67,19 +67,19 @@ impl Patch {
     }
 
     /// Returns what `Serialize` wrote, if the patch was made that way.
-    pub(super) fn written(&self) -> Option<&Written> {
+    pub(super) fn written(&self) -> Option<&WrittenValue> {
         match &self.0 {
             PatchContent::Written(written) => Some(written),
             _ => None,
         }
     }
 
-    pub(super) fn into_node(self, layer: Layer) -> Result<ValueWithOrigin, ConfigError> {
+    pub(super) fn into_node(self, layer: Layer) -> Result<ConfigValue, ConfigError> {
         match self.0 {
-            PatchContent::Text(text) => text::parse(&text, &|line| Origin::in_text(layer, line)),
+            PatchContent::Text(text) => parse_text(&text, &|line| Origin::in_text(layer, line)),
             PatchContent::Written(written) => Self::from(written.to_table()).into_node(layer),
             PatchContent::Table(table) => {
-                ValueWithOrigin::from_value(table.into(), &Origin::whole(layer))
+                ConfigValue::from_value(table.into(), &Origin::whole(layer))
             }
         }
     }

@@ -25,8 +25,8 @@ use toml::Value;
 
 use super::error::ConfigError;
 use super::fault::DeserializeError;
-use super::key::{KeyPath, Step};
-use super::node::{ValueContent, ValueWithOrigin};
+use super::key::{KeyPath, KeyStep};
+use super::node::{ConfigValue, ValueKind};
 use super::unused::UnusedKey;
 
 /// The maximum number of recorded unused keys for each configuration.
@@ -36,53 +36,53 @@ type Result<T, E = DeserializeError> = std::result::Result<T, E>;
 
 /// Returns the deserialized value and its unused keys, at most [`MAX_UNUSED`].
 pub(super) fn read<C: DeserializeOwned>(
-    node: &ValueWithOrigin,
+    node: &ConfigValue,
     key: &KeyPath<'_>,
 ) -> Result<(C, Vec<UnusedKey>), ConfigError> {
-    let (value, notes) = read_with_notes(node, key);
-    Ok((value.map_err(|error| error.into_error(key, node))?, notes.unused))
+    let (value, trace) = read_traced(node, key);
+    Ok((value.map_err(|error| error.into_error(key, node))?, trace.unused))
 }
 
-pub(super) fn read_with_notes<C: DeserializeOwned>(
-    node: &ValueWithOrigin,
+pub(super) fn read_traced<C: DeserializeOwned>(
+    node: &ConfigValue,
     key: &KeyPath<'_>,
-) -> (Result<C>, ReadNotes) {
-    let notes = RefCell::default();
-    let value = C::deserialize(ValueDeserializer { node, key, notes: &notes, siblings: &[] });
-    (value, notes.into_inner())
+) -> (Result<C>, DeserializeTrace) {
+    let trace = RefCell::default();
+    let value = C::deserialize(ConfigReader { node, key, trace: &trace, siblings: &[] });
+    (value, trace.into_inner())
 }
 
 /// What a type has asked for while it was read, by path.
 #[derive(Default)]
-pub(super) struct ReadNotes {
+pub(super) struct DeserializeTrace {
     unused: Vec<UnusedKey>,
-    pub(super) structs: SortedMap<Vec<Step>, ReadStruct>,
+    pub(super) structs: SortedMap<Vec<KeyStep>, TracedStruct>,
     /// The numbers of fields of tuple structs and tuple variants.
-    pub(super) tuples: SortedMap<Vec<Step>, usize>,
-    pub(super) options: SortedSet<Vec<Step>>,
+    pub(super) tuples: SortedMap<Vec<KeyStep>, usize>,
+    pub(super) options: SortedSet<Vec<KeyStep>>,
     /// Equal for the keys that stand for one field of a struct.
-    pub(super) field_ids: SortedMap<Vec<Step>, String>,
+    pub(super) field_ids: SortedMap<Vec<KeyStep>, String>,
 }
 
 /// A struct or a struct variant that was read.
-pub(super) struct ReadStruct {
+pub(super) struct TracedStruct {
     pub(super) type_name: &'static str,
     /// The names and aliases of its fields.
     pub(super) fields: &'static [&'static str],
 }
 
 #[derive(Clone, Copy)]
-struct ValueDeserializer<'a> {
-    node: &'a ValueWithOrigin,
+struct ConfigReader<'a> {
+    node: &'a ConfigValue,
     key: &'a KeyPath<'a>,
-    notes: &'a RefCell<ReadNotes>,
+    trace: &'a RefCell<DeserializeTrace>,
     /// The fields of the enclosing struct.
     siblings: &'static [&'static str],
 }
 
-impl<'a> ValueDeserializer<'a> {
+impl<'a> ConfigReader<'a> {
     /// Returns the reader of a value inside this one.
-    fn child(self, key: &'a KeyPath<'a>, node: &'a ValueWithOrigin) -> Self {
+    fn child(self, key: &'a KeyPath<'a>, node: &'a ConfigValue) -> Self {
         Self { node, key, siblings: &[], ..self }
     }
 
@@ -95,33 +95,36 @@ impl<'a> ValueDeserializer<'a> {
     fn text(&self) -> Option<&str> {
         match (&self.node.kind, &self.node.raw) {
             (_, Some(raw)) => Some(raw),
-            (ValueContent::Scalar(Value::String(text)), None) => Some(text),
+            (ValueKind::Scalar(Value::String(text)), None) => Some(text),
             _ => None,
         }
     }
 
     // These functions are not generic, so that they are compiled once.
     fn note_struct(&self, type_name: &'static str, fields: &'static [&'static str]) {
-        self.notes.borrow_mut().structs.insert(self.key.steps(), ReadStruct { type_name, fields });
+        self.trace
+            .borrow_mut()
+            .structs
+            .insert(self.key.steps(), TracedStruct { type_name, fields });
     }
 
     fn note_tuple(&self, length: usize) {
-        self.notes.borrow_mut().tuples.insert(self.key.steps(), length);
+        self.trace.borrow_mut().tuples.insert(self.key.steps(), length);
     }
 
     fn note_option(&self) {
-        self.notes.borrow_mut().options.insert(self.key.steps());
+        self.trace.borrow_mut().options.insert(self.key.steps());
     }
 
     fn note_unused(&self) {
-        let unused = &mut self.notes.borrow_mut().unused;
+        let unused = &mut self.trace.borrow_mut().unused;
         if unused.len() < MAX_UNUSED {
             unused.push(UnusedKey::new(self.key, self.node, self.siblings.iter().copied()));
         }
     }
 
     fn note_field(&self, name: &str, id: &dyn Debug) {
-        self.notes.borrow_mut().field_ids.insert(self.key.field(name).steps(), format!("{id:?}"));
+        self.trace.borrow_mut().field_ids.insert(self.key.field(name).steps(), format!("{id:?}"));
     }
 
     fn table<'de, V: Visitor<'de>>(
@@ -130,7 +133,7 @@ impl<'a> ValueDeserializer<'a> {
         visitor: V,
     ) -> Result<V::Value> {
         match &self.node.kind {
-            ValueContent::Table(nodes) => visitor.visit_map(TableReader {
+            ValueKind::Table(nodes) => visitor.visit_map(TableReader {
                 table: self,
                 fields,
                 rest: nodes.iter(),
@@ -141,19 +144,19 @@ impl<'a> ValueDeserializer<'a> {
     }
 }
 
-impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
+impl<'de> Deserializer<'de> for ConfigReader<'_> {
     type Error = DeserializeError;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         let visited = match &self.node.kind {
-            ValueContent::Scalar(Value::String(text)) => visitor.visit_str(text),
-            ValueContent::Scalar(Value::Integer(number)) => visitor.visit_i64(*number),
-            ValueContent::Scalar(Value::Float(number)) => visitor.visit_f64(*number),
-            ValueContent::Scalar(Value::Boolean(yes)) => visitor.visit_bool(*yes),
-            ValueContent::Scalar(Value::Datetime(time)) => visitor.visit_string(time.to_string()),
-            // `ValueContent` has variants of its own for these two.
-            ValueContent::Scalar(Value::Array(_) | Value::Table(_)) => visitor.visit_unit(),
-            ValueContent::Array(nodes) => {
+            ValueKind::Scalar(Value::String(text)) => visitor.visit_str(text),
+            ValueKind::Scalar(Value::Integer(number)) => visitor.visit_i64(*number),
+            ValueKind::Scalar(Value::Float(number)) => visitor.visit_f64(*number),
+            ValueKind::Scalar(Value::Boolean(yes)) => visitor.visit_bool(*yes),
+            ValueKind::Scalar(Value::Datetime(time)) => visitor.visit_string(time.to_string()),
+            // `ValueKind` has variants of its own for these two.
+            ValueKind::Scalar(Value::Array(_) | Value::Table(_)) => visitor.visit_unit(),
+            ValueKind::Array(nodes) => {
                 let mut elements = ArrayReader { array: self, rest: nodes.iter().enumerate() };
                 visitor.visit_seq(&mut elements).and_then(|value| match elements.rest.len() {
                     0 => Ok(value),
@@ -163,8 +166,8 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
                     }
                 })
             }
-            ValueContent::Table(_) => self.table(&[], visitor),
-            ValueContent::None => visitor.visit_none(),
+            ValueKind::Table(_) => self.table(&[], visitor),
+            ValueKind::None => visitor.visit_none(),
         };
         visited.map_err(|error| self.locate(error))
     }
@@ -187,7 +190,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
         self.note_option();
         let visited = match self.node.kind {
-            ValueContent::None => visitor.visit_none(),
+            ValueKind::None => visitor.visit_none(),
             _ => visitor.visit_some(self),
         };
         visited.map_err(|error| self.locate(error))
@@ -220,12 +223,12 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         self.note_struct(type_name::<V::Value>(), fields);
         let visited = match &self.node.kind {
             // The date and time types of the crate `toml` expect a struct with one field.
-            ValueContent::Scalar(Value::Datetime(time)) => {
+            ValueKind::Scalar(Value::Datetime(time)) => {
                 let entries = fields.iter().take(1).map(|&field| (field, time.to_string()));
                 visitor.visit_map(MapDeserializer::new(entries))
             }
             // Otherwise serde would assign the elements to the fields by position.
-            ValueContent::Array(_) => Err(de::Error::invalid_type(Unexpected::Seq, &visitor)),
+            ValueKind::Array(_) => Err(de::Error::invalid_type(Unexpected::Seq, &visitor)),
             _ => self.table(fields, visitor),
         };
         visited.map_err(|error| self.locate(error))
@@ -238,7 +241,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
         visitor: V,
     ) -> Result<V::Value> {
         let visited = match (&self.node.kind, self.text()) {
-            (ValueContent::Table(nodes), _) if nodes.len() == 1 => match nodes.iter().next() {
+            (ValueKind::Table(nodes), _) if nodes.len() == 1 => match nodes.iter().next() {
                 Some((name, node)) => {
                     let key = self.key.field(name);
                     visitor.visit_enum(VariantTable { name, content: self.child(&key, node) })
@@ -264,8 +267,8 @@ impl<'de> Deserializer<'de> for ValueDeserializer<'_> {
 
 /// The elements of an array.
 struct ArrayReader<'a> {
-    array: ValueDeserializer<'a>,
-    rest: std::iter::Enumerate<std::slice::Iter<'a, ValueWithOrigin>>,
+    array: ConfigReader<'a>,
+    rest: std::iter::Enumerate<std::slice::Iter<'a, ConfigValue>>,
 }
 
 impl<'de> SeqAccess<'de> for ArrayReader<'_> {
@@ -286,10 +289,10 @@ impl<'de> SeqAccess<'de> for ArrayReader<'_> {
 
 /// The entries of a table.
 struct TableReader<'a> {
-    table: ValueDeserializer<'a>,
+    table: ConfigReader<'a>,
     fields: &'static [&'static str],
-    rest: <&'a SortedMap<String, ValueWithOrigin> as IntoIterator>::IntoIter,
-    value: Option<(&'a str, &'a ValueWithOrigin)>,
+    rest: <&'a SortedMap<String, ConfigValue> as IntoIterator>::IntoIter,
+    value: Option<(&'a str, &'a ConfigValue)>,
 }
 
 impl<'de> MapAccess<'de> for TableReader<'_> {
@@ -312,7 +315,7 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
             return Err(de::Error::custom("a value was asked for before its key"));
         };
         let key = self.table.key.field(name);
-        let reader = ValueDeserializer { siblings: self.fields, ..self.table.child(&key, node) };
+        let reader = ConfigReader { siblings: self.fields, ..self.table.child(&key, node) };
         seed.deserialize(reader).map_err(|error| error.at(&key, node))
     }
 
@@ -324,19 +327,19 @@ impl<'de> MapAccess<'de> for TableReader<'_> {
 /// A variant with a value, written as a table of one key.
 struct VariantTable<'a> {
     name: &'a str,
-    content: ValueDeserializer<'a>,
+    content: ConfigReader<'a>,
 }
 
 impl<'de, 'a> EnumAccess<'de> for VariantTable<'a> {
     type Error = DeserializeError;
-    type Variant = ValueDeserializer<'a>;
+    type Variant = ConfigReader<'a>;
 
     fn variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<(T::Value, Self::Variant)> {
         Ok((seed.deserialize(StrDeserializer::<DeserializeError>::new(self.name))?, self.content))
     }
 }
 
-impl<'de> VariantAccess<'de> for ValueDeserializer<'_> {
+impl<'de> VariantAccess<'de> for ConfigReader<'_> {
     type Error = DeserializeError;
 
     fn unit_variant(self) -> Result<()> {

@@ -1,4 +1,5 @@
 //! Describes a configuration: its type, defaults, validation and merge.
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fmt;
 use std::sync::Arc;

@@ -15,15 +15,15 @@ use toml::Table;
 use super::error::{ConfigError, SectionId};
 use super::given::{PLUGINS, RESERVED};
 use super::invalid::Invalid;
-use super::key::{KeyPath, Step, is_secret_path};
+use super::key::{KeyPath, KeyStep, is_secret_path};
 use super::layer::{Layer, Origin};
 use super::losses::{LossCheck, RoundTripFn, round_trip};
-use super::node::ValueWithOrigin;
+use super::node::ConfigValue;
 use super::reader::read;
 use super::shown::shown;
 use super::to_table::serialize;
 use super::unused::UnusedKey;
-use super::written::Written;
+use super::written::WrittenValue;
 use crate::util::panics::panic_message;
 
 /// A configuration value of any type.
@@ -38,7 +38,7 @@ pub(crate) type CustomMergeFn =
 pub(crate) type ValidateFn<C> = Box<dyn Fn(&C) -> Result<(), Invalid> + Send + Sync>;
 
 /// Deserializes and validates the merged values of a section.
-type CheckFn = dyn Fn(ValueWithOrigin, &KeyPath<'_>, &SectionId) -> Result<CheckedSection, ConfigError>
+type CheckFn = dyn Fn(ConfigValue, &KeyPath<'_>, &SectionId) -> Result<CheckedSection, ConfigError>
     + Send
     + Sync;
 
@@ -48,7 +48,7 @@ pub(crate) type SectionDefinitions = SortedMap<SectionId, SectionDefinition>;
 /// A section after all layers were merged, deserialized and validated.
 #[derive(Clone)]
 pub(super) struct CheckedSection {
-    pub(super) node: ValueWithOrigin,
+    pub(super) node: ConfigValue,
     pub(super) value: AnyConfig,
     pub(super) unused: Vec<UnusedKey>,
 }
@@ -56,7 +56,7 @@ pub(super) struct CheckedSection {
 /// The definition of a section: its defaults, validation and merge.
 #[derive(Clone)]
 pub(crate) struct SectionDefinition {
-    code: ValueWithOrigin,
+    code: ConfigValue,
     check: Arc<CheckFn>,
     round_trip: RoundTripFn,
     merge: Option<CustomMergeFn>,
@@ -91,9 +91,9 @@ impl SectionDefinition {
             let key = key.to_owned();
             return Err(ConfigError::Reserved { key, origin: Box::new(origin) });
         }
-        let code = ValueWithOrigin::from_value(table.into(), &origin)?;
+        let code = ConfigValue::from_value(table.into(), &origin)?;
         let (defaults, value) = (code.clone(), Arc::new(value));
-        let check = move |node: ValueWithOrigin, key: &KeyPath<'_>, part: &SectionId| {
+        let check = move |node: ConfigValue, key: &KeyPath<'_>, part: &SectionId| {
             // The type may not write all that it has, so the value itself counts as long as it can.
             let (value, unused) = match node.same(&defaults) {
                 true => (Arc::clone(&value), Vec::new()),
@@ -135,9 +135,9 @@ impl SectionDefinition {
     pub(super) fn fold<'a>(
         &self,
         part: &SectionId,
-        base: Option<&ValueWithOrigin>,
-        updates: impl Iterator<Item = &'a ValueWithOrigin>,
-    ) -> Result<ValueWithOrigin, ConfigError> {
+        base: Option<&ConfigValue>,
+        updates: impl Iterator<Item = &'a ConfigValue>,
+    ) -> Result<ConfigValue, ConfigError> {
         let mut current = base.unwrap_or(&self.code).clone();
         for update in updates {
             match self.custom_merge(part, &current, update)? {
@@ -152,9 +152,9 @@ impl SectionDefinition {
     fn custom_merge(
         &self,
         part: &SectionId,
-        current: &ValueWithOrigin,
-        update: &ValueWithOrigin,
-    ) -> Result<Option<ValueWithOrigin>, ConfigError> {
+        current: &ConfigValue,
+        update: &ConfigValue,
+    ) -> Result<Option<ConfigValue>, ConfigError> {
         let Some(merge) = &self.merge else { return Ok(None) };
         let refused = |reason| ConfigError::Merge {
             part: part.to_string(),
@@ -164,7 +164,7 @@ impl SectionDefinition {
         let (old, new) = (current.to_table(), update.to_table());
         let merged = guarded(part, "merges", || merge(&old, &new))?.map_err(refused)?;
         let Some(merged) = merged else { return Ok(None) };
-        let mut node = ValueWithOrigin::from_value(merged.into(), &update.origin)?;
+        let mut node = ConfigValue::from_value(merged.into(), &update.origin)?;
         node.attribute(Some(current), Some(update));
         Ok(Some(node))
     }
@@ -173,7 +173,7 @@ impl SectionDefinition {
     pub(super) fn check(
         &self,
         part: &SectionId,
-        node: ValueWithOrigin,
+        node: ConfigValue,
     ) -> Result<CheckedSection, ConfigError> {
         with_key(part, |key| (self.check)(node, key, part))
     }
@@ -182,9 +182,9 @@ impl SectionDefinition {
     pub(super) fn check_patch(
         &self,
         part: &SectionId,
-        patch: &Written,
+        patch: &WrittenValue,
         layer: Layer,
-        node: &ValueWithOrigin,
+        node: &ConfigValue,
     ) -> Result<(), ConfigError> {
         match LossCheck::new(patch, layer, node, self.round_trip).lost_in_patch() {
             Some(path) => Err(with_key(part, |key| not_written(key, &path, layer))),
@@ -201,12 +201,12 @@ fn with_key<T>(part: &SectionId, run: impl FnOnce(&KeyPath<'_>) -> T) -> T {
     }
 }
 
-fn not_written(section: &KeyPath<'_>, path: &[Step], layer: Layer) -> ConfigError {
+fn not_written(section: &KeyPath<'_>, path: &[KeyStep], layer: Layer) -> ConfigError {
     ConfigError::NotWritten { key: section.join(path), origin: Box::new(Origin::whole(layer)) }
 }
 
 /// Converts an error of `validate`.
-fn refusal(invalid: Invalid, node: &ValueWithOrigin, key: &KeyPath<'_>) -> ConfigError {
+fn refusal(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> ConfigError {
     let Invalid { key: path, message: reason } = invalid;
     let key = match (key.to_string(), path.as_str()) {
         (section, "") => section,

@@ -5,22 +5,22 @@
 use macula::text::Safe;
 use toml::Value;
 
-use super::node::{ValueContent, ValueWithOrigin};
+use super::node::{ConfigValue, ValueKind};
 
 /// The maximum number of characters of a string that are shown.
 const SHOWN: usize = 64;
 
 /// Formats a value: scalars are cut to 64 characters. Arrays, tables and possible secrets are
 /// described only by their kind.
-pub(super) fn shown(node: &ValueWithOrigin, secret: bool) -> String {
+pub(super) fn shown(node: &ConfigValue, secret: bool) -> String {
     let scalar = match &node.kind {
-        ValueContent::Array(nodes) => return format!("an array of length {}", nodes.len()),
-        ValueContent::None => return "`None`".to_owned(),
-        ValueContent::Table(_) => return "a table".to_owned(),
-        ValueContent::Scalar(scalar) if secret || has_credentials(scalar) => {
+        ValueKind::Array(nodes) => return format!("an array of length {}", nodes.len()),
+        ValueKind::None => return "`None`".to_owned(),
+        ValueKind::Table(_) => return "a table".to_owned(),
+        ValueKind::Scalar(scalar) if secret || has_credentials(scalar) => {
             return format!("a hidden {}", scalar.type_str());
         }
-        ValueContent::Scalar(scalar) => scalar,
+        ValueKind::Scalar(scalar) => scalar,
     };
     match scalar {
         Value::String(text) if text.chars().nth(SHOWN).is_some() => {
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     fn of(value: impl Into<Value>, secret: bool) -> String {
-        let node = ValueWithOrigin::from_value(value.into(), &Origin::whole(Layer::Start));
+        let node = ConfigValue::from_value(value.into(), &Origin::whole(Layer::Start));
         shown(&node.unwrap_or_else(|_| panic!("within the bounds")), secret)
     }
 

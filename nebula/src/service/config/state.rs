@@ -14,7 +14,7 @@ use super::error::{ConfigError, SectionId};
 use super::given::{LayerValues, PLUGINS};
 use super::key::KeyPath;
 use super::layers::OverrideLayers;
-use super::node::ValueContent;
+use super::node::ValueKind;
 use super::section::{AnyConfig, CheckedSection, SectionDefinition, SectionDefinitions};
 use super::unused::UnusedKey;
 use crate::cluster::closest;
@@ -36,7 +36,7 @@ pub(super) struct ConfigSnapshot {
     pub(super) version: u64,
     layers: OverrideLayers,
     pub(super) sections: SectionDefinitions,
-    folded: SortedMap<SectionId, CheckedSection>,
+    checked: SortedMap<SectionId, CheckedSection>,
     unused: Vec<UnusedKey>,
 }
 
@@ -99,7 +99,7 @@ impl ConfigSnapshot {
                 });
             }
         }
-        let mut folded = SortedMap::new();
+        let mut checked = SortedMap::new();
         let mut changed = Vec::new();
         for (part, section) in &sections {
             let node = layers.fold(part, section)?;
@@ -107,7 +107,7 @@ impl ConfigSnapshot {
                 let mut written = parts.iter().filter(|(of, _)| of == part);
                 written.try_for_each(|(_, it)| section.check_patch(part, it, *layer, &node))?;
             }
-            let before = self.folded.get(part);
+            let before = self.checked.get(part);
             let same = before.filter(|before| before.node.same(&node));
             if before.is_some() && same.is_none() {
                 changed.push(part.clone());
@@ -119,12 +119,12 @@ impl ConfigSnapshot {
                 Some(same) if is_checked_alike => CheckedSection { node, ..same.clone() },
                 _ => section.check(part, node)?,
             };
-            folded.insert(part.clone(), now);
+            checked.insert(part.clone(), now);
         }
-        let unused = unused(&layers, &folded);
+        let unused = unused(&layers, &checked);
         let new = unused.iter().filter(|key| !self.unused.contains(key)).cloned().collect();
         let version = self.version + 1;
-        let after = Arc::new(Self { version, layers, sections, folded, unused });
+        let after = Arc::new(Self { version, layers, sections, checked, unused });
         Ok(ConfigPlan { before: self, after, changed, unused: new })
     }
 
@@ -134,25 +134,25 @@ impl ConfigSnapshot {
     }
 
     pub(super) fn value(&self, part: &SectionId) -> Option<&AnyConfig> {
-        self.folded.get(part).map(|folded| &folded.value)
+        self.checked.get(part).map(|checked| &checked.value)
     }
 
     /// Returns the table of a section after merging all layers.
     pub(super) fn table(&self, part: &SectionId) -> Option<Table> {
-        self.folded.get(part).map(|folded| folded.node.to_table())
+        self.checked.get(part).map(|checked| checked.node.to_table())
     }
 }
 
 /// Returns the unused keys, and the values for unknown sections.
 fn unused(
     layers: &OverrideLayers,
-    folded: &SortedMap<SectionId, CheckedSection>,
+    checked: &SortedMap<SectionId, CheckedSection>,
 ) -> Vec<UnusedKey> {
-    let mut all: Vec<UnusedKey> = folded.values().flat_map(|f| f.unused.clone()).collect();
+    let mut all: Vec<UnusedKey> = checked.values().flat_map(|it| it.unused.clone()).collect();
     let unclaimed: SortedSet<&SectionId> =
-        layers.parts().filter(|part| !folded.contains_key(part)).collect();
+        layers.parts().filter(|part| !checked.contains_key(part)).collect();
     for part in unclaimed {
-        let is_case_variant = folded.keys().any(|known| known.lower_case().as_ref() == Some(part));
+        let is_case_variant = checked.keys().any(|known| known.lower_case().as_ref() == Some(part));
         for node in layers.values_of(part) {
             if is_case_variant && node.origin.variable().is_some() {
                 continue;
@@ -160,10 +160,10 @@ fn unused(
             match part {
                 SectionId::Plugin(name) => {
                     let key = KeyPath::Top.field(PLUGINS);
-                    all.push(UnusedKey::new(&key.field(name), node, plugins(folded.keys())));
+                    all.push(UnusedKey::new(&key.field(name), node, plugins(checked.keys())));
                 }
                 SectionId::Service => {
-                    let ValueContent::Table(nodes) = &node.kind else { continue };
+                    let ValueKind::Table(nodes) = &node.kind else { continue };
                     let keys = nodes.iter();
                     all.extend(keys.map(|(name, node)| {
                         UnusedKey::new(&KeyPath::Top.field(name), node, [PLUGINS].into_iter())

@@ -8,16 +8,16 @@ use toml::de::{DeTable, DeValue};
 use super::error::ConfigError;
 use super::key::KeyPath;
 use super::layer::Origin;
-use super::node::{ValueBudget, ValueContent, ValueWithOrigin};
+use super::node::{ConfigValue, ValueBudget, ValueKind};
 
 /// The maximum length of a file, an update or a variable, in bytes.
 pub(super) const MAX_TEXT: usize = 1 << 20;
 
 /// Parses a text. `origin` converts a line, counted from 1, to the origin of a value.
-pub(super) fn parse(
+pub(super) fn parse_text(
     text: &str,
     origin: &dyn Fn(usize) -> Origin,
-) -> Result<ValueWithOrigin, ConfigError> {
+) -> Result<ConfigValue, ConfigError> {
     if text.len() > MAX_TEXT {
         return Err(ConfigError::TooLong { origin: Box::new(origin(1)) });
     }
@@ -36,10 +36,7 @@ pub(super) fn parse(
 }
 
 /// Parses the value of a variable. Returns `None` if it is not TOML or if a number is too large.
-pub(super) fn parse_value(
-    text: &str,
-    origin: &Origin,
-) -> Result<Option<ValueWithOrigin>, ConfigError> {
+pub(super) fn parse_value(text: &str, origin: &Origin) -> Result<Option<ConfigValue>, ConfigError> {
     let Ok(value) = DeValue::parse(text) else { return Ok(None) };
     let locate = |_| (origin.clone(), 1);
     let mut walk = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
@@ -63,7 +60,7 @@ impl DocumentConverter<'_> {
         value: &DeValue<'_>,
         start: usize,
         key: &KeyPath<'_>,
-    ) -> Result<ValueWithOrigin, ConfigError> {
+    ) -> Result<ConfigValue, ConfigError> {
         let (origin, _) = (self.locate)(start);
         let too_large = || self.syntax(start, "the number is too large");
         let scalar = match value {
@@ -74,16 +71,16 @@ impl DocumentConverter<'_> {
                     let node = self.value(it.get_ref(), it.span().start, &key.field(&name))?;
                     Ok((name, node))
                 });
-                let kind = ValueContent::Table(nodes.collect::<Result<_, ConfigError>>()?);
-                return Ok(ValueWithOrigin::new(kind, origin));
+                let kind = ValueKind::Table(nodes.collect::<Result<_, ConfigError>>()?);
+                return Ok(ConfigValue::new(kind, origin));
             }
             DeValue::Array(values) => {
                 self.budget.enter(key, &origin)?;
                 let nodes = values.iter().enumerate();
                 let nodes =
                     nodes.map(|(i, it)| self.value(it.get_ref(), it.span().start, &key.index(i)));
-                let kind = ValueContent::Array(nodes.collect::<Result<_, _>>()?);
-                return Ok(ValueWithOrigin::new(kind, origin));
+                let kind = ValueKind::Array(nodes.collect::<Result<_, _>>()?);
+                return Ok(ConfigValue::new(kind, origin));
             }
             DeValue::String(text) => Value::String(text.to_string()),
             DeValue::Integer(integer) => {
@@ -95,7 +92,7 @@ impl DocumentConverter<'_> {
             DeValue::Datetime(time) => Value::Datetime(*time),
         };
         self.budget.enter(key, &origin)?;
-        Ok(ValueWithOrigin::new(ValueContent::Scalar(scalar), origin))
+        Ok(ConfigValue::new(ValueKind::Scalar(scalar), origin))
     }
 
     fn syntax(&self, offset: usize, reason: &str) -> ConfigError {
@@ -109,12 +106,12 @@ mod tests {
     use super::super::layer::Layer;
     use super::*;
 
-    fn read(text: &str) -> Result<ValueWithOrigin, String> {
+    fn read(text: &str) -> Result<ConfigValue, String> {
         let origin = |line| Origin::in_text(Layer::Runtime, line);
-        parse(text, &origin).map_err(|error| error.to_string())
+        parse_text(text, &origin).map_err(|error| error.to_string())
     }
 
-    fn line(node: &ValueWithOrigin, path: &str) -> Option<usize> {
+    fn line(node: &ConfigValue, path: &str) -> Option<usize> {
         node.find(path).and_then(|node| node.origin.line())
     }
 

@@ -15,7 +15,7 @@ use serde::ser::{self, Error as _, Serialize, Serializer};
 use toml::Value;
 
 use super::key::KeyPath;
-use super::written::Written;
+use super::written::WrittenValue;
 
 /// The maximum nesting depth of values. The limit of a configuration is lower.
 const MAX_NESTING: usize = 128;
@@ -27,12 +27,12 @@ const WIDE: &str = "is a number of 128 bits, which TOML does not have: make it a
 const ABSENT: &str =
     "is `None`, for which TOML has no form here: leave it out, or take a value that means it";
 
-type Result<T = Written> = std::result::Result<T, Error>;
+type Result<T = WrittenValue> = std::result::Result<T, Error>;
 
 /// Serializes `value` to a table. An error has the path of the value and the reason.
 pub(super) fn serialize<T: Serialize>(value: &T) -> Result {
     match value.serialize(TomlWriter::new(value, &KeyPath::Top))? {
-        table @ Written::Table { .. } => Ok(table),
+        table @ WrittenValue::Table { .. } => Ok(table),
         _ => Err(Error::custom("it is no struct and no map")),
     }
 }
@@ -98,9 +98,9 @@ impl<'a> TomlWriter<'a> {
     }
 
     /// Returns the value with this content: for a variant, a table with its name.
-    fn finish(self, content: Written) -> Written {
+    fn finish(self, content: WrittenValue) -> WrittenValue {
         let Some(name) = self.variant else { return content };
-        Written::Table { entries: [(name.to_owned(), content)].into(), struct_type: None }
+        WrittenValue::Table { entries: [(name.to_owned(), content)].into(), struct_type: None }
     }
 
     fn array(self) -> ArrayWriter<'a> {
@@ -117,13 +117,13 @@ impl<'a> TomlWriter<'a> {
 macro_rules! scalars {
     ($($kind:ident: $($method:ident($type:ty))*;)*) => {$($(
         fn $method(self, value: $type) -> Result {
-            Ok(Written::Scalar(Value::$kind(value.into())))
+            Ok(WrittenValue::Scalar(Value::$kind(value.into())))
         }
     )*)*};
 }
 
 impl<'a> Serializer for TomlWriter<'a> {
-    type Ok = Written;
+    type Ok = WrittenValue;
     type Error = Error;
     type SerializeSeq = ArrayWriter<'a>;
     type SerializeTuple = ArrayWriter<'a>;
@@ -155,15 +155,15 @@ impl<'a> Serializer for TomlWriter<'a> {
     }
     fn serialize_str(self, value: &str) -> Result {
         Ok(match self.may_mask() {
-            true => Written::OwnText(value.to_owned()),
-            false => Written::Scalar(Value::String(value.to_owned())),
+            true => WrittenValue::OwnText(value.to_owned()),
+            false => WrittenValue::Scalar(Value::String(value.to_owned())),
         })
     }
     fn serialize_bytes(self, value: &[u8]) -> Result {
         value.serialize(self)
     }
     fn serialize_none(self) -> Result {
-        Ok(Written::None)
+        Ok(WrittenValue::None)
     }
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result {
         value.serialize(Self::new(value, self.path))
@@ -175,7 +175,7 @@ impl<'a> Serializer for TomlWriter<'a> {
         self.serialize_unit()
     }
     fn serialize_unit_variant(self, _: &str, _: u32, variant: &str) -> Result {
-        Ok(Written::Scalar(Value::String(variant.to_owned())))
+        Ok(WrittenValue::Scalar(Value::String(variant.to_owned())))
     }
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &str, value: &T) -> Result {
         value.serialize(Self::new(value, self.path))
@@ -188,7 +188,7 @@ impl<'a> Serializer for TomlWriter<'a> {
         value: &T,
     ) -> Result {
         match nested(value, &self.path.field(variant))? {
-            Written::None => Err(refuse(self.path, ABSENT)),
+            WrittenValue::None => Err(refuse(self.path, ABSENT)),
             value => Ok(self.in_variant(variant).finish(value)),
         }
     }
@@ -230,7 +230,7 @@ impl<'a> Serializer for TomlWriter<'a> {
 /// Collects the elements of a sequence or a tuple.
 struct ArrayWriter<'a> {
     to: TomlWriter<'a>,
-    items: Vec<Written>,
+    items: Vec<WrittenValue>,
 }
 
 impl ArrayWriter<'_> {
@@ -238,7 +238,7 @@ impl ArrayWriter<'_> {
         let array = self.to.content_path();
         let path = array.index(self.items.len());
         match nested(value, &path)? {
-            Written::None => return Err(refuse(&path, ABSENT)),
+            WrittenValue::None => return Err(refuse(&path, ABSENT)),
             value => self.items.push(value),
         }
         Ok(())
@@ -248,7 +248,7 @@ impl ArrayWriter<'_> {
 /// Collects the entries of a map or a struct.
 struct TableWriter<'a> {
     to: TomlWriter<'a>,
-    entries: SortedMap<String, Written>,
+    entries: SortedMap<String, WrittenValue>,
     /// The key of a map whose value comes next.
     key: Option<String>,
     struct_type: Option<&'static str>,
@@ -264,10 +264,10 @@ impl TableWriter<'_> {
 
     fn finish(self) -> Result {
         let Self { to, entries, struct_type, is_date, .. } = self;
-        if is_date && let Some(text) = entries.values().find_map(Written::text) {
-            return Ok(Written::Scalar(Value::Datetime(text.parse().map_err(Error::custom)?)));
+        if is_date && let Some(text) = entries.values().find_map(WrittenValue::text) {
+            return Ok(WrittenValue::Scalar(Value::Datetime(text.parse().map_err(Error::custom)?)));
         }
-        Ok(to.finish(Written::Table { entries, struct_type }))
+        Ok(to.finish(WrittenValue::Table { entries, struct_type }))
     }
 }
 
@@ -275,25 +275,25 @@ impl TableWriter<'_> {
 macro_rules! collects {
     ($($kind:ident, $add:ident;)*) => {$(
         impl ser::$kind for ArrayWriter<'_> {
-            type Ok = Written;
+            type Ok = WrittenValue;
             type Error = Error;
             fn $add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<()> {
                 self.add(value)
             }
             fn end(self) -> Result {
-                Ok(self.to.finish(Written::Array(self.items)))
+                Ok(self.to.finish(WrittenValue::Array(self.items)))
             }
         }
     )*};
     (fields $($kind:ident)*) => {$(
         impl ser::$kind for TableWriter<'_> {
-            type Ok = Written;
+            type Ok = WrittenValue;
             type Error = Error;
             fn serialize_field<T: Serialize + ?Sized>(&mut self, key: &str, it: &T) -> Result<()> {
                 self.add(key, it)
             }
             fn skip_field(&mut self, key: &str) -> Result<()> {
-                self.entries.insert(key.to_owned(), Written::Skipped);
+                self.entries.insert(key.to_owned(), WrittenValue::Skipped);
                 Ok(())
             }
             fn end(self) -> Result {
@@ -312,13 +312,15 @@ collects! {
 collects! { fields SerializeStruct SerializeStructVariant }
 
 impl ser::SerializeMap for TableWriter<'_> {
-    type Ok = Written;
+    type Ok = WrittenValue;
     type Error = Error;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<()> {
         let reason = "has keys that are no strings, as those of TOML are: use a map with strings";
         match key.serialize(self.to) {
-            Ok(Written::Scalar(Value::String(key)) | Written::OwnText(key)) => self.key = Some(key),
+            Ok(WrittenValue::Scalar(Value::String(key)) | WrittenValue::OwnText(key)) => {
+                self.key = Some(key)
+            }
             _ => return Err(refuse(self.to.path, reason)),
         }
         Ok(())

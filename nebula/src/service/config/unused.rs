@@ -6,7 +6,7 @@ use std::fmt;
 
 use super::key::KeyPath;
 use super::layer::Origin;
-use super::node::ValueWithOrigin;
+use super::node::ConfigValue;
 use crate::cluster::closest;
 
 /// A key that a configuration does not use, probably because of a typo.
@@ -20,7 +20,7 @@ pub(super) struct UnusedKey {
 impl UnusedKey {
     pub(super) fn new<'a>(
         key: &KeyPath<'_>,
-        node: &ValueWithOrigin,
+        node: &ConfigValue,
         known: impl Iterator<Item = &'a str>,
     ) -> Self {
         let close = match key {

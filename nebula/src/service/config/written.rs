@@ -5,11 +5,11 @@
 use macula::sorted::SortedMap;
 use toml::{Table, Value};
 
-use super::key::Step;
+use super::key::KeyStep;
 
 /// A value from code. It has no `Debug`, because it may contain secrets.
 #[derive(Clone)]
-pub(super) enum Written {
+pub(super) enum WrittenValue {
     /// An `Option` without a value.
     None,
     /// A field that is left out by `skip_serializing_if`.
@@ -26,7 +26,7 @@ pub(super) enum Written {
     },
 }
 
-impl Written {
+impl WrittenValue {
     /// Returns whether TOML has a key for this value.
     pub(super) fn is_present(&self) -> bool {
         !matches!(self, Self::None | Self::Skipped)
@@ -64,11 +64,11 @@ impl Written {
     }
 
     /// Returns the value at this path, if it is present.
-    pub(super) fn at(&self, path: &[Step]) -> Option<&Self> {
+    pub(super) fn at(&self, path: &[KeyStep]) -> Option<&Self> {
         let found = path.iter().try_fold(self, |at, step| match (step, at) {
-            (Step::Field(name), _) => at.get(name),
-            (Step::Index(index), Self::Array(items)) => items.get(*index),
-            (Step::Index(_), _) => None,
+            (KeyStep::Field(name), _) => at.get(name),
+            (KeyStep::Index(index), Self::Array(items)) => items.get(*index),
+            (KeyStep::Index(_), _) => None,
         });
         found.filter(|found| found.is_present())
     }

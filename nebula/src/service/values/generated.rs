@@ -40,19 +40,19 @@ enum RandomTypeKind {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Value {
+enum RandomValue {
     Number(u64),
     Text(String),
-    Option(Option<Box<Value>>),
-    List(Vec<Value>),
-    Struct(Vec<Value>),
-    Variant(usize, Option<Box<Value>>),
+    Option(Option<Box<RandomValue>>),
+    List(Vec<RandomValue>),
+    Struct(Vec<RandomValue>),
+    Variant(usize, Option<Box<RandomValue>>),
 }
 
 /// The source of random numbers for types and values, and the number of types that were generated.
-struct TypeAndValueGenerator(std::vec::IntoIter<u8>, usize);
+struct TypeGenerator(std::vec::IntoIter<u8>, usize);
 
-impl TypeAndValueGenerator {
+impl TypeGenerator {
     fn below(&mut self, limit: usize) -> usize {
         usize::from(self.0.next().unwrap_or(0)) % limit
     }
@@ -144,26 +144,26 @@ impl TypeAndValueGenerator {
         )
     }
 
-    fn value(&mut self, RandomType(_, kind): &RandomType) -> Value {
+    fn value(&mut self, RandomType(_, kind): &RandomType) -> RandomValue {
         match kind {
-            RandomTypeKind::Small => Value::Number(self.below(256) as u64),
+            RandomTypeKind::Small => RandomValue::Number(self.below(256) as u64),
             RandomTypeKind::Number => {
-                Value::Number(self.below(256) as u64 * (1 + self.below(3) as u64))
+                RandomValue::Number(self.below(256) as u64 * (1 + self.below(3) as u64))
             }
-            RandomTypeKind::Text => Value::Text("x".repeat(self.below(3))),
+            RandomTypeKind::Text => RandomValue::Text("x".repeat(self.below(3))),
             RandomTypeKind::Option(inner) => {
-                Value::Option((self.below(3) > 0).then(|| Box::new(self.value(inner))))
+                RandomValue::Option((self.below(3) > 0).then(|| Box::new(self.value(inner))))
             }
             RandomTypeKind::List(inner) => {
-                Value::List((0..self.below(3)).map(|_| self.value(inner)).collect())
+                RandomValue::List((0..self.below(3)).map(|_| self.value(inner)).collect())
             }
             RandomTypeKind::Struct(_, fields) => {
-                Value::Struct(fields.iter().map(|(field, _)| self.value(field)).collect())
+                RandomValue::Struct(fields.iter().map(|(field, _)| self.value(field)).collect())
             }
             RandomTypeKind::Enum(_, contents) => {
                 let variant = self.below(contents.len());
                 let content = contents[variant].as_ref();
-                Value::Variant(variant, content.map(|one| Box::new(self.value(one))))
+                RandomValue::Variant(variant, content.map(|one| Box::new(self.value(one))))
             }
         }
     }
@@ -171,26 +171,28 @@ impl TypeAndValueGenerator {
 
 /// Returns the value that serde guarantees for the type of the other release, or `None` if that
 /// type has no such value.
-fn changed(value: &Value, from: &RandomType, to: &RandomType) -> Option<Value> {
+fn changed(value: &RandomValue, from: &RandomType, to: &RandomType) -> Option<RandomValue> {
     Some(match (value, &from.1, &to.1) {
-        (Value::Option(None), _, RandomTypeKind::Option(_)) => Value::Option(None),
-        (Value::Option(inner), RandomTypeKind::Option(from), _) => match &to.1 {
+        (RandomValue::Option(None), _, RandomTypeKind::Option(_)) => RandomValue::Option(None),
+        (RandomValue::Option(inner), RandomTypeKind::Option(from), _) => match &to.1 {
             RandomTypeKind::Option(to) => {
-                Value::Option(Some(Box::new(changed(inner.as_ref()?, from, to)?)))
+                RandomValue::Option(Some(Box::new(changed(inner.as_ref()?, from, to)?)))
             }
             _ => changed(inner.as_ref()?, from, to)?,
         },
         (value, _, RandomTypeKind::Option(to)) => {
-            Value::Option(Some(Box::new(changed(value, from, to)?)))
+            RandomValue::Option(Some(Box::new(changed(value, from, to)?)))
         }
-        (Value::Number(number), _, RandomTypeKind::Small) if *number > 255 => return None,
-        (Value::Number(_), _, RandomTypeKind::Small | RandomTypeKind::Number) => value.clone(),
-        (Value::Text(_), _, RandomTypeKind::Text) => value.clone(),
-        (Value::List(list), RandomTypeKind::List(from), RandomTypeKind::List(to)) => {
-            Value::List(list.iter().map(|one| changed(one, from, to)).collect::<Option<_>>()?)
+        (RandomValue::Number(number), _, RandomTypeKind::Small) if *number > 255 => return None,
+        (RandomValue::Number(_), _, RandomTypeKind::Small | RandomTypeKind::Number) => {
+            value.clone()
+        }
+        (RandomValue::Text(_), _, RandomTypeKind::Text) => value.clone(),
+        (RandomValue::List(list), RandomTypeKind::List(from), RandomTypeKind::List(to)) => {
+            RandomValue::List(list.iter().map(|one| changed(one, from, to)).collect::<Option<_>>()?)
         }
         (
-            Value::Struct(values),
+            RandomValue::Struct(values),
             RandomTypeKind::Struct(old, from),
             RandomTypeKind::Struct(new, to),
         ) => {
@@ -199,22 +201,22 @@ fn changed(value: &Value, from: &RandomType, to: &RandomType) -> Option<Value> {
                 &to.1,
             ) {
                 (Some(at), _) => changed(&values[at], &from[at].0, to),
-                (None, RandomTypeKind::Option(_)) => Some(Value::Option(None)),
-                (None, _) => has_default.then_some(Value::Number(0)),
+                (None, RandomTypeKind::Option(_)) => Some(RandomValue::Option(None)),
+                (None, _) => has_default.then_some(RandomValue::Number(0)),
             };
-            Value::Struct(new.iter().zip(to).map(field).collect::<Option<_>>()?)
+            RandomValue::Struct(new.iter().zip(to).map(field).collect::<Option<_>>()?)
         }
         (
-            Value::Variant(at, content),
+            RandomValue::Variant(at, content),
             RandomTypeKind::Enum(old, from),
             RandomTypeKind::Enum(new, to),
         ) => {
             let variant = new.iter().position(|name| *name == old[*at])?;
             match (content, &from[*at], &to[variant]) {
                 (Some(content), Some(from), Some(to)) => {
-                    Value::Variant(variant, Some(Box::new(changed(content, from, to)?)))
+                    RandomValue::Variant(variant, Some(Box::new(changed(content, from, to)?)))
                 }
-                (None, None, None) => Value::Variant(variant, None),
+                (None, None, None) => RandomValue::Variant(variant, None),
                 _ => return None,
             }
         }
@@ -225,7 +227,7 @@ fn changed(value: &Value, from: &RandomType, to: &RandomType) -> Option<Value> {
 proptest! {
     #[test]
     fn value_is_decoded_as_serde_guarantees_or_refused_when_its_type_changed(draws in prop::collection::vec(any::<u8>(), 0..80)) {
-        let mut draws = TypeAndValueGenerator(draws.into_iter(), 0);
+        let mut draws = TypeGenerator(draws.into_iter(), 0);
         let old = draws.next_type(3);
         let new = draws.change(&old);
         let value = draws.value(&old);

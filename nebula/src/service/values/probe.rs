@@ -1,13 +1,13 @@
 //! Determines the types inside a value by running its `Deserialize` with samples.
 //!
-//! A [`Probe`] answers each request of a `Deserialize` with a sample, encoded in postcard. One pass
-//! reads one variant of each enum. Passes are repeated until no unread variant can be reached.
+//! A [`TypeProbe`] answers each request of a `Deserialize` with a sample, encoded in postcard. One
+//! pass reads one variant of each enum. Passes are repeated until no unread variant can be reached.
 
 use macula::sorted::SortedMap;
 
 use super::read::ReadError;
 use super::samples::{TypeKind, number, sample};
-use super::type_graph::{ChildTypePosition, FieldOrVariantNames, MAX_STEPS, TypeGraph};
+use super::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
 use crate::util::fnv::FNV_OFFSET;
 
 /// The maximum nesting depth of types.
@@ -16,27 +16,27 @@ const MAX_LEVELS: usize = 64;
 /// The check that refused a sample, so that the next pass uses another sample. It is either the
 /// check of a visitor, or a check that follows the visitor at some position.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-enum SampleCheckId {
+enum SampleRefuser {
     Visitor(&'static str),
-    Position(ChildTypePosition),
+    Position(TypePosition),
 }
 
 /// The last sample that was supplied.
 #[derive(Clone, Copy)]
 struct LastSample {
-    key: SampleCheckId,
+    key: SampleRefuser,
     /// The number of samples of this kind.
     samples: usize,
     kind: TypeKind,
-    position: ChildTypePosition,
+    position: TypePosition,
 }
 
-pub(super) struct Probe {
+pub(super) struct TypeProbe {
     graph: TypeGraph,
     /// The values that are being read, the outermost first.
     frames: Vec<ProbeFrame>,
     /// The number of samples that each check has refused.
-    refused: SortedMap<SampleCheckId, usize>,
+    refused: SortedMap<SampleRefuser, usize>,
     last: Option<LastSample>,
     /// The reason why the shape cannot be determined.
     failure: Option<String>,
@@ -55,12 +55,12 @@ pub(super) struct Probe {
 /// A value that is being read.
 struct ProbeFrame {
     /// The position of the next value inside it.
-    next: ChildTypePosition,
+    next: TypePosition,
     /// Whether the value is empty, and shows nothing about the types inside it.
     is_empty: bool,
 }
 
-impl Probe {
+impl TypeProbe {
     /// Creates a probe for the type of this name.
     pub(super) fn new(name: &'static str) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl Probe {
     pub(super) fn begin_pass(&mut self) {
         self.graph.close_all();
         self.frames.clear();
-        self.frames.push(ProbeFrame { next: ChildTypePosition::default(), is_empty: false });
+        self.frames.push(ProbeFrame { next: TypePosition::default(), is_empty: false });
         (self.last, self.is_stuck, self.newly_read) = (None, false, 0);
     }
 
@@ -103,7 +103,7 @@ impl Probe {
         if let Some(why) = self.failure.take() {
             return Some(Err(why));
         }
-        let root = ChildTypePosition::default();
+        let root = TypePosition::default();
         if passed {
             self.graph.alternative(root).is_done = true;
         }
@@ -147,8 +147,8 @@ impl Probe {
     }
 
     /// Returns the position of the requested value.
-    fn next_position(&mut self) -> ChildTypePosition {
-        let Some(frame) = self.frames.last_mut() else { return ChildTypePosition::default() };
+    fn next_position(&mut self) -> TypePosition {
+        let Some(frame) = self.frames.last_mut() else { return TypePosition::default() };
         let position = frame.next;
         frame.next.child += 1;
         position
@@ -159,9 +159,9 @@ impl Probe {
         &mut self,
         kind: TypeKind,
         types: (&'static str, &'static str),
-        names: FieldOrVariantNames,
+        names: MemberNames,
         (length, alternatives): (usize, usize),
-    ) -> Result<(usize, ChildTypePosition), ReadError> {
+    ) -> Result<(usize, TypePosition), ReadError> {
         self.steps += 1;
         if self.steps > MAX_STEPS {
             return Err(self.give_up("it has too many fields"));
@@ -190,9 +190,9 @@ impl Probe {
         visitor: &'static str,
     ) -> Result<&'static [u8], ReadError> {
         let (_, position) = self.add_child(kind, (visitor, ""), &[], (0, 0))?;
-        let key = SampleCheckId::Visitor(visitor);
+        let key = SampleRefuser::Visitor(visitor);
         let refused = |key| self.refused.get(&key).copied().unwrap_or(0);
-        let number = refused(SampleCheckId::Position(position)) + refused(key);
+        let number = refused(SampleRefuser::Position(position)) + refused(key);
         let (_, samples) = sample(kind, number);
         let (bytes, _) = sample(kind, number + self.draw_other_sample(number > 0, samples));
         self.last = Some(LastSample { key, samples, kind, position });
@@ -204,7 +204,7 @@ impl Probe {
     #[cold]
     pub(super) fn accept(&mut self) {
         if let Some(last) = &mut self.last {
-            last.key = SampleCheckId::Position(last.position);
+            last.key = SampleRefuser::Position(last.position);
         }
     }
 
@@ -214,7 +214,7 @@ impl Probe {
         &mut self,
         kind: TypeKind,
         types: (&'static str, &'static str),
-        names: FieldOrVariantNames,
+        names: MemberNames,
         length: usize,
     ) -> Result<&'static [u8], ReadError> {
         let alternatives = if kind == TypeKind::Enum { length } else { 1 };
@@ -229,7 +229,7 @@ impl Probe {
                 })?,
             _ => 0,
         };
-        let next = ChildTypePosition { parent, alternative, child: 0 };
+        let next = TypePosition { parent, alternative, child: 0 };
         let can_be_empty = matches!(kind, TypeKind::Option | TypeKind::List | TypeKind::Map);
         let is_drawn = can_be_empty && self.draw(2) == Some(0);
         let open = &mut self.graph.alternative(next).open;
@@ -289,7 +289,7 @@ impl Probe {
 
     /// Records the form of the current variant.
     #[cold]
-    pub(super) fn set_form(&mut self, form: &'static str, names: FieldOrVariantNames) {
+    pub(super) fn set_form(&mut self, form: &'static str, names: MemberNames) {
         if let Some(frame) = self.frames.last() {
             let alternative = self.graph.alternative(frame.next);
             (alternative.form, alternative.names) = (form, names);

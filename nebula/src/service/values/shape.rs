@@ -1,8 +1,8 @@
 //! Determines the shape of a type without a derive macro.
 //!
-//! The type is decoded from the samples of a [`Probe`] until no new types are found. Each resulting
-//! value is encoded and decoded again, because attributes such as `#[serde(skip)]` on a variant can
-//! make the written form differ from the form that is read.
+//! The type is decoded from the samples of a [`TypeProbe`] until no new types are found. Each
+//! resulting value is encoded and decoded again, because attributes such as `#[serde(skip)]` on a
+//! variant can make the written form differ from the form that is read.
 //!
 //! The hash covers the names, the order and the kinds of all fields and variants, recursively. It
 //! does not cover the names of types.
@@ -11,7 +11,7 @@ use std::any::type_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::Format;
-use super::probe::Probe;
+use super::probe::TypeProbe;
 use super::read::{ValueReader, read_next, take};
 use super::write::{WriteError, write};
 use crate::service::wire::{Wire, encode};
@@ -34,7 +34,7 @@ pub enum ShapeError {
 
 /// Returns a hash of the shape of `T`.
 pub(crate) fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
-    let read: &mut SampleRoundTripFn<'_> =
+    let read: &mut SampleCheckFn<'_> =
         &mut |reader| read_next::<T>(reader).ok().map(|value| check(&value));
     let name = type_name::<T>();
     let (hash, probe) = find_shape(name, read)?;
@@ -81,13 +81,13 @@ fn check<T: Wire>(value: &T) -> RoundTripResult {
 }
 
 /// Decodes a value and checks it. Returns `None` if the type refuses the samples.
-type SampleRoundTripFn<'f> = dyn FnMut(&mut ValueReader<'static>) -> Option<RoundTripResult> + 'f;
+type SampleCheckFn<'f> = dyn FnMut(&mut ValueReader<'static>) -> Option<RoundTripResult> + 'f;
 
 /// Decodes one value from the samples of the probe, and returns the probe.
 fn run_pass(
-    mut probe: Box<Probe>,
-    read: &mut SampleRoundTripFn<'_>,
-) -> Option<(Box<Probe>, Option<RoundTripResult>)> {
+    mut probe: Box<TypeProbe>,
+    read: &mut SampleCheckFn<'_>,
+) -> Option<(Box<TypeProbe>, Option<RoundTripResult>)> {
     probe.begin_pass();
     let mut reader = ValueReader::probing(probe);
     // The application's code may panic because of a sample.
@@ -99,10 +99,10 @@ fn run_pass(
 /// recorded it. The function is not generic, so it is compiled only once.
 fn find_shape(
     name: &'static str,
-    read: &mut SampleRoundTripFn<'_>,
-) -> Result<(u64, Box<Probe>), ShapeError> {
+    read: &mut SampleCheckFn<'_>,
+) -> Result<(u64, Box<TypeProbe>), ShapeError> {
     let mut needs_names = false;
-    let mut probe = Box::new(Probe::new(name));
+    let mut probe = Box::new(TypeProbe::new(name));
     for _ in 0..MAX_PASSES {
         let Some((returned, result)) = run_pass(probe, read) else { break };
         probe = returned;
@@ -122,7 +122,7 @@ fn find_shape(
 }
 
 /// Whether random values of the type also stay the same when they are encoded and decoded.
-fn random_values_come_back(mut probe: Box<Probe>, read: &mut SampleRoundTripFn<'_>) -> bool {
+fn random_values_come_back(mut probe: Box<TypeProbe>, read: &mut SampleCheckFn<'_>) -> bool {
     probe.randomize();
     for _ in 0..RANDOM_VALUES {
         let Some((returned, result)) = run_pass(probe, read) else { break };

@@ -1,5 +1,5 @@
-//! The graph of the types inside a value, as recorded by a [`Probe`](super::probe::Probe), and its
-//! hash.
+//! The graph of the types inside a value, as recorded by a [`TypeProbe`](super::probe::TypeProbe),
+//! and its hash.
 //!
 //! Types can be recursive, so they are numbered, and refer to each other by number.
 
@@ -13,14 +13,14 @@ use crate::util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 pub(super) const MAX_STEPS: usize = 100_000;
 
 /// The names of fields or variants.
-pub(super) type FieldOrVariantNames = &'static [&'static str];
+pub(super) type MemberNames = &'static [&'static str];
 
 /// One of the forms of a type. An enum has one for each variant. A type without nested types has
 /// none. Every other type has one.
 #[derive(Default)]
-pub(super) struct TypeVariant {
+pub(super) struct TypeForm {
     pub(super) form: &'static str,
-    pub(super) names: FieldOrVariantNames,
+    pub(super) names: MemberNames,
     /// The numbers of the nested types.
     pub(super) children: Vec<usize>,
     /// The number of values of this form that are being read.
@@ -33,8 +33,8 @@ pub(super) struct TypeNode {
     pub(super) kind: TypeKind,
     /// The name of the type in Rust.
     pub(super) name: &'static str,
-    pub(super) names: FieldOrVariantNames,
-    pub(super) alternatives: Vec<TypeVariant>,
+    pub(super) names: MemberNames,
+    pub(super) alternatives: Vec<TypeForm>,
     /// The first alternative that was read completely. It is finite, so it can end a recursion.
     pub(super) first_done: Option<usize>,
     /// The number of levels down to the nearest unread alternative; `usize::MAX` if there is none.
@@ -43,7 +43,7 @@ pub(super) struct TypeNode {
 
 /// The position of a type inside another type.
 #[derive(Clone, Copy, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct ChildTypePosition {
+pub(super) struct TypePosition {
     pub(super) parent: usize,
     pub(super) alternative: usize,
     pub(super) child: usize,
@@ -67,10 +67,10 @@ impl TypeGraph {
         &mut self,
         kind: TypeKind,
         name: &'static str,
-        names: FieldOrVariantNames,
+        names: MemberNames,
         alternatives: usize,
     ) {
-        let alternatives = (0..alternatives).map(|_| TypeVariant::default()).collect();
+        let alternatives = (0..alternatives).map(|_| TypeForm::default()).collect();
         let (first_done, distance) = (None, 0);
         self.types.push(TypeNode { kind, name, names, alternatives, first_done, distance });
     }
@@ -80,7 +80,7 @@ impl TypeGraph {
         &mut self,
         kind: TypeKind,
         (visitor, name): (&'static str, &'static str),
-        names: FieldOrVariantNames,
+        names: MemberNames,
         (length, alternatives): (usize, usize),
     ) -> usize {
         // The type of the visitor distinguishes `Page<A>` from `Page<B>`, which have the same name
@@ -98,7 +98,7 @@ impl TypeGraph {
         &self.types[number]
     }
 
-    pub(super) fn alternative(&mut self, position: ChildTypePosition) -> &mut TypeVariant {
+    pub(super) fn alternative(&mut self, position: TypePosition) -> &mut TypeForm {
         &mut self.types[position.parent].alternatives[position.alternative]
     }
 
@@ -109,7 +109,7 @@ impl TypeGraph {
     }
 
     /// Records that a value was read completely. Returns whether it is the first one of its form.
-    pub(super) fn finish(&mut self, position: ChildTypePosition) -> bool {
+    pub(super) fn finish(&mut self, position: TypePosition) -> bool {
         self.types[position.parent].first_done.get_or_insert(position.alternative);
         let alternative = self.alternative(position);
         alternative.open = alternative.open.saturating_sub(1);
@@ -135,7 +135,7 @@ impl TypeGraph {
         self.types[0].distance == usize::MAX
     }
 
-    fn distance(&self, alternative: &TypeVariant) -> usize {
+    fn distance(&self, alternative: &TypeForm) -> usize {
         let children = alternative.children.iter();
         let distances = children.map(|child| self.types[*child].distance.saturating_add(1));
         distances.min().unwrap_or(usize::MAX)
@@ -156,7 +156,7 @@ impl TypeGraph {
 
     /// Describes a position as in source code: the type, with the variant and the field if there
     /// are any.
-    pub(super) fn describe(&self, position: ChildTypePosition) -> String {
+    pub(super) fn describe(&self, position: TypePosition) -> String {
         let node = self.node(position.parent);
         let is_enum = node.kind == TypeKind::Enum;
         let variant = node.names.get(position.alternative).filter(|_| is_enum);
@@ -211,7 +211,7 @@ impl TypeGraphHasher<'_> {
         hash = node.names.iter().fold(hash, |hash, name| fnv1a_text(hash, name));
         let mut outermost = usize::MAX;
         self.above.push(number);
-        for TypeVariant { form, names, children, .. } in &node.alternatives {
+        for TypeForm { form, names, children, .. } in &node.alternatives {
             hash = fnv1a(fnv1a_text(hash, form), &(children.len() as u64).to_le_bytes());
             hash = names.iter().fold(hash, |hash, name| fnv1a_text(hash, name));
             for child in children {

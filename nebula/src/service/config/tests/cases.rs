@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::service::config::section::CustomMergeFn;
+use crate::service::config::text::parse_text;
 use crate::service::config::unused::UnusedKey;
 
 /// CFG-1, CFG-2: the service and its plugins have separate sections in one set of start values.
@@ -45,8 +46,8 @@ fn later_config_layers_override_earlier_ones() {
 #[test]
 fn tables_are_merged_and_arrays_replaced() {
     let merged = |base: &str, over: &str| {
-        let origin = layer::Origin::whole(Layer::Start);
-        let node = |text: &str| text::parse(text, &|_| origin.clone()).unwrap();
+        let origin = Origin::whole(Layer::Start);
+        let node = |text: &str| parse_text(text, &|_| origin.clone()).unwrap();
         let mut all = node(base);
         all.merge(node(over));
         all.to_table()

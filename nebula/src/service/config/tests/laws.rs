@@ -3,8 +3,11 @@
 use proptest::prelude::*;
 use toml::{Table, Value};
 
-use super::super::node::{ValueContent, ValueWithOrigin};
+use super::super::node::{ConfigValue, ValueKind};
 use super::*;
+use crate::service::config::environment::parse_environment;
+use crate::service::config::key::KeyPath;
+use crate::service::config::reader;
 use crate::service::config::section::CustomMergeFn;
 
 /// Generates values with few different keys, so that they often collide.
@@ -26,12 +29,12 @@ fn table() -> impl Strategy<Value = Table> {
     table_of(value())
 }
 
-fn node(table: &Table, layer: Layer) -> ValueWithOrigin {
-    let node = ValueWithOrigin::from_value(table.clone().into(), &layer::Origin::whole(layer));
+fn node(table: &Table, layer: Layer) -> ConfigValue {
+    let node = ConfigValue::from_value(table.clone().into(), &Origin::whole(layer));
     node.unwrap_or_else(|bound| panic!("{bound:?}"))
 }
 
-fn merged(base: &ValueWithOrigin, over: &ValueWithOrigin) -> ValueWithOrigin {
+fn merged(base: &ConfigValue, over: &ConfigValue) -> ConfigValue {
     let mut all = base.clone();
     all.merge(over.clone());
     all
@@ -51,13 +54,9 @@ fn plain(base: &Table, over: &Table) -> Table {
 }
 
 /// Collects all values except tables, with their paths and layers.
-fn leaves(
-    node: &ValueWithOrigin,
-    path: &mut Vec<String>,
-    all: &mut Vec<(Vec<String>, Value, Layer)>,
-) {
+fn leaves(node: &ConfigValue, path: &mut Vec<String>, all: &mut Vec<(Vec<String>, Value, Layer)>) {
     match &node.kind {
-        ValueContent::Table(nodes) => {
+        ValueKind::Table(nodes) => {
             for (name, node) in nodes {
                 path.push(name.clone());
                 leaves(node, path, all);
@@ -123,7 +122,7 @@ proptest! {
     /// Each value and its origin are those of the last layer that contains the key.
     #[test]
     fn merged_value_and_its_origin_come_from_the_last_layer_with_the_key(tables in prop::collection::vec(table(), 5)) {
-        let nodes: Vec<ValueWithOrigin> =
+        let nodes: Vec<ConfigValue> =
             tables.iter().zip(LAYERS).map(|(table, layer)| node(table, layer)).collect();
         let all = nodes.iter().skip(1).fold(nodes[0].clone(), |all, node| merged(&all, node));
         let mut found = Vec::new();
@@ -179,7 +178,7 @@ proptest! {
         let mut found = Vec::new();
         leaves(&made, &mut Vec::new(), &mut found);
         for (path, value, layer) in found {
-            let has = |node: &ValueWithOrigin| at(&node.to_table(), &path) == Some(&value);
+            let has = |node: &ConfigValue| at(&node.to_table(), &path) == Some(&value);
             let expected = match (has(&update), has(&current)) {
                 (true, _) => Layer::Start,
                 (false, true) => Layer::Code,
@@ -216,8 +215,8 @@ proptest! {
         let variables = names.iter().map(|name| (name.into(), raw.clone().into()));
         let _ = LayerValues::environment("U", variables);
         let one = [("U__TEXT".into(), raw.clone().into())];
-        let node = environment::parse("U", one).unwrap();
-        let read: Result<(BTreeMap<String, String>, _), _> = reader::read(&node, &key::KeyPath::Top);
+        let node = parse_environment("U", one).unwrap();
+        let read: Result<(BTreeMap<String, String>, _), _> = reader::read(&node, &KeyPath::Top);
         let text = read.unwrap().0.remove("text").unwrap();
         let quoted = raw.starts_with(['"', '\'']);
         prop_assert!(text == raw || quoted, "{:?} {:?}", text, raw);

@@ -1,20 +1,24 @@
 //! Tests the conversion of values to types, and its errors.
 
 use super::*;
+use crate::service::config::environment::parse_environment;
+use crate::service::config::key::KeyPath;
+use crate::service::config::reader;
 use crate::service::config::section::CustomMergeFn;
+use crate::service::config::text::parse_text;
 
 /// Deserializes a text without defaults, or returns the error message.
 fn read<C: DeserializeOwned>(text: &str) -> Result<C, String> {
-    let node = text::parse(text, &|line| Origin::in_file(&Path::new("u.toml").into(), line))
+    let node = parse_text(text, &|line| Origin::in_file(&Path::new("u.toml").into(), line))
         .map_err(|error| error.to_string())?;
-    let read = reader::read(&node, &key::KeyPath::Top).map_err(|error| error.to_string())?;
+    let read = reader::read(&node, &KeyPath::Top).map_err(|error| error.to_string())?;
     Ok(read.0)
 }
 
 /// Deserializes variables with the prefix `U`, or returns the error message.
 fn read_variables<C: DeserializeOwned>(variables: &[(&str, &str)]) -> Result<C, String> {
-    let node = environment::parse("U", owned(variables)).map_err(|error| error.to_string())?;
-    let read = reader::read(&node, &key::KeyPath::Top).map_err(|error| error.to_string())?;
+    let node = parse_environment("U", owned(variables)).map_err(|error| error.to_string())?;
+    let read = reader::read(&node, &KeyPath::Top).map_err(|error| error.to_string())?;
     Ok(read.0)
 }
 

@@ -11,7 +11,7 @@ thread_local! {
 
 /// A value of the current type of this release.
 #[derive(Debug)]
-pub(super) struct ReleaseValue<const N: usize>(pub(super) Value);
+pub(super) struct ReleaseValue<const N: usize>(pub(super) RandomValue);
 
 fn current<const N: usize>() -> &'static RandomType {
     TYPES.get()[N].unwrap()
@@ -29,29 +29,29 @@ impl<'de, const N: usize> Deserialize<'de> for ReleaseValue<N> {
     }
 }
 
-struct ValueWithType<'v>(&'static RandomType, &'v Value);
+struct ValueWithType<'v>(&'static RandomType, &'v RandomValue);
 
 impl Serialize for ValueWithType<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match (&self.0.1, self.1) {
-            (RandomTypeKind::Small, Value::Number(number)) => to.serialize_u8(*number as u8),
-            (_, Value::Number(number)) => to.serialize_u64(*number),
-            (_, Value::Text(text)) => to.serialize_str(text),
-            (_, Value::Option(None)) => to.serialize_none(),
-            (RandomTypeKind::Option(inner), Value::Option(Some(value))) => {
+            (RandomTypeKind::Small, RandomValue::Number(number)) => to.serialize_u8(*number as u8),
+            (_, RandomValue::Number(number)) => to.serialize_u64(*number),
+            (_, RandomValue::Text(text)) => to.serialize_str(text),
+            (_, RandomValue::Option(None)) => to.serialize_none(),
+            (RandomTypeKind::Option(inner), RandomValue::Option(Some(value))) => {
                 to.serialize_some(&ValueWithType(inner, value))
             }
-            (RandomTypeKind::List(inner), Value::List(list)) => {
+            (RandomTypeKind::List(inner), RandomValue::List(list)) => {
                 to.collect_seq(list.iter().map(|value| ValueWithType(inner, value)))
             }
-            (RandomTypeKind::Struct(names, fields), Value::Struct(values)) => {
+            (RandomTypeKind::Struct(names, fields), RandomValue::Struct(values)) => {
                 let mut to = to.serialize_struct("Struct", names.len())?;
                 for ((name, (field, _)), value) in names.iter().zip(fields).zip(values) {
                     to.serialize_field(name, &ValueWithType(field, value))?;
                 }
                 to.end()
             }
-            (RandomTypeKind::Enum(names, contents), Value::Variant(at, value)) => {
+            (RandomTypeKind::Enum(names, contents), RandomValue::Variant(at, value)) => {
                 match (&contents[*at], value) {
                     (Some(content), Some(value)) => to.serialize_newtype_variant(
                         "Enum",
@@ -72,9 +72,9 @@ impl Serialize for ValueWithType<'_> {
 struct RandomTypeVisitor<const NUMBER: usize>(&'static RandomType);
 
 impl<'de> DeserializeSeed<'de> for &'static RandomType {
-    type Value = Value;
+    type Value = RandomValue;
 
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<RandomValue, D::Error> {
         macro_rules! by_number {
             ($($number:literal)*) => {
                 match self.0 % 32 {
@@ -88,13 +88,13 @@ impl<'de> DeserializeSeed<'de> for &'static RandomType {
 }
 
 impl<const NUMBER: usize> RandomTypeVisitor<NUMBER> {
-    fn read<'de, D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
+    fn read<'de, D: Deserializer<'de>>(self, from: D) -> Result<RandomValue, D::Error> {
         match &self.0.1 {
             RandomTypeKind::Small => {
-                u8::deserialize(from).map(|number| Value::Number(number.into()))
+                u8::deserialize(from).map(|number| RandomValue::Number(number.into()))
             }
-            RandomTypeKind::Number => u64::deserialize(from).map(Value::Number),
-            RandomTypeKind::Text => String::deserialize(from).map(Value::Text),
+            RandomTypeKind::Number => u64::deserialize(from).map(RandomValue::Number),
+            RandomTypeKind::Text => String::deserialize(from).map(RandomValue::Text),
             RandomTypeKind::Option(_) => from.deserialize_option(self),
             RandomTypeKind::List(_) => from.deserialize_seq(self),
             RandomTypeKind::Struct(names, _) => from.deserialize_struct("Struct", names, self),
@@ -104,44 +104,44 @@ impl<const NUMBER: usize> RandomTypeVisitor<NUMBER> {
 }
 
 impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
-    type Value = Value;
+    type Value = RandomValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.0)
     }
 
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Option(None))
+    fn visit_none<E>(self) -> Result<RandomValue, E> {
+        Ok(RandomValue::Option(None))
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
+    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<RandomValue, D::Error> {
         let RandomTypeKind::Option(inner) = &self.0.1 else {
             return Err(D::Error::custom("no option"));
         };
-        Ok(Value::Option(Some(Box::new(inner.deserialize(from)?))))
+        Ok(RandomValue::Option(Some(Box::new(inner.deserialize(from)?))))
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<RandomValue, A::Error> {
         match &self.0.1 {
             RandomTypeKind::List(inner) => {
                 let mut list = Vec::new();
                 while let Some(value) = from.next_element_seed(&**inner)? {
                     list.push(value);
                 }
-                Ok(Value::List(list))
+                Ok(RandomValue::List(list))
             }
             RandomTypeKind::Struct(names, fields) => {
                 let mut field = |(field, _): &'static (RandomType, bool)| {
                     from.next_element_seed(field)?
                         .ok_or_else(|| A::Error::invalid_length(names.len(), &"more fields"))
                 };
-                Ok(Value::Struct(fields.iter().map(&mut field).collect::<Result<_, _>>()?))
+                Ok(RandomValue::Struct(fields.iter().map(&mut field).collect::<Result<_, _>>()?))
             }
             _ => Err(A::Error::custom("no list")),
         }
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Value, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<RandomValue, A::Error> {
         let RandomTypeKind::Struct(names, fields) = &self.0.1 else {
             return Err(A::Error::custom("no map"));
         };
@@ -152,22 +152,24 @@ impl<'de, const NUMBER: usize> Visitor<'de> for RandomTypeVisitor<NUMBER> {
                 None => drop(from.next_value::<IgnoredAny>()?),
             }
         }
-        let field = |(at, value): (usize, Option<Value>)| match (value, &fields[at]) {
+        let field = |(at, value): (usize, Option<RandomValue>)| match (value, &fields[at]) {
             (Some(value), _) => Ok(value),
-            (None, (RandomType(_, RandomTypeKind::Option(_)), _)) => Ok(Value::Option(None)),
-            (None, (_, true)) => Ok(Value::Number(0)),
+            (None, (RandomType(_, RandomTypeKind::Option(_)), _)) => Ok(RandomValue::Option(None)),
+            (None, (_, true)) => Ok(RandomValue::Number(0)),
             (None, _) => Err(A::Error::missing_field(names[at])),
         };
-        Ok(Value::Struct(values.into_iter().enumerate().map(field).collect::<Result<_, _>>()?))
+        Ok(RandomValue::Struct(
+            values.into_iter().enumerate().map(field).collect::<Result<_, _>>()?,
+        ))
     }
 
-    fn visit_enum<A: EnumAccess<'de>>(self, from: A) -> Result<Value, A::Error> {
+    fn visit_enum<A: EnumAccess<'de>>(self, from: A) -> Result<RandomValue, A::Error> {
         let RandomTypeKind::Enum(names, contents) = &self.0.1 else {
             return Err(A::Error::custom("no enum"));
         };
         let (at, content) = from.variant_seed(NameIndexVisitor(names))?;
         let at = at.ok_or_else(|| A::Error::custom("unknown variant"))?;
-        Ok(Value::Variant(
+        Ok(RandomValue::Variant(
             at,
             match &contents[at] {
                 Some(inner) => Some(Box::new(content.newtype_variant_seed(inner)?)),
@@ -205,7 +207,7 @@ impl Visitor<'_> for NameIndexVisitor {
     }
 }
 
-pub(super) fn read<const N: usize>(bytes: &[u8], format: Format) -> Option<Value> {
+pub(super) fn read<const N: usize>(bytes: &[u8], format: Format) -> Option<RandomValue> {
     let (ReleaseValue(value), rest) = take::<ReleaseValue<N>>(bytes, format).ok()?;
     rest.is_empty().then_some(value)
 }

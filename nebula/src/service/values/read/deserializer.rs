@@ -3,7 +3,7 @@
 use serde::de::value::SeqDeserializer;
 use serde::de::{Deserializer, Error as _, Visitor};
 
-use super::entries::{ListOrMapReader, VariantReader};
+use super::entries::{EntryReader, VariantReader};
 use super::numbers::{exact_f32, exact_f64, unexpected};
 use super::{ReadError, Result, ValueReader};
 use crate::service::values::Format;
@@ -191,7 +191,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         if self.is_postcard() {
             self.begin::<V>(TypeKind::Map, &[], 0)?;
             let length = self.length()?;
-            let value = visitor.visit_map(ListOrMapReader::new(self.descend()?, Some(length)))?;
+            let value = visitor.visit_map(EntryReader::new(self.descend()?, Some(length)))?;
             self.ascend();
             self.end();
             return Ok(value);

@@ -11,7 +11,7 @@ use crate::service::values::Format;
 use crate::service::values::cbor::{self, CborToken};
 
 /// The elements of a list, or the keys and values of a map.
-pub(super) struct ListOrMapReader<'r, 'de> {
+pub(super) struct EntryReader<'r, 'de> {
     reader: &'r mut ValueReader<'de>,
     /// The number of remaining entries. `None` if an end marker follows the last one.
     left: Option<usize>,
@@ -20,7 +20,7 @@ pub(super) struct ListOrMapReader<'r, 'de> {
     from_key: &'de [u8],
 }
 
-impl<'r, 'de> ListOrMapReader<'r, 'de> {
+impl<'r, 'de> EntryReader<'r, 'de> {
     pub(super) fn new(reader: &'r mut ValueReader<'de>, left: Option<usize>) -> Self {
         Self { reader, left, is_over: false, from_key: &[] }
     }
@@ -51,7 +51,7 @@ impl<'r, 'de> ListOrMapReader<'r, 'de> {
     }
 }
 
-impl<'de> de::SeqAccess<'de> for ListOrMapReader<'_, 'de> {
+impl<'de> de::SeqAccess<'de> for EntryReader<'_, 'de> {
     type Error = ReadError;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {
@@ -66,7 +66,7 @@ impl<'de> de::SeqAccess<'de> for ListOrMapReader<'_, 'de> {
     }
 }
 
-impl<'de> de::MapAccess<'de> for ListOrMapReader<'_, 'de> {
+impl<'de> de::MapAccess<'de> for EntryReader<'_, 'de> {
     type Error = ReadError;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>> {

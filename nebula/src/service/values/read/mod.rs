@@ -1,7 +1,7 @@
 //! Decodes values in both formats, and determines the shapes of types.
 //!
-//! A [`Probe`] records what a `Deserialize` requests, and supplies samples in postcard for it. Thus
-//! each type of an application is compiled once for all three uses.
+//! A [`TypeProbe`] records what a `Deserialize` requests, and supplies samples in postcard for it.
+//! Thus each type of an application is compiled once for all three uses.
 //!
 //! An element of a list in postcard has at least one byte, unless its type has only one value, such
 //! as `()`. A few bytes could announce an arbitrary number of such elements. Therefore the total
@@ -16,11 +16,11 @@ use std::any::type_name;
 
 use serde::de::{DeserializeOwned, Error as _, Visitor};
 
-use self::entries::ListOrMapReader;
+use self::entries::EntryReader;
 pub(crate) use self::error::ReadError;
 use self::numbers::unexpected;
 use super::cbor::{self, CborToken, take_array, take_slice};
-use super::probe::Probe;
+use super::probe::TypeProbe;
 use super::samples::TypeKind;
 use super::{Format, MAX_DEPTH, too_deep};
 
@@ -77,18 +77,18 @@ pub(crate) struct ValueReader<'de> {
     depth: usize,
     /// The number of elements that the lists of this message may still announce.
     elements: usize,
-    probe: Option<Box<Probe>>,
+    probe: Option<Box<TypeProbe>>,
 }
 
 impl ValueReader<'static> {
     /// Creates a reader of the samples of a probe.
-    pub(super) fn probing(probe: Box<Probe>) -> Self {
+    pub(super) fn probing(probe: Box<TypeProbe>) -> Self {
         let (format, elements) = (Format::Postcard, usize::MAX);
         Self { bytes: &[], format, depth: 0, elements, probe: Some(probe) }
     }
 
     /// Returns the probe with the types that it has recorded.
-    pub(super) fn into_probe(self) -> Option<Box<Probe>> {
+    pub(super) fn into_probe(self) -> Option<Box<TypeProbe>> {
         self.probe
     }
 }
@@ -264,7 +264,7 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes `length` entries by position.
     fn entries<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
-        let value = visitor.visit_seq(ListOrMapReader::new(self.descend()?, Some(length)))?;
+        let value = visitor.visit_seq(EntryReader::new(self.descend()?, Some(length)))?;
         self.ascend();
         Ok(value)
     }
@@ -278,7 +278,7 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes all entries of a list in CBOR. `length` is `None` if the list has an end marker.
     fn list<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
-        let mut entries = ListOrMapReader::new(self.descend()?, length);
+        let mut entries = EntryReader::new(self.descend()?, length);
         let value = visitor.visit_seq(&mut entries)?;
         entries.finish()?;
         self.ascend();
@@ -286,7 +286,7 @@ impl<'de> ValueReader<'de> {
     }
 
     fn map<V: Visitor<'de>>(&mut self, length: Option<usize>, visitor: V) -> Result<V::Value> {
-        let mut entries = ListOrMapReader::new(self.descend()?, length);
+        let mut entries = EntryReader::new(self.descend()?, length);
         let value = visitor.visit_map(&mut entries)?;
         entries.finish()?;
         self.ascend();
