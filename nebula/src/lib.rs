@@ -55,6 +55,7 @@ extern crate self as nebula;
 #[path = "fuzz.rs"]
 pub mod __fuzz;
 mod boot;
+mod builtin;
 pub mod call;
 mod client;
 mod cluster;

@@ -2,11 +2,13 @@
 //! items are not for programs, and are no stable API.
 
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use nebula::{Context, api, service};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use crate::builtin::since_epoch;
 
 /// The name of the service, which the directory lists for each voter.
 pub const SERVICE: &str = "nebula.locks";
@@ -25,7 +27,7 @@ pub const EXPIRES_AFTER: Duration = Duration::from_millis(5500);
 /// The time since 1970 by the clock of this machine. Tests in virtual time can advance it with tokio's clock.
 pub fn time_of_day() -> Duration {
     let (now, real) = (Instant::now().into_std(), std::time::Instant::now());
-    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let time = since_epoch(SystemTime::now());
     // Tokio's clock is the real one otherwise.
     (time + now.saturating_duration_since(real)).saturating_sub(real.saturating_duration_since(now))
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use macula::text::Safe;
-use nebula::{Error, IntoStatus, ServiceError, Status};
+use nebula::{IntoStatus, Status};
 
 use super::contract::MAX_NAME_BYTES;
+use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
 
 /// A lock was not taken.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -58,15 +59,6 @@ fn held_by(holder: Option<&str>) -> String {
     holder.map(|node| format!(", which {} holds", Safe(node))).unwrap_or_default()
 }
 
-impl From<ServiceError> for LockError {
-    fn from(error: ServiceError) -> Self {
-        match error {
-            ServiceError::NodeStopped => Self::NodeStopped,
-            error => Self::Service(error.to_string()),
-        }
-    }
-}
-
 /// A wrong name is the fault of the caller; all else is a service that is not available.
 impl IntoStatus for LockError {
     fn status(&self) -> Status {
@@ -77,17 +69,8 @@ impl IntoStatus for LockError {
     }
 }
 
-impl From<LockError> for Status {
-    fn from(error: LockError) -> Self {
-        error.status()
-    }
-}
-
-impl From<LockError> for Error {
-    fn from(error: LockError) -> Self {
-        Self::msg(error.to_string())
-    }
-}
+impl_from_service_error!(LockError);
+impl_into_status_and_error!(LockError);
 
 /// A lock is not held any more: this node did not reach the voters for too long, was paused, or is stopping.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -103,14 +86,4 @@ impl IntoStatus for LockLost {
     }
 }
 
-impl From<LockLost> for Status {
-    fn from(error: LockLost) -> Self {
-        error.status()
-    }
-}
-
-impl From<LockLost> for Error {
-    fn from(error: LockLost) -> Self {
-        Self::msg(error.to_string())
-    }
-}
+impl_into_status_and_error!(LockLost);

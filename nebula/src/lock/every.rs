@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use super::last_run::{LastRun, LastRuns};
 use super::session::{LockHub, Purpose};
 use super::{Acquire, FencingToken, LockError};
+use crate::builtin::spawn;
 
 /// The pause after the voters did not answer.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -39,7 +40,7 @@ where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
 {
-    let task = node.runtime().spawn(take_turns(node.clone(), name, period, job).boxed());
+    let task = spawn(node, take_turns(node.clone(), name, period, job));
     RecurringJob { task: task.abort_handle() }
 }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use macula::text::Safe;
 use nebula::Node;
 use tokio::sync::watch;
@@ -11,6 +10,7 @@ use tokio::time::sleep;
 use super::contract::{LockHolder, SERVICE};
 use super::session::LockHub;
 use super::{FencingToken, LockError};
+use crate::builtin::{run_in_task, spawn};
 
 /// How long the voters are looked for.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,42 +55,30 @@ pub struct HeldLock {
 }
 
 /// All locks that somebody holds.
-pub(super) async fn held_locks(node: Node) -> Result<Vec<HeldLock>, LockError> {
+pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
     if !node.services().iter().any(|service| service == SERVICE) {
         // The question would wait for the first voter.
         return Ok(Vec::new());
     }
-    let runtime = node.runtime().clone();
-    let ask = runtime.spawn(
-        async move {
-            let hub = LockHub::of(&node);
-            let held = hub.voters.ask(TIMEOUT, |voters, to| voters.held().to(to).no_wait()).await?;
-            let locks = held.into_iter().map(|lock| HeldLock {
-                name: lock.name,
-                leader: Leader::new(lock.holder),
-                waiting: lock.waiting,
-                waiting_nodes: lock.waiting_nodes,
-            });
-            Ok(locks.collect())
-        }
-        .boxed(),
-    );
-    ask.await.unwrap_or(Err(LockError::NodeStopped))
+    let hub = LockHub::of(node);
+    let ask =
+        async move { hub.voters.ask(TIMEOUT, |voters, to| voters.held().to(to).no_wait()).await };
+    let locks = run_in_task(node, ask).await?.into_iter().map(|lock| HeldLock {
+        name: lock.name,
+        leader: Leader::new(lock.holder),
+        waiting: lock.waiting,
+        waiting_nodes: lock.waiting_nodes,
+    });
+    Ok(locks.collect())
 }
 
 /// Who holds a lock now.
-pub(super) async fn leader(node: Node, name: String) -> Result<Option<Leader>, LockError> {
-    let runtime = node.runtime().clone();
-    let ask = runtime.spawn(
-        async move {
-            let hub = LockHub::of(&node);
-            let holder =
-                hub.voters.ask(TIMEOUT, |voters, to| voters.holder(name.clone()).to(to).no_wait());
-            Ok(holder.await?.map(Leader::new))
-        }
-        .boxed(),
-    );
-    ask.await.unwrap_or(Err(LockError::NodeStopped))
+pub(super) async fn leader(node: &Node, name: String) -> Result<Option<Leader>, LockError> {
+    let hub = LockHub::of(node);
+    let ask = async move {
+        hub.voters.ask(TIMEOUT, |voters, to| voters.holder(name.clone()).to(to).no_wait()).await
+    };
+    Ok(run_in_task(node, ask).await?.map(Leader::new))
 }
 
 /// The changes of a lock's holder: see [`Node::watch_leader`].
@@ -102,7 +90,7 @@ pub struct LeaderWatch {
 impl LeaderWatch {
     pub(super) fn new(node: &Node, name: String) -> Self {
         let (sender, leader) = watch::channel(None);
-        node.runtime().spawn(follow(node.clone(), name, sender).boxed());
+        spawn(node, follow(node.clone(), name, sender));
         Self { leader }
     }
 

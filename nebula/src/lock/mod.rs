@@ -4,8 +4,7 @@
 //! one, and [`Service::singleton`](nebula::Service::singleton) runs a service on the node that holds its lock.
 //!
 //! Some nodes of the cluster must be voters, by the crate `nebula-voter`. The page `docs/guide/locks.md` says what is
-//! promised and what is not. This folder uses only the public APIs of nebula and macula, and a function of the folder
-//! `pubsub`.
+//! promised and what is not. This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
 
 mod acquire;
 mod claim;
@@ -56,7 +55,7 @@ where
 ///
 /// As there.
 pub async fn leader(node: &Node, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
-    leader::leader(node.clone(), name.into()).await
+    leader::leader(node, name.into()).await
 }
 
 /// Returns all locks that somebody holds. Short for [`Node::held_locks`].
@@ -65,7 +64,7 @@ pub async fn leader(node: &Node, name: impl Into<String>) -> Result<Option<Leade
 ///
 /// As there.
 pub async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
-    leader::held_locks(node.clone()).await
+    leader::held_locks(node).await
 }
 
 /// Watches who holds a lock. Short for [`Node::watch_leader`].

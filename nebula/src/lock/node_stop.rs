@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use nebula::plugin::{Host, Plugin};
-use nebula::{Node, Service, ServiceError, api, plugin, service};
+use nebula::{Node, Service, ServiceError, api, service};
 
 use super::LockError;
 use super::session::LockHub;
-use crate::pubsub::other_services_stopped;
+use crate::builtin::{StopHook, other_services_stopped};
 
 /// A service that only this node can call. It exists because services are stopped before the node leaves its
 /// cluster.
@@ -28,7 +27,7 @@ impl LockSession for RunningLockSession {
 
 /// Keeps the sessions of a node until it stops.
 pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
-    let stop = CloseSessionOnStop(Arc::clone(&hub));
+    let stop = StopHook::new("CloseSessionOnStop", &hub, close_session);
     let service = Service::new(RunningLockSession).plugin(stop).start_on(&node).await;
     let service = match service {
         Ok(service) => service,
@@ -48,17 +47,12 @@ pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
     hub.set_closed(LockError::NodeStopped);
 }
 
-struct CloseSessionOnStop(Arc<LockHub>);
-
-#[plugin]
-impl Plugin for CloseSessionOnStop {
-    async fn stop(&self, host: &Host) -> nebula::Result<()> {
-        if let Some(node) = host.node() {
-            // They may still need their locks.
-            other_services_stopped(&node).await;
-            self.0.end_jobs().await;
-        }
-        self.0.close().await;
-        Ok(())
+async fn close_session(hub: Arc<LockHub>, node: Option<Node>) -> nebula::Result<()> {
+    if let Some(node) = node {
+        // They may still need their locks.
+        other_services_stopped(&node).await;
+        hub.end_jobs().await;
     }
+    hub.close().await;
+    Ok(())
 }

@@ -22,6 +22,7 @@ use super::contract::{Claim, EXPIRES_AFTER, LEASE_DURATION, NAME_HEADER, Session
 use super::lease::Lease;
 use super::node_stop::end_with_node;
 use super::voters::VoterClient;
+use crate::builtin::spawn;
 
 /// The session is renewed this often.
 const RENEW_PERIOD: Duration = Duration::from_secs(1);
@@ -126,7 +127,7 @@ impl LockHub {
         });
         let hub = Arc::clone(&hub.0);
         if is_new {
-            node.runtime().spawn(end_with_node(Arc::clone(&hub), node.clone()).boxed());
+            spawn(node, end_with_node(Arc::clone(&hub), node.clone()));
         }
         hub
     }

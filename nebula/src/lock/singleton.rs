@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use nebula::diagnostics::IncidentKind;
 use nebula::plugin::{Around, Host, Plugin, Refusal};
 use nebula::{Children, DesiredState, Error, Node, Service, ServiceHandle, ServiceStatus, plugin};
@@ -12,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::session::Purpose;
 use super::{Acquire, Lock, LockError};
+use crate::builtin::spawn;
 
 /// The reasons that the status shows.
 const STANDBY: &str = "another node may run this singleton";
@@ -45,7 +45,7 @@ impl Election {
     /// Takes part in the election until the service or the node is stopped.
     pub fn begin(self, node: &Node, service: &ServiceHandle) {
         set_standby(service, !self.is_paused);
-        node.runtime().spawn(self.run(node.clone(), service.clone()).boxed());
+        spawn(node, self.run(node.clone(), service.clone()));
     }
 
     async fn run(self, node: Node, service: ServiceHandle) {

@@ -5,18 +5,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use nebula::call::{CallError, NodeRef};
 use nebula::{Node, NodeId, ServiceHandle};
 use tokio::time::timeout;
 
 use super::contract::EventSourceClient;
-use super::hub::{DIRECTORY_TIMEOUT, Hub};
+use super::hub::Hub;
 use super::interest::{FilterUpdate, Interest};
 use super::receiving::{AnnouncedInterests, started};
 use super::subscribe::ANNOUNCE_TIMEOUT;
 use super::topic::Topic;
+use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, spawn};
 
 /// The name of the service of all nodes that publish events.
 pub(crate) const PUBLISHER: &str = "nebula.publisher";
@@ -25,19 +25,11 @@ pub(crate) const PUBLISHER: &str = "nebula.publisher";
 const PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
-/// The other nodes that publish events of any type.
-pub(super) fn publishers(node: &Node) -> Vec<NodeRef> {
-    let instances = node.instances(PUBLISHER).into_iter().filter(|instance| !instance.local);
-    instances.map(|one| NodeRef { id: one.node, name: one.node_name.into() }).collect()
-}
-
 /// Tells all publishers what this node wants. Returns when they know it. It goes on if the returned
 /// future is dropped.
 pub(super) async fn announce(topic: &Arc<Topic>, node: &Node) {
-    let tell = |publisher: NodeRef| {
-        node.runtime().spawn(announce_to(Arc::clone(topic), node.clone(), publisher.id).boxed())
-    };
-    join_all(publishers(node).into_iter().map(tell)).await;
+    let tell = |to: NodeRef| spawn(node, announce_to(Arc::clone(topic), node.clone(), to.id));
+    join_all(others_serving(node, PUBLISHER).into_iter().map(tell)).await;
 }
 
 /// Tells a publisher what this node wants, unless it knows. Returns when it knows it or has left.
@@ -99,7 +91,8 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
             tracing::debug!(%error, "a publisher may not know of a worker yet");
         }
     };
-    let _ = timeout(ANNOUNCE_TIMEOUT, join_all(publishers(node).into_iter().map(tell))).await;
+    let told = join_all(others_serving(node, PUBLISHER).into_iter().map(tell));
+    let _ = timeout(ANNOUNCE_TIMEOUT, told).await;
 }
 
 /// Tells publishers that come, or come back, what this node wants, and forgets those that have left.
@@ -108,13 +101,8 @@ pub(super) async fn follow_publishers(hub: Arc<Hub>, node: Node) {
     while watch.changed().await.is_some() {
         for topic in hub.subscribed() {
             topic.forget_departed_publishers(&node);
-            node.runtime().spawn(
-                {
-                    let node = node.clone();
-                    async move { announce(&topic, &node).await }
-                }
-                .boxed(),
-            );
+            let owned = node.clone();
+            spawn(&node, async move { announce(&topic, &owned).await });
         }
     }
 }

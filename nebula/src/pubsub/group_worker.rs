@@ -11,8 +11,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula::call::NodeRef;
 use nebula::codec::{self, Format};
-use nebula::plugin::{Host, Plugin};
-use nebula::{Context, Node, Service, ServiceError, ServiceHandle, TraceContext, plugin};
+use nebula::{Context, Node, Service, ServiceError, ServiceHandle, TraceContext};
 use tokio::time::sleep;
 
 use super::announce::announce_worker;
@@ -23,6 +22,7 @@ use super::subscribe_error::SubscribeError;
 use super::subscribing_nodes::group_service;
 use super::subscription::Received;
 use super::worker_slots::WorkerSlots;
+use crate::builtin::StopHook;
 
 /// The key in the metadata of a worker for the number of events that it handles at once. Workers of the release
 /// `88b674cd` have none, and do not say at once that they are busy.
@@ -135,11 +135,14 @@ impl<'n> IntoFuture for StartWorker<'n> {
             if self.group.is_empty() || self.group.contains('@') {
                 return Err(SubscribeError::GroupName(self.group));
             }
-            let slots = Arc::clone(&self.worker.slots);
-            let service = Service::new(self.worker)
-                .name(self.name)
-                .metadata(CONCURRENCY_METADATA, slots.count().to_string())
-                .plugin(FinishEvents(slots));
+            let concurrency = self.worker.slots.count().to_string();
+            // The worker finishes the events that it has begun.
+            let stop = StopHook::new("FinishEvents", &self.worker.slots, |slots, _| async move {
+                slots.all_free().await;
+                Ok(())
+            });
+            let service = Service::new(self.worker).name(self.name);
+            let service = service.metadata(CONCURRENCY_METADATA, concurrency).plugin(stop);
             let start = async {
                 let worker = service.start_on(self.node).await?;
                 announce_worker(self.node, &worker).await;
@@ -222,17 +225,6 @@ impl Worker {
                 HandleReply::Failed(error)
             }
         }
-    }
-}
-
-/// Lets a worker finish the events that it has begun before it stops.
-struct FinishEvents(Arc<WorkerSlots>);
-
-#[plugin]
-impl Plugin for FinishEvents {
-    async fn stop(&self, _: &Host) -> nebula::Result<()> {
-        self.0.all_free().await;
-        Ok(())
     }
 }
 

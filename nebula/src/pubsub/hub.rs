@@ -5,14 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use macula::sorted::SortedMap;
 use macula::sync::RwLock;
 use nebula::call::NodeRef;
-use nebula::diagnostics::is_internal_service;
-use nebula::plugin::{Host, Plugin};
-use nebula::{Context, Node, NodeId, Service, ServiceError, plugin};
-use tokio::time::{sleep, timeout};
+use nebula::{Context, Node, NodeId, Service, ServiceError};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::announce::follow_publishers;
@@ -24,16 +21,13 @@ use super::interest::{FilterUpdate, Interest, KeyFilter};
 use super::peer_sender::send_events;
 use super::subscribing_nodes::{SubscribingNodes, group_of, read_subscribing_nodes};
 use super::topic::Topic;
+use crate::builtin::{DIRECTORY_TIMEOUT, StopHook, other_services_stopped, spawn};
 
 /// How long the shutdown of a node waits until its events are sent.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long the first event of a type, and a new subscriber, wait for the records of all nodes.
-pub(super) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the queues are checked while a new subscriber waits for its own.
 const DIRECTORY_PERIOD: Duration = Duration::from_millis(5);
-/// How often a stopping node checks whether handlers that may publish have ended.
-const STOP_PERIOD: Duration = Duration::from_millis(5);
 
 /// The events of a node.
 #[derive(Default)]
@@ -77,20 +71,10 @@ impl Hub {
         }
     }
 
-    /// Begins to publish events of a topic. It goes on if the returned future is dropped.
-    pub(super) async fn publish(
-        self: &Arc<Self>,
-        topic: &Arc<Topic>,
-        node: &Node,
-    ) -> Result<(), ServiceError> {
-        let begin = begin_to_publish(Arc::clone(self), Arc::clone(topic), node.clone());
-        node.runtime().spawn(begin.boxed()).await.unwrap_or(Err(ServiceError::NodeStopped))
-    }
-
     /// Follows the publishing nodes from the first subscription on.
     pub(super) fn follow_publishers(self: &Arc<Self>, node: &Node) {
         if !self.follows_publishers.swap(true, Ordering::SeqCst) {
-            node.runtime().spawn(follow_publishers(Arc::clone(self), node.clone()).boxed());
+            spawn(node, follow_publishers(Arc::clone(self), node.clone()));
         }
     }
 
@@ -143,7 +127,7 @@ impl Hub {
 }
 
 /// Starts what a publishing node needs, and the queues of a topic.
-async fn begin_to_publish(
+pub(super) async fn begin_to_publish(
     hub: Arc<Hub>,
     topic: Arc<Topic>,
     node: Node,
@@ -154,12 +138,10 @@ async fn begin_to_publish(
     }
     if !*is_publishing {
         let source = PublisherService { hub: Arc::clone(&hub), node: node.clone() };
-        Service::new(source)
-            .plugin(SendQueuedEventsOnStop(Arc::clone(&hub)))
-            .start_on(&node)
-            .await?;
+        let stop = StopHook::new("SendQueuedEventsOnStop", &hub, send_rest);
+        Service::new(source).plugin(stop).start_on(&node).await?;
         *is_publishing = true;
-        node.runtime().spawn(follow_directory(Arc::clone(&hub), node.clone()).boxed());
+        spawn(&node, follow_directory(Arc::clone(&hub), node.clone()));
     }
     drop(is_publishing);
     if !cfg!(mutant = "first_event_trusts_the_directory") {
@@ -171,14 +153,6 @@ async fn begin_to_publish(
     topic.is_published.store(true, Ordering::Release);
     load_subscribing_nodes(&topic, &node);
     Ok(())
-}
-
-/// Waits for a short time until the records of all nodes have arrived.
-pub(super) async fn wait_for_directory(node: &Node) {
-    let mut versions = node.mesh().watch_view();
-    let complete =
-        async { while !node.mesh().view().is_complete() && versions.changed().await.is_ok() {} };
-    let _ = timeout(DIRECTORY_TIMEOUT, complete).await;
 }
 
 /// Reads the receivers of one topic from the directory.
@@ -222,10 +196,10 @@ fn set_subscribing_nodes(
     let changes = topic.outbox().set_subscribing_nodes(version, subscribing_nodes, topic.types);
     topic.update_needs();
     for (peer, wake) in changes.new_peers {
-        node.runtime().spawn(send_events(Arc::clone(topic), node.clone(), peer, wake).boxed());
+        spawn(node, send_events(Arc::clone(topic), node.clone(), peer, wake));
     }
     for (group, wake) in changes.new_groups {
-        node.runtime().spawn(call_workers(Arc::clone(topic), node.clone(), group, wake).boxed());
+        spawn(node, call_workers(Arc::clone(topic), node.clone(), group, wake));
     }
     topic.notify_changed();
 }
@@ -351,29 +325,15 @@ impl Topic {
 }
 
 /// Sends the rest of the events before a node stops.
-struct SendQueuedEventsOnStop(Arc<Hub>);
-
-#[plugin]
-impl Plugin for SendQueuedEventsOnStop {
-    async fn stop(&self, host: &Host) -> nebula::Result<()> {
-        let Some(node) = host.node() else { return Ok(()) };
-        // Running handlers may still publish.
-        other_services_stopped(&node).await;
-        if timeout(SEND_TIMEOUT, self.0.sent()).await.is_err() {
-            let unsent = self.0.published().into_iter().filter(|topic| !topic.outbox().is_idle());
-            let unsent: Vec<_> = unsent.map(|topic| topic.info.name).collect();
-            tracing::warn!(events = ?unsent, "events were not sent before the node stopped");
-        }
-        self.0.close();
-        Ok(())
+async fn send_rest(hub: Arc<Hub>, node: Option<Node>) -> nebula::Result<()> {
+    let Some(node) = node else { return Ok(()) };
+    // Running handlers may still publish.
+    other_services_stopped(&node).await;
+    if timeout(SEND_TIMEOUT, hub.sent()).await.is_err() {
+        let unsent = hub.published().into_iter().filter(|topic| !topic.outbox().is_idle());
+        let unsent: Vec<_> = unsent.map(|topic| topic.info.name).collect();
+        tracing::warn!(events = ?unsent, "events were not sent before the node stopped");
     }
-}
-
-/// Waits until all services of the application have stopped, while the node shuts down.
-pub(crate) async fn other_services_stopped(node: &Node) {
-    // Workers of groups are part of the application.
-    let is_other = |name: &str| name.contains('@') || !is_internal_service(name);
-    while node.local_services().iter().any(|service| is_other(service.name())) {
-        sleep(STOP_PERIOD).await;
-    }
+    hub.close();
+    Ok(())
 }

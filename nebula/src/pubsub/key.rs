@@ -8,6 +8,8 @@
 
 use nebula::codec::{self, CodecError, Format, Wire};
 
+use crate::builtin::cbor::{clear_negative_zeros, has_list};
+
 /// How often a key is encoded anew to see whether its parts keep their order. For a set of two, each time shows it
 /// with a chance of a half.
 const ATTEMPTS: usize = 64;
@@ -20,13 +22,10 @@ pub(super) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
     let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
     if !cfg!(mutant = "negative_zero_is_another_key") && out.get(start..).is_some_and(begins) {
         let mut named = with_names(key)?;
-        if visit_items(&mut named, clear_negative_zero) {
+        if clear_negative_zeros(&mut named) {
             out.truncate(start);
-            codec::encode_unchecked(
-                &codec::decode::<K>(&named, Format::Cbor)?,
-                Format::Postcard,
-                out,
-            )?;
+            let key: K = codec::decode(&named, Format::Cbor)?;
+            codec::encode_unchecked(&key, Format::Postcard, out)?;
         }
     }
     Ok(())
@@ -35,8 +34,7 @@ pub(super) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
 /// Whether a key is encoded in the same way each time. A `HashSet` with several elements is not.
 pub(super) fn has_fixed_order<K: Wire>(key: &K) -> bool {
     let Ok(first) = with_names(key) else { return true };
-    let has_parts = |item: Item<'_>| matches!(item.kind, ARRAY | MAP) && item.length != [0; 8];
-    if !visit_items(&mut first.clone(), has_parts) {
+    if !has_list(&first, 1) {
         return true;
     }
     let is_same = |_| match codec::decode::<K>(&first, Format::Cbor) {
@@ -49,64 +47,6 @@ pub(super) fn has_fixed_order<K: Wire>(key: &K) -> bool {
 fn with_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
     let mut named = Vec::new();
     codec::encode_unchecked(key, Format::Cbor, &mut named).map(|()| named)
-}
-
-const BYTES: u8 = 2;
-const TEXT: u8 = 3;
-const ARRAY: u8 = 4;
-const MAP: u8 = 5;
-const FLOAT: u8 = 7;
-
-/// The beginning of an item in CBOR.
-struct Item<'b> {
-    /// Its major type.
-    kind: u8,
-    /// The number in its first byte, or else after it, in 8 bytes.
-    length: [u8; 8],
-    /// The bytes after the first one that belong to the number.
-    argument: &'b mut [u8],
-}
-
-/// Calls `visit` with each item of a value in CBOR, at any depth. Returns whether it was `true` for one.
-fn visit_items(mut cbor: &mut [u8], mut visit: impl FnMut(Item<'_>) -> bool) -> bool {
-    let mut found = false;
-    while let Some((first, rest)) = cbor.split_first_mut() {
-        let (kind, short) = (*first >> 5, *first & 31);
-        let width = match short {
-            24..=27 => 1 << (short - 24),
-            _ => 0,
-        };
-        let Some((argument, rest)) = rest.split_at_mut_checked(width) else { break };
-        let mut length = [0; 8];
-        match length.get_mut(8 - width..) {
-            Some(end) if width > 0 => end.copy_from_slice(argument),
-            _ => length = u64::from(short).to_be_bytes(),
-        }
-        found |= visit(Item { kind, length, argument });
-        let text = match kind {
-            // 31 is a text of several parts, which follow as items.
-            BYTES | TEXT if short != 31 => usize::try_from(u64::from_be_bytes(length)),
-            _ => Ok(0),
-        };
-        let Some((_, rest)) = text.ok().and_then(|text| rest.split_at_mut_checked(text)) else {
-            break;
-        };
-        cbor = rest;
-    }
-    found
-}
-
-/// Turns `-0.0` into `0.0`.
-fn clear_negative_zero(item: Item<'_>) -> bool {
-    match item.argument {
-        [sign @ 0x80, rest @ ..]
-            if item.kind == FLOAT && !rest.is_empty() && rest.iter().all(|byte| *byte == 0) =>
-        {
-            *sign = 0;
-            true
-        }
-        _ => false,
-    }
 }
 
 #[cfg(test)]

@@ -82,11 +82,11 @@ use nebula::Node;
 use nebula::call::NodeRef;
 use nebula::nodes::DiscoveryWatch;
 
+use crate::builtin::node_of;
+
 pub use event::{Event, EventInfo, IntoKey, KeyedEvent, NoKey, TextKey};
 pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
-// For the folder `shared` too.
-pub(crate) use hub::other_services_stopped;
 pub use missed::{Missed, MissedReason};
 pub use pattern::{BadPattern, Pattern};
 pub use publish::{Publish, Published, Publishing};
@@ -116,8 +116,7 @@ pub fn subscribe<E: Event>(node: &Node) -> Subscribe<'_, E> {
 /// The nodes that receive events of this type, this node included. Groups are not counted. A node stays
 /// listed for 30 seconds after its last subscription has ended.
 pub fn subscribers<E: Event>(node: &Node) -> Vec<NodeRef> {
-    let instances = node.instances(&E::INFO.service()).into_iter();
-    instances.map(|one| NodeRef { id: one.node, name: one.node_name.into() }).collect()
+    node.instances(&E::INFO.service()).into_iter().map(node_of).collect()
 }
 
 /// Watches the [`subscribers`].

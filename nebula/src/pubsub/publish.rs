@@ -16,7 +16,7 @@ use tracing::Instrument as _;
 
 use super::event::Event;
 use super::frames::EncodedEvent;
-use super::hub::Hub;
+use super::hub::{Hub, begin_to_publish};
 use super::key::encode_key;
 use super::outbox::{NeededEncodings, OutgoingEvent, Queued};
 use super::publish_error::{NotReceived, PublishError};
@@ -25,6 +25,7 @@ use super::runtime::in_runtime;
 use super::span;
 use super::subscribers::SharedEvent;
 use super::topic::{NotPublished, Topic};
+use crate::builtin::run_in_task;
 
 /// The maximum length of an encoded event, in bytes.
 pub(super) const MAX_EVENT: usize = 1 << 20;
@@ -241,8 +242,8 @@ impl WaitingEvent {
     ) -> Result<Published, PublishError> {
         let deadline = Instant::now() + self.options.timeout;
         if !self.topic.is_published() {
-            let hub = Hub::of(node);
-            let begun = timeout_at(deadline, hub.publish(&self.topic, node)).await;
+            let begin = begin_to_publish(Hub::of(node), Arc::clone(&self.topic), node.clone());
+            let begun = timeout_at(deadline, run_in_task(node, begin)).await;
             begun.map_err(|_| PublishError::Service("it does not start in time".into()))??;
         }
         let needed = self.topic.outbox().needed();

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use nebula::call::NodeRef;
 use nebula::codec::CodecError;
-use nebula::{Error, IntoStatus, ServiceError, Status};
+use nebula::{IntoStatus, Status};
 
 use super::hub::SameName;
 use super::outbox::EventDestination;
 use super::pattern::BadPattern;
 use super::receipt::Delivery;
+use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
 
 /// An event was not published, or some receivers did not get it.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -130,15 +131,6 @@ fn list(all: &[NotReceived]) -> String {
     all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-impl From<ServiceError> for PublishError {
-    fn from(error: ServiceError) -> Self {
-        match error {
-            ServiceError::NodeStopped => Self::NodeStopped,
-            error => Self::Service(error.to_string().into()),
-        }
-    }
-}
-
 /// Too large events, invalid topics and slow subscribers have a status of their own; everything else is
 /// an internal error.
 impl IntoStatus for PublishError {
@@ -155,14 +147,5 @@ impl IntoStatus for PublishError {
     }
 }
 
-impl From<PublishError> for Status {
-    fn from(error: PublishError) -> Self {
-        error.status()
-    }
-}
-
-impl From<PublishError> for Error {
-    fn from(error: PublishError) -> Self {
-        Self::msg(error.to_string())
-    }
-}
+impl_from_service_error!(PublishError);
+impl_into_status_and_error!(PublishError);

@@ -4,13 +4,10 @@ use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::SystemTime;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use nebula::call::NodeRef;
-use nebula::plugin::{Host, Plugin};
-use nebula::{Context, Node, Service, ServiceError, ServiceHandle, plugin};
+use nebula::{Context, Node, Service, ServiceError, ServiceHandle};
 
 use super::announce::announce_to;
 use super::contract::{BatchReply, EventReceiver};
@@ -22,6 +19,7 @@ use super::sequence::{InOrder, Sequence};
 use super::subscribers::{Deferred, DeliveredEvent, SharedEvent};
 use super::subscribing_nodes::{EventTypes, KEY_TYPE_METADATA, TYPE_KEY_METADATA};
 use super::topic::Topic;
+use crate::builtin::{StopHook, since_epoch, spawn};
 
 /// What a subscribing node knows of a publishing one.
 #[derive(Debug, Default)]
@@ -65,7 +63,7 @@ impl EventReceiver for EventReceiverService {
             link.has_same_keys.store(head.type_key.is_some(), Ordering::SeqCst);
             link.sessions.fetch_add(1, Ordering::SeqCst);
             let (topic, node) = (Arc::clone(&self.topic), self.node.clone());
-            self.node.runtime().spawn(announce_to(topic, node, publisher.id).boxed());
+            spawn(&self.node, announce_to(topic, node, publisher.id));
         }
         let batch = EventBatch { head, events };
         loop {
@@ -215,9 +213,8 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
     let is_missing = receiver.is_none();
     if is_missing {
         let service = EventReceiverService { topic: Arc::clone(&topic), node: node.clone() };
-        let mut service = Service::new(service)
-            .name(&topic.service)
-            .plugin(CloseSubscriptionsOnStop(Arc::clone(&topic)));
+        let stop = StopHook::new("CloseSubscriptionsOnStop", &topic, close_subscriptions);
+        let mut service = Service::new(service).name(&topic.service).plugin(stop);
         if let Some(key) = topic.types.event {
             service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
         }
@@ -233,8 +230,7 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
 
 /// When a service was started, in milliseconds since the Unix epoch.
 pub(super) fn started(service: &ServiceHandle) -> u64 {
-    let since = service.info().started.duration_since(SystemTime::UNIX_EPOCH);
-    since.map_or(0, |since| since.as_millis() as u64)
+    since_epoch(service.info().started).as_millis() as u64
 }
 
 impl Topic {
@@ -256,17 +252,12 @@ impl Topic {
 }
 
 /// Ends the subscriptions when the node stops.
-struct CloseSubscriptionsOnStop(Arc<Topic>);
-
-#[plugin]
-impl Plugin for CloseSubscriptionsOnStop {
-    async fn stop(&self, host: &Host) -> nebula::Result<()> {
-        if host.node().is_none_or(|node| node.mesh().is_draining()) {
-            // The events that this node has published are still sent.
-            self.0.close_subscriptions();
-        }
-        Ok(())
+async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> nebula::Result<()> {
+    if node.is_none_or(|node| node.mesh().is_draining()) {
+        // The events that this node has published are still sent.
+        topic.close_subscriptions();
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -275,6 +266,7 @@ mod tests {
     use std::thread;
     use std::time::Duration;
 
+    use futures_util::FutureExt as _;
     use nebula::codec::Format;
     use nebula::event;
     use serde::{Deserialize, Deserializer, Serialize};

@@ -7,22 +7,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use nebula::Node;
 use nebula::call::NodeRef;
 use nebula::codec::{self, Format};
-use nebula::{Node, ServiceError};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::announce::{announce, announce_to, publishers};
+use super::announce::{PUBLISHER, announce, announce_to};
 use super::buffer::Incoming;
 use super::contract::{EventSourceClient, KeptEvents};
 use super::event::{Event, IntoKey, KeyedEvent, TextKey};
 use super::frames;
 use super::group_worker::JoinGroup;
-use super::hub::{DIRECTORY_TIMEOUT, Hub, wait_for_directory};
+use super::hub::Hub;
 use super::interest::{Interest, Wanted};
 use super::key::{encode_key, has_fixed_order};
 use super::missed::{Missed, MissedReason};
@@ -34,6 +33,7 @@ use super::subscribe_error::SubscribeError;
 use super::subscribers::LocalSubscription;
 use super::subscription::Subscription;
 use super::topic::Topic;
+use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, run_in_task, spawn};
 
 /// The number of events that wait for a subscription by default.
 const BUFFER: usize = 1024;
@@ -189,9 +189,8 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         let subscriber =
             LocalSubscription::new(wanted?, is_lossless, skipped, buffer, BUFFER_BYTES);
         let registration = Registration::new(&topic, node, subscriber)?;
-        let start = start_receiver(Arc::clone(&topic), node.clone());
         let has_started =
-            node.runtime().spawn(start.boxed()).await.unwrap_or(Err(ServiceError::NodeStopped))?;
+            run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
         hub.follow_publishers(node);
         // Later, a node that begins to publish finds this one, and tells it.
         match has_started {
@@ -211,6 +210,14 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         topic.notify_changed();
         Ok(Subscription::new(registration))
     }
+}
+
+/// Waits for a short time until the records of all nodes have arrived.
+async fn wait_for_directory(node: &Node) {
+    let mut versions = node.mesh().watch_view();
+    let complete =
+        async { while !node.mesh().view().is_complete() && versions.changed().await.is_ok() {} };
+    let _ = timeout(DIRECTORY_TIMEOUT, complete).await;
 }
 
 impl<'n, E: Event, Keys: 'n> IntoFuture for Subscribe<'n, E, Keys> {
@@ -266,7 +273,7 @@ impl Registration {
         let client = EventSourceClient::new(&self.node);
         let fetch = async |publisher: NodeRef| {
             let tell = announce_to(Arc::clone(&self.topic), self.node.clone(), publisher.id);
-            let _ = self.node.runtime().spawn(tell.boxed()).await;
+            let _ = spawn(&self.node, tell).await;
             let has_same_keys = self.topic.link(publisher.id).has_same_keys.load(Ordering::SeqCst);
             let wanted = self.subscriber.wanted.interests().filter(|_| has_same_keys);
             let call = client.last_events(self.topic.service.clone(), wanted);
@@ -279,7 +286,7 @@ impl Registration {
             }
         };
         let mut fetches: FuturesUnordered<_> =
-            publishers(&self.node).into_iter().map(fetch).collect();
+            others_serving(&self.node, PUBLISHER).into_iter().map(fetch).collect();
         let mut all = Vec::new();
         while let Ok(Some(kept)) = timeout_at(until, fetches.next()).await {
             all.extend(kept);
@@ -350,16 +357,13 @@ impl Drop for Registration {
         // Publishers see by themselves that a node leaves.
         if (narrows || is_last) && !node.mesh().is_draining() {
             let ending = topic.endings.fetch_add(u64::from(is_last), Ordering::SeqCst) + 1;
-            self.node.runtime().spawn(
-                async move {
-                    announce(&topic, &node).await;
-                    if is_last {
-                        sleep(IDLE_TIMEOUT).await;
-                        topic.stop_receiver_if_unused(ending).await;
-                    }
+            spawn(&self.node, async move {
+                announce(&topic, &node).await;
+                if is_last {
+                    sleep(IDLE_TIMEOUT).await;
+                    topic.stop_receiver_if_unused(ending).await;
                 }
-                .boxed(),
-            );
+            });
         }
     }
 }

@@ -1,10 +1,11 @@
 //! The errors of subscribing.
 
 use nebula::codec::CodecError;
-use nebula::{Error, IntoStatus, ServiceError, Status};
+use nebula::{IntoStatus, Status};
 
 use super::hub::SameName;
 use super::pattern::BadPattern;
+use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
 
 /// A subscription did not begin.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -78,15 +79,6 @@ pub enum SubscribeError {
     NodeStopped,
 }
 
-impl From<ServiceError> for SubscribeError {
-    fn from(error: ServiceError) -> Self {
-        match error {
-            ServiceError::NodeStopped => Self::NodeStopped,
-            error => Self::Service(error.to_string().into()),
-        }
-    }
-}
-
 /// Invalid keys and patterns, and too many subscriptions, have a status of their own; everything else is
 /// an internal error.
 impl IntoStatus for SubscribeError {
@@ -105,14 +97,5 @@ impl IntoStatus for SubscribeError {
     }
 }
 
-impl From<SubscribeError> for Status {
-    fn from(error: SubscribeError) -> Self {
-        error.status()
-    }
-}
-
-impl From<SubscribeError> for Error {
-    fn from(error: SubscribeError) -> Self {
-        Self::msg(error.to_string())
-    }
-}
+impl_from_service_error!(SubscribeError);
+impl_into_status_and_error!(SubscribeError);

@@ -13,6 +13,7 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SharedError;
+use crate::builtin::cbor::clear_negative_zeros;
 
 /// The maximum length of an encoded key, in bytes.
 pub(super) const MAX_KEY_BYTES: usize = 1 << 10;
@@ -31,25 +32,9 @@ impl Encoded {
     pub(super) fn key<K: Wire>(key: &K) -> Result<Self, SharedError> {
         let mut encoded = encode(key, "key", MAX_KEY_BYTES)?;
         if let Some(bytes) = Arc::get_mut(&mut encoded.0) {
-            visit_items(bytes, |kind, number| {
-                if matches!(kind, FLOAT_32 | FLOAT_64)
-                    && matches!(number, [0x80, rest @ ..] if rest.iter().all(|byte| *byte == 0))
-                {
-                    number[0] = 0;
-                }
-            });
+            clear_negative_zeros(bytes);
         }
         Ok(encoded)
-    }
-
-    /// Whether it contains a list or a map with several elements.
-    pub(super) fn has_lists(&self) -> bool {
-        let mut has_lists = false;
-        visit_items(&mut self.0.to_vec(), |kind, number| {
-            let is_short = number.is_empty() && kind & 31 < 2;
-            has_lists |= matches!(kind >> 5, ARRAY | MAP) && !is_short;
-        });
-        has_lists
     }
 
     /// Encodes a value.
@@ -61,32 +46,6 @@ impl Encoded {
     pub(super) fn decode<T: Wire>(&self, name: &str) -> Option<T> {
         let decoded = codec::decode(&self.0, Format::Cbor);
         decoded.inspect_err(|error| warn_once(name, error)).ok()
-    }
-}
-
-const FLOAT_32: u8 = 0xfa;
-const FLOAT_64: u8 = 0xfb;
-const BYTES: u8 = 2;
-const TEXT: u8 = 3;
-const ARRAY: u8 = 4;
-const MAP: u8 = 5;
-
-/// Calls `visit` for each item of a value in CBOR (RFC 8949), with its first byte and the number that follows that.
-fn visit_items(mut bytes: &mut [u8], mut visit: impl FnMut(u8, &mut [u8])) {
-    while let Some((&mut first, rest)) = bytes.split_first_mut() {
-        let length = match first & 31 {
-            short @ 24..=27 => 1 << (short - 24),
-            _ => 0,
-        };
-        let Some((number, rest)) = rest.split_at_mut_checked(length) else { return };
-        visit(first, number);
-        let content = match first >> 5 {
-            BYTES | TEXT if length == 0 => usize::from(first & 31),
-            BYTES | TEXT => number.iter().fold(0, |sum, byte| sum << 8 | usize::from(*byte)),
-            _ => 0,
-        };
-        let Some((_, rest)) = rest.split_at_mut_checked(content) else { return };
-        bytes = rest;
     }
 }
 

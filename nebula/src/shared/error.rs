@@ -2,7 +2,9 @@
 
 use nebula::call::NodeRef;
 use nebula::codec::CodecError;
-use nebula::{Error, IntoStatus, ServiceError, Status};
+use nebula::{IntoStatus, Status};
+
+use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
 
 /// A shared object was not changed, or not in time.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -88,15 +90,6 @@ fn names(nodes: &[NodeRef]) -> String {
     names.join(", ")
 }
 
-impl From<ServiceError> for SharedError {
-    fn from(error: ServiceError) -> Self {
-        match error {
-            ServiceError::NodeStopped => Self::NodeStopped,
-            error => Self::Service(error.to_string().into()),
-        }
-    }
-}
-
 /// Keys and values that are too large or cannot be encoded have a status of their own; full objects and
 /// missing nodes are a service that is not available.
 impl IntoStatus for SharedError {
@@ -111,14 +104,5 @@ impl IntoStatus for SharedError {
     }
 }
 
-impl From<SharedError> for Status {
-    fn from(error: SharedError) -> Self {
-        error.status()
-    }
-}
-
-impl From<SharedError> for Error {
-    fn from(error: SharedError) -> Self {
-        Self::msg(error.to_string())
-    }
-}
+impl_from_service_error!(SharedError);
+impl_into_status_and_error!(SharedError);

@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use macula::sync::Mutex;
 use nebula::call::NodeRef;
 use nebula::{Node, NodeId};
@@ -23,7 +22,8 @@ use super::metrics::{Figures, SharedMetrics};
 use super::objects::ObjectTable;
 use super::peers::{DirectoryPeers, Next, Peers};
 use super::watchers::ChangedKey;
-use crate::pubsub::other_services_stopped;
+use crate::builtin::cbor::has_list;
+use crate::builtin::{other_services_stopped, run_in_task};
 
 /// The number of changed keys that are taken at the same time, to read them.
 const MAX_READ_AT_ONCE: usize = 256;
@@ -200,7 +200,7 @@ impl<S: ExchangeProtocol> Hub<S> {
         key: &Encoded,
     ) -> Result<(), SharedError> {
         // Only lists can change their order.
-        if reader.has_one_form || !key.has_lists() {
+        if reader.has_one_form || !has_list(key, 2) {
             return Ok(());
         }
         let keys = self.read_keys(id, reader);
@@ -306,8 +306,7 @@ impl<S: ExchangeProtocol> Hub<S> {
                 Err(_) => Err(SharedError::NotConfirmed { reached: reached(), wanted: nodes }),
             }
         };
-        // By a task of the node, since this may be awaited outside of its runtime.
-        node.runtime().spawn(wait.boxed()).await.unwrap_or(Err(SharedError::NodeStopped))
+        run_in_task(node, wait).await
     }
 
     /// Waits until `missing` returns `None`. Otherwise it returns the nodes from which something is missing, as far
@@ -332,8 +331,7 @@ impl<S: ExchangeProtocol> Hub<S> {
                 let _ = timeout(SYNC_PERIOD, progress.changed()).await;
             }
         };
-        // As above.
-        node.runtime().spawn(wait.boxed()).await.unwrap_or(Err(SharedError::NodeStopped))
+        run_in_task(node, wait).await
     }
 
     /// The number of the last change of this node. All up to it are being sent.

@@ -12,7 +12,7 @@
 //! | [`Map`] | keys with values |
 //!
 //! The page `docs/guide/shared-state.md` says what is promised and what is not. This folder uses only the
-//! public APIs of nebula and macula, and two functions of the folder `pubsub`.
+//! public APIs of nebula and macula, and the folder `builtin`.
 
 mod encoded;
 mod equal_keys;
@@ -29,8 +29,6 @@ mod sending;
 mod watch;
 mod watchers;
 
-use std::time::Duration;
-
 use nebula::Node;
 
 pub use error::SharedError;
@@ -45,9 +43,6 @@ const MAX_BYTES: usize = 64 << 20;
 /// The entries of other nodes are refused beyond this. It is greater, because several nodes may add entries
 /// at the same time.
 const MAX_RECEIVED_BYTES: usize = 2 * MAX_BYTES;
-
-/// How long a node waits for the present records of the others, to know who takes part.
-const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gives the other nodes what they lack, before a node refuses calls because it stops.
 #[allow(dead_code, reason = "the shutdown of a node calls it")]

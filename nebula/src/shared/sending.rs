@@ -4,7 +4,6 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use nebula::call::{CallError, NodeRef};
 use nebula::nodes::ServiceInstance;
 use nebula::plugin::{Host, Plugin};
@@ -14,6 +13,7 @@ use tokio::time::sleep;
 use super::SharedError;
 use super::hub::{ExchangeProtocol, Hub};
 use super::peers::Next;
+use crate::builtin::{node_of, spawn};
 
 /// The metadata of the service with the run of its node, in hexadecimal digits.
 const RUN_METADATA: &str = "run";
@@ -81,7 +81,7 @@ impl<S: ExchangeProtocol> Hub<S> {
             let listed = instances.into_iter().filter(|one| !one.local).filter_map(listed_peer);
             let listed = listed.collect();
             for peer in self.with(|state| state.set_peers(listed)) {
-                node.runtime().spawn(Arc::clone(&self).send(peer, Arc::clone(&client)).boxed());
+                spawn(&node, Arc::clone(&self).send(peer, Arc::clone(&client)));
             }
             self.notify_changed();
             self.notify_progress();
@@ -137,8 +137,7 @@ impl<S: ExchangeProtocol> Hub<S> {
 /// The node and the run of a service in the directory.
 fn listed_peer(instance: ServiceInstance) -> Option<(NodeId, (NodeRef, u64))> {
     let run = u64::from_str_radix(instance.metadata.get(RUN_METADATA)?, 16).ok()?;
-    let node = NodeRef { id: instance.node, name: instance.node_name.into() };
-    Some((node.id, (node, run)))
+    Some((instance.node, (node_of(instance), run)))
 }
 
 /// Ends the exchange when the node stops.

@@ -3,6 +3,9 @@
 //! Inside of nebula, the compiler would also accept its private items. If a folder uses one, this
 //! package does not compile.
 
+#[path = "../../../nebula/src/builtin/mod.rs"]
+mod builtin;
+
 #[path = "../../../nebula/src/lock/mod.rs"]
 pub mod lock;
 

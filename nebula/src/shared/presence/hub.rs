@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::task::{Context as Task, Poll, ready};
 
-use futures_util::FutureExt as _;
 use nebula::call::{CallError, NodeRef};
 use nebula::{Context, Node, NodeId, Service};
 
@@ -16,6 +15,7 @@ use super::super::watchers::ChangedKey;
 use super::contract::{PresenceExchange, PresenceExchangeClient};
 use super::state::{Answer, Message, PresenceState};
 use super::table::Entry;
+use crate::builtin::spawn;
 
 /// The entries that a node knows.
 pub(super) struct PresenceHub(Arc<Hub<PresenceState>>);
@@ -34,8 +34,7 @@ impl PresenceHub {
         if is_new {
             let service = Service::new(PresenceService(Arc::clone(&hub)));
             let client = PresenceExchangeClient::new(node);
-            node.runtime()
-                .spawn(Arc::clone(&hub).take_part(node.clone(), service, run, client).boxed());
+            spawn(node, Arc::clone(&hub).take_part(node.clone(), service, run, client));
         }
         hub
     }

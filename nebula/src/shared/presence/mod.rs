@@ -35,7 +35,8 @@ use super::equal_keys::KeyReader;
 use super::hub::Hub;
 use super::key::private::OpenObject;
 use super::watch::KeyChange;
-use super::{Change, DIRECTORY_TIMEOUT, Key, SharedError, SharedObject, Watch};
+use super::{Change, Key, SharedError, SharedObject, Watch};
+use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 
 /// Who is there: entries that exist for as long as somebody holds them, on all nodes.
 ///
@@ -174,10 +175,9 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     /// nodes leave.
     pub async fn synced(&self) -> Result<(), SharedError> {
         let missing = |node: &Node, hub: &Hub<PresenceState>| {
-            let others = node.instances(SERVICE).into_iter().filter(|instance| !instance.local);
-            let missing = others.filter(|one| !hub.with(|state| state.is_synced(one.node)));
-            let missing = missing.map(|one| NodeRef { id: one.node, name: one.node_name.into() });
-            Some(missing.collect::<Vec<_>>()).filter(|missing| !missing.is_empty())
+            let mut missing = others_serving(node, SERVICE);
+            missing.retain(|other| !hub.with(|state| state.is_synced(other.id)));
+            (!missing.is_empty()).then_some(missing)
         };
         self.node.refresh(DIRECTORY_TIMEOUT).await;
         Arc::clone(&self.object.hub).synced(&self.node, missing).await

@@ -14,13 +14,14 @@ use rand::seq::SliceRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::{DIRECTORY_TIMEOUT, MAX_RECEIVED_BYTES};
+use super::super::MAX_RECEIVED_BYTES;
 use super::contract::{FirstPiece, ReplicaExchangeClient, SERVICE};
 use super::delta::Delta;
 use super::exchange::Answer;
 use super::hub::ReplicatedHub;
 use super::state::MergeError;
 use super::versions::Seen;
+use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 
 /// The pause between comparisons with another node; up to a quarter more or less, so that nodes which started
 /// together do not all compare at the same time.
@@ -84,12 +85,6 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
     }
 }
 
-/// The other nodes that take part.
-pub(super) fn others(node: &Node) -> Vec<NodeRef> {
-    let others = node.instances(SERVICE).into_iter().filter(|instance| !instance.local);
-    others.map(|one| NodeRef { id: one.node, name: one.node_name.into() }).collect()
-}
-
 /// The other nodes that took part and are stopping.
 fn nodes_leaving(node: &Node) -> Vec<NodeRef> {
     let view = node.mesh().view();
@@ -110,7 +105,7 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaExchan
     leaving.extend(nodes_leaving(node));
     hub.with(|state| leaving.into_iter().for_each(|one| state.sources.add(one, true)));
     while hub.check_open().is_ok() {
-        let mut others = others(node);
+        let mut others = others_serving(node, SERVICE);
         others.shuffle(&mut rand::rng());
         let mut has_failed = false;
         for other in others {
@@ -139,7 +134,7 @@ async fn compare(
     node: &Node,
     client: &ReplicaExchangeClient,
 ) -> Result<(), FetchError> {
-    let mut others = others(node);
+    let mut others = others_serving(node, SERVICE);
     others.shuffle(&mut rand::rng());
     let mut result = Ok(());
     for other in others.into_iter().take(MAX_COMPARED) {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use nebula::call::CallError;
 use nebula::{Context, Node, NodeId, Service};
 use tokio::sync::Notify;
@@ -18,6 +17,7 @@ use super::exchange::{Answer, Message, ReplicatedState};
 use super::fetch::{OutgoingTransfers, first_piece, keep_in_step};
 use super::state::Replica;
 use super::versions::Seen;
+use crate::builtin::spawn;
 
 /// What was added to counters in this time is written together.
 const WRITE_COUNTERS_EVERY: Duration = Duration::from_millis(10);
@@ -52,10 +52,9 @@ impl ReplicatedHub {
             let service = Service::new(ReplicaService(Arc::clone(&hub)));
             let (client, run) =
                 (ReplicaExchangeClient::new(node), hub.with(|state| state.replica.writer()));
-            node.runtime()
-                .spawn(Arc::clone(&hub.hub).take_part(node.clone(), service, run, client).boxed());
-            node.runtime().spawn(keep_in_step(Arc::clone(&hub), node.clone()).boxed());
-            node.runtime().spawn(Arc::clone(&hub).write_counters().boxed());
+            spawn(node, Arc::clone(&hub.hub).take_part(node.clone(), service, run, client));
+            spawn(node, keep_in_step(Arc::clone(&hub), node.clone()));
+            spawn(node, Arc::clone(&hub).write_counters());
         }
         hub
     }

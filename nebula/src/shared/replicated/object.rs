@@ -13,10 +13,11 @@ use super::super::equal_keys::{KeyReader, ReadKeys};
 use super::super::hub::Hub;
 use super::super::watch::{KeyChange, WatchedObject};
 use super::super::watchers::ChangedKey;
+use super::contract::SERVICE;
 use super::exchange::ReplicatedState;
-use super::fetch::others;
 use super::hub::ReplicatedHub;
 use super::versions::{Kind, ObjectId, Place};
+use crate::builtin::{others_serving, since_epoch};
 
 /// An object of a node.
 pub(super) struct ReplicatedObject {
@@ -47,8 +48,7 @@ impl ReplicatedObject {
         value: Encoded,
     ) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.hub.check_key(&self.id, &self.reader, &key)?;
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let now = now.map_or(0, |now| now.as_millis() as u64);
+        let now = since_epoch(SystemTime::now()).as_millis() as u64;
         self.hub.with_equal_keys(self.as_read(), |state, keys| {
             self.hub.check_open()?;
             // A key that is there stays as it is, so that the program that wrote it finds it too.
@@ -117,7 +117,7 @@ impl ReplicatedObject {
         let missing = |node: &Node, hub: &Hub<ReplicatedState>| {
             let view = node.mesh().view();
             let is_there = |node| view.node(&node).is_some();
-            let others = others(node);
+            let others = others_serving(node, SERVICE);
             hub.with(|state| match state.is_synced {
                 true => {
                     let mut missing = state.sources.expected(is_there);

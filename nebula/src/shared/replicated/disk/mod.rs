@@ -2,13 +2,11 @@
 
 mod file;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use nebula::plugin::{Host, Plugin};
-use nebula::{Node, plugin};
+use nebula::Node;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
@@ -20,6 +18,7 @@ use super::contract::SERVICE;
 use super::hub::ReplicatedHub;
 use super::state::MergeError;
 use super::versions::Seen;
+use crate::builtin::{StopHook, run_in_task, spawn};
 
 /// The time from the beginning of one transaction to that of the next. If all nodes crash, what was written since
 /// the last one began is lost. It is short, because a transaction may take long on a slow disk.
@@ -31,27 +30,24 @@ const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// Loads what was stored in a directory, and stores there what changes from now on.
 pub(in super::super) async fn persist(node: &Node, dir: PathBuf) -> Result<(), SharedError> {
-    let owned = node.clone();
-    // By a task of the node, so that it is never done in part.
-    let work = node.runtime().spawn(async move { begin(owned, &dir).await }.boxed());
-    work.await.unwrap_or(Err(SharedError::NodeStopped))
+    run_in_task(node, begin(node.clone(), dir)).await
 }
 
-async fn begin(node: Node, dir: &Path) -> Result<(), SharedError> {
+async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     let hub = ReplicatedHub::of(&node);
     // Locked until it has begun, so that a node never keeps two copies.
     let mut is_persisted = hub.is_persisted.lock().await;
     if *is_persisted {
-        return Err(storage_error(dir, "this node has a copy already"));
+        return Err(storage_error(&dir, "this node has a copy already"));
     }
-    let path = dir.to_owned();
+    let path = dir.clone();
     let opened = spawn_blocking(move || {
         let file = StoredFile::open(&path)?;
         let stored = file.read()?;
         Ok::<_, SharedError>((file, stored))
     });
     // The database may panic when it reads a damaged file.
-    let (file, stored) = opened.await.map_err(|_| StoredFile::damaged(dir))??;
+    let (file, stored) = opened.await.map_err(|_| StoredFile::damaged(&dir))??;
     hub.with(|state| state.merge(stored)).map_err(|error: MergeError| {
         file.error(format_args!("its content was not loaded: {error:?}"))
     })?;
@@ -59,14 +55,14 @@ async fn begin(node: Node, dir: &Path) -> Result<(), SharedError> {
     hub.wait_until(|| node.service(SERVICE).is_some()).await?;
     let copy = Arc::new(DiskCopy {
         hub: Arc::clone(&hub),
-        dir: dir.to_owned(),
+        dir,
         saved: Mutex::new(Some(Saved { file: Some(file), ..Saved::default() })),
     });
     copy.save().await?;
     if let Some(service) = node.service(SERVICE) {
-        service.add_plugin(SaveOnStop(Arc::clone(&copy))).await?;
+        service.add_plugin(StopHook::new("SaveOnStop", &copy, save_rest)).await?;
     }
-    node.runtime().spawn(copy.keep_saving().boxed());
+    spawn(&node, copy.keep_saving());
     *is_persisted = true;
     Ok(())
 }
@@ -179,13 +175,8 @@ impl DiskCopy {
 }
 
 /// Writes the rest before the node stops.
-struct SaveOnStop(Arc<DiskCopy>);
-
-#[plugin]
-impl Plugin for SaveOnStop {
-    async fn stop(&self, host: &Host) -> nebula::Result<()> {
-        // Afterwards, nothing is written to the objects any more, so nothing is missing on disk.
-        self.0.hub.finish(host.node()).await;
-        Ok(self.0.finish().await?)
-    }
+async fn save_rest(copy: Arc<DiskCopy>, node: Option<Node>) -> nebula::Result<()> {
+    // Afterwards, nothing is written to the objects any more, so nothing is missing on disk.
+    copy.hub.finish(node).await;
+    Ok(copy.finish().await?)
 }

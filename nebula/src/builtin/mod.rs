@@ -1,0 +1,125 @@
+//! What events, shared state and locks have in common. Like them, it uses only the public APIs of nebula and macula.
+
+pub(crate) mod cbor;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::FutureExt as _;
+use nebula::call::NodeRef;
+use nebula::diagnostics::is_internal_service;
+use nebula::plugin::{Host, Plugin};
+use nebula::{Node, ServiceError, ServiceInstance, plugin};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+/// How long a node waits for the present records of the others, to know who takes part.
+pub(crate) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a stopping node checks whether the services of the application have stopped.
+const STOP_PERIOD: Duration = Duration::from_millis(5);
+
+/// Starts a task of the node. It is boxed, so that tokio is not compiled again for it.
+pub(crate) fn spawn<T: Send + 'static>(
+    node: &Node,
+    task: impl Future<Output = T> + Send + 'static,
+) -> JoinHandle<T> {
+    node.runtime().spawn(task.boxed())
+}
+
+/// Runs `work` in a task of the node. So it is never done in part, and may be awaited outside of the node's runtime.
+pub(crate) fn run_in_task<T: Send + 'static, E: From<ServiceError> + Send + 'static>(
+    node: &Node,
+    work: impl Future<Output = Result<T, E>> + Send + 'static,
+) -> impl Future<Output = Result<T, E>> {
+    spawn(node, work).map(|ended| ended.unwrap_or_else(|_| Err(ServiceError::NodeStopped.into())))
+}
+
+/// The node on which an instance runs.
+pub(crate) fn node_of(instance: ServiceInstance) -> NodeRef {
+    NodeRef { id: instance.node, name: instance.node_name.into() }
+}
+
+/// The other nodes that serve a service.
+pub(crate) fn others_serving(node: &Node, service: &str) -> Vec<NodeRef> {
+    node.instances(service).into_iter().filter(|instance| !instance.local).map(node_of).collect()
+}
+
+/// The time from the Unix epoch to this one, or zero if it is earlier.
+pub(crate) fn since_epoch(time: SystemTime) -> Duration {
+    time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Waits until all services of the application have stopped, while the node shuts down.
+pub(crate) async fn other_services_stopped(node: &Node) {
+    // Workers of groups are part of the application.
+    let is_other = |name: &str| name.contains('@') || !is_internal_service(name);
+    while node.local_services().iter().any(|service| is_other(service.name())) {
+        sleep(STOP_PERIOD).await;
+    }
+}
+
+/// A plugin that calls a function when its service stops.
+pub(crate) struct StopHook<T, F> {
+    name: &'static str,
+    state: Arc<T>,
+    /// It gets the node too, unless that was dropped.
+    stop: fn(Arc<T>, Option<Node>) -> F,
+}
+
+impl<T, F> StopHook<T, F> {
+    pub(crate) fn new(
+        name: &'static str,
+        state: &Arc<T>,
+        stop: fn(Arc<T>, Option<Node>) -> F,
+    ) -> Self {
+        Self { name, state: Arc::clone(state), stop }
+    }
+}
+
+#[plugin]
+impl<T: Send + Sync + 'static, F> Plugin for StopHook<T, F>
+where
+    F: Future<Output = nebula::Result<()>> + Send + 'static,
+{
+    fn name(&self) -> Cow<'static, str> {
+        self.name.into()
+    }
+
+    async fn stop(&self, host: &Host) -> nebula::Result<()> {
+        (self.stop)(Arc::clone(&self.state), host.node()).await
+    }
+}
+
+/// Lets `?` turn an error that has a status into a [`Status`](nebula::Status) or an [`Error`](nebula::Error).
+macro_rules! impl_into_status_and_error {
+    ($error:ty) => {
+        impl From<$error> for nebula::Status {
+            fn from(error: $error) -> Self {
+                nebula::IntoStatus::status(&error)
+            }
+        }
+
+        impl From<$error> for nebula::Error {
+            fn from(error: $error) -> Self {
+                Self::msg(error.to_string())
+            }
+        }
+    };
+}
+
+/// Lets `?` turn a [`ServiceError`] into an error with the variants `NodeStopped` and `Service`.
+macro_rules! impl_from_service_error {
+    ($error:ty) => {
+        impl From<nebula::ServiceError> for $error {
+            fn from(error: nebula::ServiceError) -> Self {
+                match error {
+                    nebula::ServiceError::NodeStopped => Self::NodeStopped,
+                    error => Self::Service(error.to_string().into()),
+                }
+            }
+        }
+    };
+}
+
+pub(crate) use {impl_from_service_error, impl_into_status_and_error};
