@@ -17,7 +17,7 @@
 mod encoded;
 mod equal_keys;
 mod error;
-mod hand_over;
+mod handle;
 mod hub;
 mod key;
 mod metrics;
@@ -35,6 +35,7 @@ pub use error::SharedError;
 pub use key::{Key, SharedObject};
 pub use presence::{Presence, Tracked};
 pub use replicated::{Counter, Map, Register, ReplicatedWrite, Set, SetChange};
+pub(crate) use replicated::{hand_over, storage_error};
 pub use watch::{Change, Watch};
 
 /// The limit for the entries of one kind of objects, of all nodes together. A node refuses to add entries
@@ -43,18 +44,6 @@ const MAX_BYTES: usize = 64 << 20;
 /// The entries of other nodes are refused beyond this. It is greater, because several nodes may add entries
 /// at the same time.
 const MAX_RECEIVED_BYTES: usize = 2 * MAX_BYTES;
-
-/// Gives the other nodes what they lack, before a node refuses calls because it stops.
-#[allow(dead_code, reason = "the shutdown of a node calls it")]
-pub(crate) async fn hand_over(node: &Node) {
-    replicated::hand_over(node).await;
-}
-
-/// Why the copy on disk of a node is not up to date.
-#[allow(dead_code, reason = "the folder `diagnostics` uses it")]
-pub(crate) fn storage_error(node: &Node) -> Option<String> {
-    replicated::storage_error(node)
-}
 
 /// Keeps a copy on disk. Short for [`Node::persist_shared`].
 ///

@@ -1,4 +1,4 @@
-//! The other nodes that exchange one kind of shared objects with this node, and how far they are.
+//! How nodes exchange one kind of shared objects: the rules that it must have, and how far the other nodes are.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -7,6 +7,52 @@ use std::sync::Arc;
 
 use nebula::NodeId;
 use nebula::call::NodeRef;
+
+use super::encoded::Encoded;
+use super::equal_keys::ReadKeys;
+use super::metrics::Figures;
+use super::objects::ObjectTable;
+
+/// The state of one kind of objects: the rules, without a clock, tasks or a network.
+pub(super) trait ExchangeProtocol: Send + 'static {
+    /// What it remembers of another node.
+    type Peer: Default + Send;
+    /// What one node sends to another.
+    type Message: Send + 'static;
+    type Answer: Send + 'static;
+    /// The id of an object.
+    type Id: Clone + Ord + Send + 'static;
+    /// What an object has for a key.
+    type Entry;
+
+    fn objects(&mut self) -> &mut ObjectTable<Self::Id, Self::Entry>;
+
+    /// The name of an object.
+    fn name(id: &Self::Id) -> &str;
+
+    /// What is shown for a key, and for those that are equal to it.
+    fn values(&self, id: &Self::Id, keys: &ReadKeys, key: &Encoded) -> Vec<Encoded>;
+
+    fn peers(&mut self) -> &mut Peers<Self::Peer>;
+
+    /// Sets the other nodes that are there. Returns those that are new.
+    fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>>;
+
+    /// Turns what was gathered into changes.
+    fn write_gathered(&mut self) {}
+
+    /// The number of the last change of this node.
+    fn last_change(&self) -> u64;
+
+    /// What to send to another node.
+    fn next(&mut self, peer: NodeId) -> Next<Self::Message>;
+
+    /// Another node has answered the last message, or `None`. Returns whether the next one may follow at
+    /// once.
+    fn answered(&mut self, peer: NodeId, answer: Option<Self::Answer>) -> bool;
+
+    fn figures(&self) -> Figures;
+}
 
 /// The nodes in the directory, with their runs.
 pub(super) type DirectoryPeers = BTreeMap<NodeId, (NodeRef, u64)>;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use nebula::call::{CallError, NodeRef};
 use nebula::nodes::ServiceInstance;
-use nebula::plugin::{Host, Plugin};
-use nebula::{Node, NodeId, Service, plugin};
+use nebula::{Node, NodeId, Service};
 use tokio::time::sleep;
 
 use super::SharedError;
-use super::hub::{ExchangeProtocol, Hub};
+use super::hub::Hub;
+use super::peers::ExchangeProtocol;
 use super::peers::Next;
 use crate::builtin::{node_of, spawn};
 
@@ -38,7 +38,7 @@ pub(super) trait PeerClient<S: ExchangeProtocol>: Send + Sync + 'static {
 
 impl<S: ExchangeProtocol> Hub<S> {
     /// Exchanges changes with all nodes that serve the same service, until this node stops. `run` is a random
-    /// number that tells the runs of this node apart.
+    /// number that tells the runs of this node apart. The service must [close](Self::close) the hub when it stops.
     pub(super) async fn take_part(
         self: Arc<Self>,
         node: Node,
@@ -46,11 +46,7 @@ impl<S: ExchangeProtocol> Hub<S> {
         run: u64,
         client: impl PeerClient<S>,
     ) {
-        let service = service
-            .metadata(RUN_METADATA, format!("{run:x}"))
-            .plugin(CloseOnStop(Arc::clone(&self)))
-            .start_on(&node)
-            .await;
+        let service = service.metadata(RUN_METADATA, format!("{run:x}")).start_on(&node).await;
         let service = match service {
             Ok(service) => service,
             Err(error) => {
@@ -138,15 +134,4 @@ impl<S: ExchangeProtocol> Hub<S> {
 fn listed_peer(instance: ServiceInstance) -> Option<(NodeId, (NodeRef, u64))> {
     let run = u64::from_str_radix(instance.metadata.get(RUN_METADATA)?, 16).ok()?;
     Some((instance.node, (node_of(instance), run)))
-}
-
-/// Ends the exchange when the node stops.
-struct CloseOnStop<S: ExchangeProtocol>(Arc<Hub<S>>);
-
-#[plugin]
-impl<S: ExchangeProtocol> Plugin for CloseOnStop<S> {
-    async fn stop(&self, host: &Host) -> nebula::Result<()> {
-        self.0.finish(host.node()).await;
-        Ok(())
-    }
 }

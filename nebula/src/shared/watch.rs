@@ -42,7 +42,7 @@ pub(super) trait WatchedObject: Send + Sync {
     fn watch(&self) -> u64;
 
     /// The next change. `None` after the node has stopped.
-    fn poll_change(&self, id: u64, task: &mut Context<'_>) -> Poll<Option<KeyChange>>;
+    fn poll_next(&self, id: u64, task: &mut Context<'_>) -> Poll<Option<KeyChange>>;
 
     /// Removes a watcher.
     fn unwatch(&self, id: u64);
@@ -63,7 +63,7 @@ impl<T> Watch<T> {
         // A loop that reads must let the tasks that receive changes run.
         ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
         loop {
-            let Some(change) = ready!(self.object.poll_change(self.id, task)) else {
+            let Some(change) = ready!(self.object.poll_next(self.id, task)) else {
                 return Poll::Ready(None);
             };
             if let Some(change) = (self.decode)(self.object.name(), &change) {

@@ -13,5 +13,6 @@ pub mod lock;
 #[path = "../../../nebula/src/pubsub/mod.rs"]
 pub mod pubsub;
 
+#[allow(dead_code, unused_imports, reason = "the folders `node` and `diagnostics` use the rest")]
 #[path = "../../../nebula/src/shared/mod.rs"]
 pub mod shared;

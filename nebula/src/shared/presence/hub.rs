@@ -1,43 +1,46 @@
 //! The service through which nodes exchange their entries, and the objects of a node.
 
 use std::sync::Arc;
-use std::task::{Context as Task, Poll, ready};
+use std::task::{Context as Task, Poll};
 
 use nebula::call::{CallError, NodeRef};
 use nebula::{Context, Node, NodeId, Service};
 
-use super::super::encoded::Encoded;
-use super::super::equal_keys::KeyReader;
+use super::super::SharedError;
+use super::super::handle::ObjectHandle;
 use super::super::hub::Hub;
 use super::super::sending::PeerClient;
 use super::super::watch::{KeyChange, WatchedObject};
-use super::super::watchers::ChangedKey;
 use super::contract::{PresenceExchange, PresenceExchangeClient};
 use super::state::{Answer, Message, PresenceState};
-use super::table::Entry;
-use crate::builtin::spawn;
+use crate::builtin::{StopHook, other_services_stopped, spawn};
 
-/// The entries that a node knows.
-pub(super) struct PresenceHub(Arc<Hub<PresenceState>>);
-
-impl PresenceHub {
-    /// The entries of a node. The first call starts the exchange with other nodes.
-    pub(super) fn of(node: &Node) -> Arc<Hub<PresenceState>> {
-        let mut is_new = false;
-        let run = rand::random();
-        let hub = node.extensions().get_or_insert_with(|| {
-            is_new = true;
-            let this_node = NodeRef { id: node.id(), name: node.name().into() };
-            Self(Arc::new(Hub::new(PresenceState::new(this_node, run), node, "presence")))
-        });
-        let hub = Arc::clone(&hub.0);
-        if is_new {
-            let service = Service::new(PresenceService(Arc::clone(&hub)));
-            let client = PresenceExchangeClient::new(node);
-            spawn(node, Arc::clone(&hub).take_part(node.clone(), service, run, client));
-        }
-        hub
+/// The entries of a node. The first call starts the exchange with other nodes.
+pub(super) fn presence_hub(node: &Node) -> Arc<Hub<PresenceState>> {
+    let mut is_new = false;
+    let run = rand::random();
+    let hub = node.extensions().get_or_insert_with(|| {
+        is_new = true;
+        let this_node = NodeRef { id: node.id(), name: node.name().into() };
+        Hub::new(PresenceState::new(this_node, run), node, "presence")
+    });
+    if is_new {
+        let stop = StopHook::new("CloseOnStop", &hub, finish);
+        let service = Service::new(PresenceService(Arc::clone(&hub))).plugin(stop);
+        let client = PresenceExchangeClient::new(node);
+        spawn(node, Arc::clone(&hub).take_part(node.clone(), service, run, client));
     }
+    hub
+}
+
+/// Ends the exchange because the node stops. The services of the application may use the objects until they have
+/// stopped too.
+async fn finish(hub: Arc<Hub<PresenceState>>, node: Option<Node>) -> nebula::Result<()> {
+    if let Some(node) = node {
+        other_services_stopped(&node).await;
+    }
+    hub.close(SharedError::NodeStopped);
+    Ok(())
 }
 
 impl PeerClient<PresenceState> for PresenceExchangeClient {
@@ -64,53 +67,20 @@ impl PresenceExchange for PresenceService {
     }
 }
 
-/// An object with its watchers.
-pub(super) struct PresenceObject {
-    pub(super) hub: Arc<Hub<PresenceState>>,
-    pub(super) name: Arc<str>,
-    pub(super) reader: KeyReader,
-}
-
-impl PresenceObject {
-    pub(super) fn as_read(&self) -> (&Arc<str>, &str, &KeyReader) {
-        (&self.name, &self.name, &self.reader)
-    }
-
-    /// What `read` returns for each entry with this key.
-    pub(super) fn read<R>(&self, key: &Encoded, read: impl Fn(&Entry) -> R) -> Vec<R> {
-        self.hub.with_equal_keys(self.as_read(), |state, keys| {
-            state.table.equal(&self.name, keys.equal(key)).into_iter().map(&read).collect()
-        })
-    }
-}
-
-impl WatchedObject for PresenceObject {
+impl WatchedObject for ObjectHandle<PresenceState> {
     fn name(&self) -> &str {
-        &self.name
+        &self.id
     }
 
     fn watch(&self) -> u64 {
-        self.hub.with(|state| state.table.objects.watch(&self.name, None))
+        self.hub.with(|state| state.table.objects.watch(&self.id, None))
     }
 
-    fn poll_change(&self, id: u64, task: &mut Task<'_>) -> Poll<Option<KeyChange>> {
-        let value = |entry: &Entry| entry.value.clone();
-        let change = self.hub.poll_change_with(self.as_read(), id, task, |state, keys, key| {
-            let equal = state.table.equal(&self.name, keys.equal(key));
-            equal.into_iter().map(value).collect::<Vec<_>>()
-        });
-        Poll::Ready(ready!(change).map(|(ChangedKey { key, was_there }, mut values)| {
-            // The same key may still be stored in another form.
-            if values.is_empty()
-                && let Some(own) = self.reader.other_form(&key, &self.name)
-            {
-                values = self.read(&own, value);
-            }
-            KeyChange { key, was_there, values }
-        }))
+    fn poll_next(&self, id: u64, task: &mut Task<'_>) -> Poll<Option<KeyChange>> {
+        self.poll_change(id, task)
     }
 
     fn unwatch(&self, id: u64) {
-        self.hub.with(|state| state.table.objects.unwatch(&self.name, id));
+        self.hub.with(|state| state.table.objects.unwatch(&self.id, id));
     }
 }

@@ -27,15 +27,17 @@ use nebula::codec::Wire;
 use nebula::pubsub::IntoKey;
 
 use self::contract::SERVICE;
-use self::hub::{PresenceHub, PresenceObject};
+use self::hub::presence_hub;
 use self::state::PresenceState;
 use self::table::Entry;
 use super::encoded::Encoded;
 use super::equal_keys::KeyReader;
+use super::handle::{ObjectHandle, impl_shared_object};
 use super::hub::Hub;
 use super::key::private::OpenObject;
+use super::peers::ExchangeProtocol as _;
 use super::watch::KeyChange;
-use super::{Change, Key, SharedError, SharedObject, Watch};
+use super::{Change, Key, SharedError, Watch};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 
 /// Who is there: entries that exist for as long as somebody holds them, on all nodes.
@@ -63,7 +65,7 @@ use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 /// ```
 pub struct Presence<K, V> {
     node: Node,
-    object: Arc<PresenceObject>,
+    object: Arc<ObjectHandle<PresenceState>>,
     types: PhantomData<fn() -> (K, V)>,
 }
 
@@ -77,15 +79,15 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     pub fn track(&self, key: impl IntoKey<K>, value: V) -> Result<Tracked<V>, SharedError> {
         let (key, value) = (key.with_key(Encoded::key)?, Encoded::value(&value)?);
         let object = Arc::clone(&self.object);
-        object.hub.check_key(&object.name, &object.reader, &key)?;
-        let id = object.hub.change(|state| state.add(&object.name, key, value))?.id;
+        object.check_key(&key)?;
+        let id = object.hub.change(|state| state.add(&object.id, key, value))?.id;
         Ok(Tracked { node: self.node.clone(), object, id, value: PhantomData })
     }
 
     /// The values of all entries with this key. Empty if there is none.
     pub fn get(&self, key: impl IntoKey<K>) -> Vec<V> {
         let values = self.read(key, |entry| entry.value.clone());
-        values.iter().filter_map(|value| value.decode(&self.object.name)).collect()
+        values.iter().filter_map(|value| value.decode(&self.object.id)).collect()
     }
 
     /// Whether there is an entry with this key.
@@ -103,14 +105,16 @@ impl<K: Wire, V: Wire> Presence<K, V> {
 
     fn read<R>(&self, key: impl IntoKey<K>, read: impl Fn(&Entry) -> R) -> Vec<R> {
         // What cannot be encoded was never added.
-        let key = key.with_key(Encoded::key);
-        key.map_or_else(|_| Vec::new(), |key| self.object.read(&key, read))
+        let Ok(key) = key.with_key(Encoded::key) else { return Vec::new() };
+        self.object.with_equal_keys(|state, keys| {
+            state.table.equal(&self.object.id, keys.equal(&key)).into_iter().map(&read).collect()
+        })
     }
 
     /// The number of keys with at least one entry.
     pub fn len(&self) -> usize {
-        let PresenceObject { hub, name, .. } = &*self.object;
-        hub.with_keys(self.object.as_read(), |state, keys| {
+        let name = &self.object.id;
+        self.object.with_keys(|state, keys| {
             let objects = &state.table.objects;
             let is_stored = |key: &Encoded| !objects.get(&**name, key).is_empty();
             keys.count(objects.count(&**name), is_stored)
@@ -124,16 +128,12 @@ impl<K: Wire, V: Wire> Presence<K, V> {
 
     /// All keys, each with the values of its entries, in no particular order.
     pub fn entries(&self) -> Vec<(K, Vec<V>)> {
-        let PresenceObject { hub, name, .. } = &*self.object;
-        let entries: Vec<_> = hub.with_equal_keys(self.object.as_read(), |state, keys| {
-            let table = &state.table;
-            let is_stored = |key: &Encoded| !table.objects.get(&**name, key).is_empty();
-            let all = table.objects.keys(&**name).filter(|(key, _)| keys.is_first(key, is_stored));
-            let values = |key: &Encoded| {
-                let entries = table.equal(name, keys.equal(key)).into_iter();
-                entries.map(|entry| entry.value.clone()).collect::<Vec<_>>()
-            };
-            all.map(|(key, _)| (key.clone(), values(key))).collect()
+        let name = &self.object.id;
+        let entries: Vec<_> = self.object.with_equal_keys(|state, keys| {
+            let objects = &state.table.objects;
+            let is_stored = |key: &Encoded| !objects.get(&**name, key).is_empty();
+            let all = objects.keys(&**name).filter(|(key, _)| keys.is_first(key, is_stored));
+            all.map(|(key, _)| (key.clone(), state.values(name, keys, key))).collect()
         });
         entries.iter().filter_map(|(key, values)| decode(name, key, values)).collect()
     }
@@ -186,7 +186,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
 
 /// Begins to exchange entries with other nodes, unless this node does so already.
 pub(super) fn take_part(node: &Node) {
-    PresenceHub::of(node);
+    presence_hub(node);
 }
 
 /// The key and the values of entries. `None` if the key or all values have another type.
@@ -197,32 +197,19 @@ fn decode<K: Wire, V: Wire>(name: &str, key: &Encoded, values: &[Encoded]) -> Op
 
 impl<K: Wire, V: Wire> OpenObject for Presence<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let (hub, reader) = (PresenceHub::of(node), KeyReader::of::<K, V>());
-        let object = PresenceObject { hub, name: key.name().into(), reader };
+        let (hub, reader) = (presence_hub(node), KeyReader::of::<K, V>());
+        let object = ObjectHandle { hub, id: key.name().into(), reader };
         Self { node: node.clone(), object: Arc::new(object), types: PhantomData }
     }
 }
 
-impl<K: Wire, V: Wire> SharedObject for Presence<K, V> {}
-
-impl<K, V> Clone for Presence<K, V> {
-    fn clone(&self) -> Self {
-        let object = Arc::clone(&self.object);
-        Self { node: self.node.clone(), object, types: PhantomData }
-    }
-}
-
-impl<K, V> fmt::Debug for Presence<K, V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Presence").field("name", &self.object.name).finish_non_exhaustive()
-    }
-}
+impl_shared_object!(Presence<K, V> { node, object, types });
 
 /// An entry of a [`Presence`]. Dropping it removes the entry.
 #[must_use = "the entry is removed as soon as this is dropped: keep it in a variable such as `_entry`"]
 pub struct Tracked<V> {
     node: Node,
-    object: Arc<PresenceObject>,
+    object: Arc<ObjectHandle<PresenceState>>,
     id: u64,
     value: PhantomData<fn(V)>,
 }
@@ -258,6 +245,6 @@ impl<V> Drop for Tracked<V> {
 
 impl<V> fmt::Debug for Tracked<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Tracked").field("name", &self.object.name).finish_non_exhaustive()
+        f.debug_struct("Tracked").field("name", &self.object.id).finish_non_exhaustive()
     }
 }

@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::encoded::Encoded;
-use super::super::hub::ExchangeProtocol as _;
+use super::super::peers::ExchangeProtocol as _;
 use super::super::peers::Next;
 use super::state::{Message, PresenceState};
 use super::table::EntryPlace;

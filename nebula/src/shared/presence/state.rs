@@ -13,9 +13,10 @@ use nebula::call::NodeRef;
 use serde::{Deserialize, Serialize};
 
 use super::super::encoded::Encoded;
-use super::super::hub::ExchangeProtocol;
+use super::super::equal_keys::ReadKeys;
 use super::super::metrics::Figures;
 use super::super::objects::ObjectTable;
+use super::super::peers::ExchangeProtocol;
 use super::super::peers::{DirectoryPeers, Next, Peer, Peers};
 use super::super::{MAX_BYTES, MAX_RECEIVED_BYTES, SharedError};
 use super::own_entries::{Batch, OwnEntries};
@@ -130,7 +131,6 @@ impl PresenceState {
 }
 
 impl ExchangeProtocol for PresenceState {
-    const IS_LASTING: bool = false;
     type Peer = ReceivedEntries;
     type Message = Message;
     type Answer = Answer;
@@ -141,8 +141,12 @@ impl ExchangeProtocol for PresenceState {
         &mut self.table.objects
     }
 
-    fn values<'k>(&self, id: &Arc<str>, keys: impl Iterator<Item = &'k Encoded>) -> Vec<Encoded> {
-        self.table.equal(id, keys).into_iter().map(|entry| entry.value.clone()).collect()
+    fn name(id: &Arc<str>) -> &str {
+        id
+    }
+
+    fn values(&self, id: &Arc<str>, keys: &ReadKeys, key: &Encoded) -> Vec<Encoded> {
+        self.table.equal(id, keys.equal(key)).into_iter().map(|entry| entry.value.clone()).collect()
     }
 
     fn peers(&mut self) -> &mut Peers<ReceivedEntries> {

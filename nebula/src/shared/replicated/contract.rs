@@ -8,7 +8,7 @@ use super::exchange::{Answer, Message};
 use super::versions::Seen;
 
 /// Its name, which the directory lists for each node that takes part.
-pub(in super::super) const SERVICE: &str = "nebula.replica";
+pub(super) const SERVICE: &str = "nebula.replica";
 
 /// Served by each node that uses a counter, a register, a set or a map.
 #[service(global, name = "nebula.replica")]

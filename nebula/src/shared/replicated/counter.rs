@@ -51,7 +51,7 @@ impl Counter {
     pub fn add(&self, number: i64) -> Result<ReplicatedWrite<'_>, SharedError> {
         self.object.hub.check_open()?;
         if self.cell.add(number) {
-            self.object.hub.notify_added();
+            self.object.hub.added.notify_one();
         }
         Ok(ReplicatedWrite(&self.object))
     }
@@ -83,7 +83,7 @@ impl OpenObject for Counter {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let object =
             ReplicatedObject::open(node, Kind::COUNTER, key.name(), KeyReader::of_keys::<u64>());
-        let cell = object.hub.with(|state| state.open_counter(&object.id));
+        let cell = object.hub.with(|state| state.open_counter(&object.handle.id));
         Self { object, cell }
     }
 }
@@ -92,7 +92,7 @@ impl SharedObject for Counter {}
 
 impl fmt::Debug for Counter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = &self.object.id.name;
+        let name = &self.object.handle.id.name;
         f.debug_struct("Counter").field("name", name).field("sum", &self.get()).finish()
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct Delta {
 }
 
 /// What a value or a removal needs in a message, besides its key and value.
-const VALUE_BYTES: usize = 64;
+pub(super) const VALUE_BYTES: usize = 64;
 
 impl Delta {
     /// About the length of its encoding.

@@ -12,9 +12,10 @@ use nebula::call::NodeRef;
 use serde::{Deserialize, Serialize};
 
 use super::super::encoded::Encoded;
-use super::super::hub::ExchangeProtocol;
+use super::super::equal_keys::ReadKeys;
 use super::super::metrics::Figures;
 use super::super::objects::ObjectTable;
+use super::super::peers::ExchangeProtocol;
 use super::super::peers::{DirectoryPeers, Next, Peer, Peers};
 use super::counters::{AtomicCounter, OpenCounters};
 use super::delta::Delta;
@@ -32,11 +33,11 @@ pub(super) struct ReplicatedState {
     pub(super) is_synced: bool,
     pub(super) sources: Sources,
     /// A node that has something that this one lacks.
-    ahead: Option<NodeId>,
+    pub(super) ahead: Option<NodeId>,
     /// Set when this node stops.
     last_state: Option<LastState>,
     /// How often others have fetched something.
-    fetches: u64,
+    pub(super) fetches: u64,
     /// Why the copy on disk is not up to date.
     pub(super) storage_error: Option<String>,
     sent: u64,
@@ -164,19 +165,28 @@ impl ReplicatedState {
         self.counters.open(id, &self.replica)
     }
 
-    /// Whether a node is known to have something that this one lacks.
-    pub(super) fn has_ahead(&self) -> bool {
-        self.ahead.is_some()
+    /// Begins to hand over to the other nodes what must outlive this one. With `only_sends`, they cannot fetch it
+    /// any more. Returns whether there is anything.
+    pub(super) fn begin_hand_over(&mut self, only_sends: bool) -> bool {
+        let (own, seen) = (self.replica.writer(), self.replica.seen());
+        let new = || LastState { seen: seen.of_others(own), ..LastState::default() };
+        let all = self.last_state.get_or_insert_with(new);
+        (all.last, all.only_sends) = (self.replica.last(), only_sends);
+        seen.len() > 0
     }
 
-    /// That node, once.
-    pub(super) fn take_ahead(&mut self) -> Option<NodeId> {
-        self.ahead.take()
+    /// Whether another node has all of that.
+    pub(super) fn has_handed_over(&self, to: NodeId) -> bool {
+        let has = |all: &LastState| {
+            let peer = self.peers.get(to);
+            peer.is_some_and(|peer| peer.confirmed >= Some(all.last) && peer.state.has(all))
+        };
+        let last_state = self.last_state.as_ref();
+        last_state.filter(|_| !cfg!(mutant = "state_is_not_handed_over")).is_none_or(has)
     }
 }
 
 impl ExchangeProtocol for ReplicatedState {
-    const IS_LASTING: bool = true;
     type Peer = LastStateProgress;
     type Message = Message;
     type Answer = Answer;
@@ -187,12 +197,12 @@ impl ExchangeProtocol for ReplicatedState {
         &mut self.replica.store.objects
     }
 
-    fn values<'k>(
-        &self,
-        id: &Arc<ObjectId>,
-        keys: impl Iterator<Item = &'k Encoded>,
-    ) -> Vec<Encoded> {
-        self.replica.store.get_any(id, keys).into_iter().cloned().collect()
+    fn name(id: &Arc<ObjectId>) -> &str {
+        &id.name
+    }
+
+    fn values(&self, id: &Arc<ObjectId>, keys: &ReadKeys, key: &Encoded) -> Vec<Encoded> {
+        self.replica.store.get_any(id, keys.readable(key)).into_iter().cloned().collect()
     }
 
     fn peers(&mut self) -> &mut Peers<LastStateProgress> {
@@ -248,27 +258,6 @@ impl ExchangeProtocol for ReplicatedState {
             }
             Some(Answer::Behind) | None => false,
         }
-    }
-
-    fn begin_hand_over(&mut self, only_sends: bool) -> bool {
-        let (own, seen) = (self.replica.writer(), self.replica.seen());
-        let new = || LastState { seen: seen.of_others(own), ..LastState::default() };
-        let all = self.last_state.get_or_insert_with(new);
-        (all.last, all.only_sends) = (self.replica.last(), only_sends);
-        seen.len() > 0
-    }
-
-    fn has_handed_over(&self, to: NodeId) -> bool {
-        let has = |all: &LastState| {
-            let peer = self.peers.get(to);
-            peer.is_some_and(|peer| peer.confirmed >= Some(all.last) && peer.state.has(all))
-        };
-        let last_state = self.last_state.as_ref();
-        last_state.filter(|_| !cfg!(mutant = "state_is_not_handed_over")).is_none_or(has)
-    }
-
-    fn fetches(&self) -> u64 {
-        self.fetches
     }
 
     fn figures(&self) -> Figures {

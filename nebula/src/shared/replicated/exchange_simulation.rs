@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::super::hub::ExchangeProtocol as _;
+use super::super::peers::ExchangeProtocol as _;
 use super::super::peers::Next;
 use super::exchange::{Answer, Message, ReplicatedState};
 use super::state::Replica;
@@ -120,7 +120,7 @@ impl World {
 
     /// A node fetches from one that has something more, or from the given one.
     fn fetch(&mut self, at: usize, otherwise: usize) {
-        let ahead = self.nodes[at].take_ahead();
+        let ahead = self.nodes[at].ahead.take();
         let from = self.others(at).find(|&other| Some(node_ref(other).id) == ahead);
         self.fetch_from(at, from.unwrap_or(otherwise));
     }
@@ -151,7 +151,7 @@ impl World {
                     self.send(from, to, 0.2);
                     continue;
                 }
-                let ahead = self.nodes[from].take_ahead();
+                let ahead = self.nodes[from].ahead.take();
                 let ahead = self.others(from).find(|&other| Some(node_ref(other).id) == ahead);
                 let starts = !self.nodes[from].is_synced;
                 if let Some(source) = ahead.or(starts.then_some(to))
@@ -205,7 +205,7 @@ impl World {
                 let other = (at + 1) % nodes;
                 let comparison = self.nodes[at].comparison();
                 let answer = self.nodes[other].receive(node_ref(at).id, comparison);
-                if answer == Answer::Different || self.nodes[at].has_ahead() {
+                if answer == Answer::Different || self.nodes[at].ahead.is_some() {
                     self.fetch(at, other);
                 }
             }

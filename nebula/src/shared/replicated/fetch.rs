@@ -69,12 +69,12 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
     hub.notify_progress();
     loop {
         let pause = COMPARE_EVERY.mul_f64(rand::random_range(0.75..1.25));
-        let has_ahead = hub.wait_until(|| hub.with(|state| state.has_ahead()));
+        let has_ahead = hub.wait_until(|| hub.with(|state| state.ahead.is_some()));
         if let Ok(Err(_)) = timeout(pause, has_ahead).await {
             return;
         }
         hub.transfers.end_old();
-        let result = match hub.with(|state| state.take_ahead()) {
+        let result = match hub.with(|state| state.ahead.take()) {
             Some(ahead) => fetch(&hub, &client, ahead).await.map(drop),
             None => compare(&hub, &node, &client).await,
         };

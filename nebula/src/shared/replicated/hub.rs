@@ -10,14 +10,16 @@ use nebula::{Context, Node, NodeId, Service};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::super::hub::{ExchangeProtocol as _, Hub};
+use super::super::hub::Hub;
+use super::super::peers::ExchangeProtocol as _;
 use super::super::sending::PeerClient;
 use super::contract::{FirstPiece, ReplicaExchange, ReplicaExchangeClient};
 use super::exchange::{Answer, Message, ReplicatedState};
 use super::fetch::{OutgoingTransfers, first_piece, keep_in_step};
+use super::hand_over::finish;
 use super::state::Replica;
 use super::versions::Seen;
-use crate::builtin::spawn;
+use crate::builtin::{StopHook, spawn};
 
 /// What was added to counters in this time is written together.
 const WRITE_COUNTERS_EVERY: Duration = Duration::from_millis(10);
@@ -26,7 +28,7 @@ const WRITE_COUNTERS_EVERY: Duration = Duration::from_millis(10);
 pub(super) struct ReplicatedHub {
     pub(super) hub: Arc<Hub<ReplicatedState>>,
     /// Notified when something was added to a counter.
-    added: Notify,
+    pub(super) added: Notify,
     pub(super) transfers: OutgoingTransfers,
     /// Whether there is a copy on disk. Locked while one begins.
     #[cfg(feature = "persist")]
@@ -49,7 +51,8 @@ impl ReplicatedHub {
             }
         });
         if is_new {
-            let service = Service::new(ReplicaService(Arc::clone(&hub)));
+            let stop = StopHook::new("CloseOnStop", &hub, finish);
+            let service = Service::new(ReplicaService(Arc::clone(&hub))).plugin(stop);
             let (client, run) =
                 (ReplicaExchangeClient::new(node), hub.with(|state| state.replica.writer()));
             spawn(node, Arc::clone(&hub.hub).take_part(node.clone(), service, run, client));
@@ -57,11 +60,6 @@ impl ReplicatedHub {
             spawn(node, Arc::clone(&hub).write_counters());
         }
         hub
-    }
-
-    /// Something was added to a counter.
-    pub(super) fn notify_added(&self) {
-        self.added.notify_one();
     }
 
     async fn write_counters(self: Arc<Self>) {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::super::encoded::Encoded;
-use super::super::hub::ExchangeProtocol as _;
+use super::super::peers::ExchangeProtocol as _;
 use super::exchange::ReplicatedState;
 use super::state::Replica;
 use super::versions::{Kind, ObjectId, Place, Seen};

@@ -1,6 +1,5 @@
 //! Keys with values: [`Map`].
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -10,8 +9,10 @@ use nebula::pubsub::IntoKey;
 
 use super::super::encoded::Encoded;
 use super::super::equal_keys::KeyReader;
+use super::super::handle::impl_shared_object;
 use super::super::key::private::OpenObject;
-use super::super::{Change, Key, SharedError, SharedObject, Watch};
+use super::super::watch::WatchedObject as _;
+use super::super::{Change, Key, SharedError, Watch};
 use super::object::{ReplicatedObject, ReplicatedWrite};
 use super::versions::Kind;
 
@@ -70,7 +71,7 @@ impl<K: Wire, V: Wire> Map<K, V> {
     pub fn get(&self, key: impl IntoKey<K>) -> Option<V> {
         // What cannot be encoded was never inserted.
         let key = key.with_key(Encoded::key).ok()?;
-        self.object.get(&key)?.decode(&self.object.id.name)
+        self.object.get(&key)?.decode(self.object.name())
     }
 
     /// Whether a key is there.
@@ -90,7 +91,7 @@ impl<K: Wire, V: Wire> Map<K, V> {
 
     /// All keys with their values, in no particular order.
     pub fn entries(&self) -> Vec<(K, V)> {
-        let name = &self.object.id.name;
+        let name = self.object.name();
         let entries = self.object.entries().into_iter();
         entries.filter_map(|(key, value)| Some((key.decode(name)?, value.decode(name)?))).collect()
     }
@@ -125,16 +126,4 @@ impl<K: Wire, V: Wire> OpenObject for Map<K, V> {
     }
 }
 
-impl<K: Wire, V: Wire> SharedObject for Map<K, V> {}
-
-impl<K, V> Clone for Map<K, V> {
-    fn clone(&self) -> Self {
-        Self { object: Arc::clone(&self.object), types: PhantomData }
-    }
-}
-
-impl<K, V> fmt::Debug for Map<K, V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Map").field("name", &self.object.id.name).finish_non_exhaustive()
-    }
-}
+impl_shared_object!(Map<K, V> { object, types });

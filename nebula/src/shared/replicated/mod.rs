@@ -7,7 +7,7 @@
 //! | `versions.rs`, `store.rs`, `removals.rs`, `delta.rs` | its parts |
 //! | `counters.rs` | what was added to counters and is not written yet |
 //! | `exchange.rs`, `fetch.rs` | how nodes exchange their changes, and fetch what they lack |
-//! | `leaving.rs` | what a node still gives to the others before it stops |
+//! | `leaving.rs`, `hand_over.rs` | what a node still gives to the others before it stops |
 //! | `hub.rs`, `contract.rs` | the service through which they do |
 //! | `disk/` | a copy on disk |
 
@@ -21,6 +21,7 @@ mod exchange;
 #[cfg(test)]
 mod exchange_simulation;
 mod fetch;
+mod hand_over;
 mod hub;
 mod leaving;
 #[cfg(test)]
@@ -38,24 +39,17 @@ mod versions;
 
 use nebula::Node;
 
-pub(super) use contract::SERVICE;
 pub use counter::Counter;
 #[cfg(feature = "persist")]
 pub(super) use disk::persist;
+pub(crate) use hand_over::hand_over;
 pub use map::Map;
 pub use object::ReplicatedWrite;
 pub use register::Register;
 pub use set::{Set, SetChange};
 
-/// Gives the other nodes what they lack, if this node has something.
-pub(super) async fn hand_over(node: &Node) {
-    if let Some(hub) = node.extensions().get::<hub::ReplicatedHub>() {
-        super::hand_over::hand_over(&**hub, node, false).await;
-    }
-}
-
 /// Why the copy on disk of a node is not up to date.
-pub(super) fn storage_error(node: &Node) -> Option<String> {
+pub(crate) fn storage_error(node: &Node) -> Option<String> {
     node.extensions().get::<hub::ReplicatedHub>()?.with(|state| state.storage_error.clone())
 }
 

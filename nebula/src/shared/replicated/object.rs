@@ -10,9 +10,9 @@ use nebula::Node;
 use super::super::SharedError;
 use super::super::encoded::Encoded;
 use super::super::equal_keys::{KeyReader, ReadKeys};
+use super::super::handle::ObjectHandle;
 use super::super::hub::Hub;
 use super::super::watch::{KeyChange, WatchedObject};
-use super::super::watchers::ChangedKey;
 use super::contract::SERVICE;
 use super::exchange::ReplicatedState;
 use super::hub::ReplicatedHub;
@@ -23,22 +23,19 @@ use crate::builtin::{others_serving, since_epoch};
 pub(super) struct ReplicatedObject {
     pub(super) node: Node,
     pub(super) hub: Arc<ReplicatedHub>,
-    pub(super) id: Arc<ObjectId>,
-    reader: KeyReader,
+    pub(super) handle: ObjectHandle<ReplicatedState>,
 }
 
 impl ReplicatedObject {
     pub(super) fn open(node: &Node, kind: Kind, name: &str, reader: KeyReader) -> Arc<Self> {
         let id = Arc::new(ObjectId { kind, name: name.to_owned() });
-        Arc::new(Self { node: node.clone(), hub: ReplicatedHub::of(node), id, reader })
-    }
-
-    fn as_read(&self) -> (&Arc<ObjectId>, &str, &KeyReader) {
-        (&self.id, &self.id.name, &self.reader)
+        let hub = ReplicatedHub::of(node);
+        let handle = ObjectHandle { hub: Arc::clone(&hub.hub), id, reader };
+        Arc::new(Self { node: node.clone(), hub, handle })
     }
 
     fn place(&self, key: &Encoded) -> Place {
-        Place { object: Arc::clone(&self.id), key: key.clone() }
+        Place { object: Arc::clone(&self.handle.id), key: key.clone() }
     }
 
     /// Sets the value of a key.
@@ -47,9 +44,9 @@ impl ReplicatedObject {
         key: Encoded,
         value: Encoded,
     ) -> Result<ReplicatedWrite<'_>, SharedError> {
-        self.hub.check_key(&self.id, &self.reader, &key)?;
+        self.handle.check_key(&key)?;
         let now = since_epoch(SystemTime::now()).as_millis() as u64;
-        self.hub.with_equal_keys(self.as_read(), |state, keys| {
+        self.handle.with_equal_keys(|state, keys| {
             self.hub.check_open()?;
             // A key that is there stays as it is, so that the program that wrote it finds it too.
             let stored = self.stored(state, keys, &key);
@@ -64,7 +61,7 @@ impl ReplicatedObject {
 
     /// Removes a key.
     pub(super) fn remove(&self, key: Encoded) -> Result<ReplicatedWrite<'_>, SharedError> {
-        self.hub.with_equal_keys(self.as_read(), |state, keys| {
+        self.handle.with_equal_keys(|state, keys| {
             self.hub.check_open()?;
             for place in self.stored(state, keys, &key) {
                 state.replica.remove(&place);
@@ -78,36 +75,36 @@ impl ReplicatedObject {
     /// The places of the stored keys that are equal to this one.
     fn stored(&self, state: &ReplicatedState, keys: &ReadKeys, key: &Encoded) -> Vec<Place> {
         let objects = &state.replica.store.objects;
-        let stored = keys.equal(key).filter(|key| !objects.get(&*self.id, key).is_empty());
+        let stored = keys.equal(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
         stored.map(|key| self.place(key)).collect()
     }
 
     /// The value of a key.
     pub(super) fn get(&self, key: &Encoded) -> Option<Encoded> {
-        self.hub.with_equal_keys(self.as_read(), |state, keys| {
-            state.replica.store.get_any(&self.id, keys.readable(key)).cloned()
+        self.handle.with_equal_keys(|state, keys| {
+            state.replica.store.get_any(&self.handle.id, keys.readable(key)).cloned()
         })
     }
 
     /// The number of keys that this program can read.
     pub(super) fn len(&self) -> usize {
-        self.hub.with_keys(self.as_read(), |state, keys| {
+        self.handle.with_keys(|state, keys| {
             let objects = &state.replica.store.objects;
-            let is_stored = |key: &Encoded| !objects.get(&*self.id, key).is_empty();
-            keys.count(objects.count(&*self.id), is_stored)
+            let is_stored = |key: &Encoded| !objects.get(&*self.handle.id, key).is_empty();
+            keys.count(objects.count(&*self.handle.id), is_stored)
         })
     }
 
     /// All keys with their values.
     pub(super) fn entries(&self) -> Vec<(Encoded, Encoded)> {
-        self.hub.with_equal_keys(self.as_read(), |state, keys| {
+        self.handle.with_equal_keys(|state, keys| {
             let store = &state.replica.store;
-            let is_stored = |key: &Encoded| !store.objects.get(&*self.id, key).is_empty();
-            let entries = store.entries(&self.id);
+            let is_stored = |key: &Encoded| !store.objects.get(&*self.handle.id, key).is_empty();
+            let entries = store.entries(&self.handle.id);
             let entries = entries.filter(|(key, _)| keys.is_first(key, is_stored));
             let value = |key, value| match keys.are_unique() {
                 true => value,
-                false => store.get_any(&self.id, keys.readable(key)).unwrap_or(value),
+                false => store.get_any(&self.handle.id, keys.readable(key)).unwrap_or(value),
             };
             entries.map(|(key, known)| (key.clone(), value(key, known).clone())).collect()
         })
@@ -141,41 +138,28 @@ impl ReplicatedObject {
 
 impl WatchedObject for ReplicatedObject {
     fn name(&self) -> &str {
-        &self.id.name
+        &self.handle.id.name
     }
 
     fn watch(&self) -> u64 {
         // A counter always has a value.
-        let first = (self.id.kind == Kind::COUNTER).then(|| [][..].into());
-        self.hub.with(|state| state.replica.store.objects.watch(&self.id, first))
+        let first = (self.handle.id.kind == Kind::COUNTER).then(|| [][..].into());
+        self.hub.with(|state| state.replica.store.objects.watch(&self.handle.id, first))
     }
 
-    fn poll_change(&self, id: u64, task: &mut Task<'_>) -> Poll<Option<KeyChange>> {
-        if self.id.kind == Kind::COUNTER {
-            let Some(ChangedKey { key, was_there }) =
-                ready!(self.hub.poll_change(&self.id, id, task))
-            else {
-                return Poll::Ready(None);
-            };
+    fn poll_next(&self, id: u64, task: &mut Task<'_>) -> Poll<Option<KeyChange>> {
+        let mut change = ready!(self.handle.poll_change(id, task));
+        if let Some(change) = change.as_mut().filter(|_| self.handle.id.kind == Kind::COUNTER) {
             // Its keys are the nodes that have added to it, and its value is their sum.
-            while let Poll::Ready(Some(_)) = self.hub.poll_change(&self.id, id, task) {}
-            let sum = self.hub.with(|state| state.replica.store.sum(&self.id));
-            let values = vec![sum.to_le_bytes()[..].into()];
-            return Poll::Ready(Some(KeyChange { key, was_there, values }));
+            while let Poll::Ready(Some(_)) = self.handle.poll_change(id, task) {}
+            let sum = self.hub.with(|state| state.replica.store.sum(&self.handle.id));
+            change.values = vec![sum.to_le_bytes()[..].into()];
         }
-        let change = self.hub.poll_change_with(self.as_read(), id, task, |state, keys, key| {
-            state.replica.store.get_any(&self.id, keys.readable(key)).cloned()
-        });
-        Poll::Ready(ready!(change).map(|(ChangedKey { key, was_there }, value)| {
-            // The same key may still be stored in another form.
-            let other = || self.get(&self.reader.other_form(&key, self.name())?);
-            let values = value.or_else(other).into_iter().collect();
-            KeyChange { key, was_there, values }
-        }))
+        Poll::Ready(change)
     }
 
     fn unwatch(&self, id: u64) {
-        self.hub.with(|state| state.replica.store.objects.unwatch(&self.id, id));
+        self.hub.with(|state| state.replica.store.objects.unwatch(&self.handle.id, id));
     }
 }
 
@@ -196,6 +180,6 @@ impl ReplicatedWrite<'_> {
 
 impl fmt::Debug for ReplicatedWrite<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Written").field(&self.0.id.name).finish()
+        f.debug_tuple("Written").field(&self.0.handle.id.name).finish()
     }
 }

@@ -1,6 +1,5 @@
 //! A single value: [`Register`].
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -9,8 +8,10 @@ use nebula::codec::Wire;
 
 use super::super::encoded::Encoded;
 use super::super::equal_keys::KeyReader;
+use super::super::handle::impl_shared_object;
 use super::super::key::private::OpenObject;
-use super::super::{Key, SharedError, SharedObject, Watch};
+use super::super::watch::WatchedObject as _;
+use super::super::{Key, SharedError, Watch};
 use super::object::{ReplicatedObject, ReplicatedWrite};
 use super::versions::Kind;
 
@@ -57,7 +58,7 @@ impl<T: Wire> Register<T> {
 
     /// The value. `None` if it was never set.
     pub fn get(&self) -> Option<T> {
-        self.object.get(&key())?.decode(&self.object.id.name)
+        self.object.get(&key())?.decode(self.object.name())
     }
 
     /// Follows the value: first as it is, if it was set, then each change. Changes that nobody has read become
@@ -88,16 +89,4 @@ impl<T: Wire> OpenObject for Register<T> {
     }
 }
 
-impl<T: Wire> SharedObject for Register<T> {}
-
-impl<T> Clone for Register<T> {
-    fn clone(&self) -> Self {
-        Self { object: Arc::clone(&self.object), value: PhantomData }
-    }
-}
-
-impl<T> fmt::Debug for Register<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Register").field("name", &self.object.id.name).finish_non_exhaustive()
-    }
-}
+impl_shared_object!(Register<T> { object, value });

@@ -1,6 +1,5 @@
 //! Values without an order: [`Set`].
 
-use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -10,8 +9,10 @@ use nebula::pubsub::IntoKey;
 
 use super::super::encoded::Encoded;
 use super::super::equal_keys::KeyReader;
+use super::super::handle::impl_shared_object;
 use super::super::key::private::OpenObject;
-use super::super::{Key, SharedError, SharedObject, Watch};
+use super::super::watch::WatchedObject as _;
+use super::super::{Key, SharedError, Watch};
 use super::object::{ReplicatedObject, ReplicatedWrite};
 use super::versions::Kind;
 
@@ -88,7 +89,7 @@ impl<T: Wire> Set<T> {
     /// All values, in no particular order.
     pub fn values(&self) -> Vec<T> {
         let entries = self.object.entries();
-        entries.iter().filter_map(|(value, _)| value.decode(&self.object.id.name)).collect()
+        entries.iter().filter_map(|(value, _)| value.decode(self.object.name())).collect()
     }
 
     /// Follows the set: first the values that are there, in no particular order, then each change.
@@ -119,16 +120,4 @@ impl<T: Wire> OpenObject for Set<T> {
     }
 }
 
-impl<T: Wire> SharedObject for Set<T> {}
-
-impl<T> Clone for Set<T> {
-    fn clone(&self) -> Self {
-        Self { object: Arc::clone(&self.object), value: PhantomData }
-    }
-}
-
-impl<T> fmt::Debug for Set<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Set").field("name", &self.object.id.name).finish_non_exhaustive()
-    }
-}
+impl_shared_object!(Set<T> { object, value });

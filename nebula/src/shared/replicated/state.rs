@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use super::super::encoded::Encoded;
 use super::super::{MAX_BYTES, MAX_RECEIVED_BYTES, SharedError};
-use super::delta::{Delta, DeltaValue, Removed, ValueList};
+use super::delta::{Delta, DeltaValue, Removed, VALUE_BYTES, ValueList};
 use super::removals::{Removal, Removals};
 use super::store::{Store, cost};
 use super::versions::{ChangeId, ObjectId, Place, Seen, Version};
@@ -24,8 +24,6 @@ use super::versions::{ChangeId, ObjectId, Place, Seen, Version};
 const MAX_COUNT: usize = 4 << 20;
 /// Up to this size, the changes of a node are sent in one message.
 const MAX_PUSH_BYTES: usize = if cfg!(test) { 1024 } else { 1 << 20 };
-/// What a value or a removal needs in a message, besides its key and value.
-const VALUE_BYTES: usize = 64;
 
 /// The values of a node.
 #[derive(Debug)]

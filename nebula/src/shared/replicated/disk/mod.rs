@@ -13,8 +13,9 @@ use tokio::time::{Instant, sleep_until};
 
 use self::file::{Changes, StoredFile, storage_error};
 use super::super::SharedError;
-use super::super::hub::ExchangeProtocol as _;
+use super::super::peers::ExchangeProtocol as _;
 use super::contract::SERVICE;
+use super::hand_over::finish;
 use super::hub::ReplicatedHub;
 use super::state::MergeError;
 use super::versions::Seen;
@@ -177,6 +178,6 @@ impl DiskCopy {
 /// Writes the rest before the node stops.
 async fn save_rest(copy: Arc<DiskCopy>, node: Option<Node>) -> nebula::Result<()> {
     // Afterwards, nothing is written to the objects any more, so nothing is missing on disk.
-    copy.hub.finish(node).await;
+    finish(Arc::clone(&copy.hub), node).await?;
     Ok(copy.finish().await?)
 }

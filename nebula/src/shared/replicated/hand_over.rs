@@ -3,6 +3,7 @@
 //! This is done twice: first while the node still answers, so that others can fetch as much as they lack, and then
 //! after its application has stopped, for what was written meanwhile.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use macula::directory::NodeStatus;
@@ -10,9 +11,11 @@ use nebula::Node;
 use nebula::call::NodeRef;
 use tokio::time::{Instant, sleep};
 
-use super::hub::{ExchangeProtocol, Hub};
-use super::replicated::SERVICE;
-use crate::builtin::{DIRECTORY_TIMEOUT, since_epoch};
+use super::super::SharedError;
+use super::super::peers::ExchangeProtocol as _;
+use super::contract::SERVICE;
+use super::hub::ReplicatedHub;
+use crate::builtin::{DIRECTORY_TIMEOUT, other_services_stopped, since_epoch};
 
 /// A node that has started so recently may be about to take part.
 const START_TIME: Duration = Duration::from_secs(1);
@@ -23,9 +26,27 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest time for each of the two.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Gives the other nodes what they lack, before a node refuses calls because it stops.
+pub(crate) async fn hand_over(node: &Node) {
+    if let Some(hub) = node.extensions().get::<ReplicatedHub>() {
+        wait_for_others(&hub, node, false).await;
+    }
+}
+
+/// Ends the exchange because the node stops. The services of the application may use the objects until they have
+/// stopped too.
+pub(super) async fn finish(hub: Arc<ReplicatedHub>, node: Option<Node>) -> nebula::Result<()> {
+    if let Some(node) = node {
+        other_services_stopped(&node).await;
+        wait_for_others(&hub, &node, true).await;
+    }
+    hub.close(SharedError::NodeStopped);
+    Ok(())
+}
+
 /// Waits until all other nodes have what must outlive this one, as long as there is progress.
-pub(super) async fn hand_over<S: ExchangeProtocol>(hub: &Hub<S>, node: &Node, only_sends: bool) {
-    if !S::IS_LASTING || hub.check_open().is_err() {
+async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
+    if hub.check_open().is_err() {
         return;
     }
     let has_values = hub.with(|state| {
@@ -48,7 +69,7 @@ pub(super) async fn hand_over<S: ExchangeProtocol>(hub: &Hub<S>, node: &Node, on
         if lacking.is_empty() || hub.check_open().is_err() {
             return;
         }
-        let now = Some((lacking.len(), hub.with(|state| state.fetches())));
+        let now = Some((lacking.len(), hub.with(|state| state.fetches)));
         if now != before {
             (before, last_progress) = (now, Instant::now());
         }
@@ -62,7 +83,7 @@ pub(super) async fn hand_over<S: ExchangeProtocol>(hub: &Hub<S>, node: &Node, on
 }
 
 /// The other nodes that take part, or are about to, and have not got everything.
-fn lacking<S: ExchangeProtocol>(hub: &Hub<S>, node: &Node, has_values: bool) -> Vec<NodeRef> {
+fn lacking(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<NodeRef> {
     let view = node.mesh().view();
     let others = view.nodes().iter().filter(|other| other.id != node.id());
     let records = others.filter_map(|other| other.record.as_deref());
