@@ -79,7 +79,7 @@ pub(crate) async fn figures(
     span: Duration,
 ) -> Result<Vec<PastFigures>, CallError> {
     if of == node.id() {
-        return Ok(node.history().figure_log().last(span));
+        return Ok(node.history().figures.lock().last(span));
     }
     NodeDiagnosticsClient::new(node).figures(span).to(of).no_wait().await
 }
@@ -92,7 +92,7 @@ pub(crate) async fn forget(node: &Node, name: &str) -> bool {
         client.forget(name.to_owned()).to(other.id()).no_wait().into_future().boxed()
     };
     let (mut others, mut calls) = (witnesses(node).into_iter(), FuturesUnordered::new());
-    let mut was_known = node.history().table().forget(name);
+    let mut was_known = node.history().table.lock().forget(name);
     loop {
         calls.extend(others.by_ref().take(AT_ONCE - calls.len()).map(tell));
         match calls.next().await {

@@ -63,7 +63,7 @@ pub struct Departure {
 
 impl Departure {
     /// A node that has gone just now.
-    pub(super) fn of(node: &NodeInfo, has_left: bool) -> Self {
+    pub(super) fn new(node: &NodeInfo, has_left: bool) -> Self {
         Self {
             name: node.name().to_owned(),
             id: node.id(),
@@ -228,7 +228,7 @@ mod tests {
     }
 
     fn lost(name: &str, id: u8, ago: Duration) -> Departure {
-        Departure { ago, ..Departure::of(&node(name, id, &["Users", "event:Sent"]), false) }
+        Departure { ago, ..Departure::new(&node(name, id, &["Users", "event:Sent"]), false) }
     }
 
     fn table(departures: impl IntoIterator<Item = Departure>) -> DepartureTable {
@@ -279,13 +279,13 @@ mod tests {
 
     #[test]
     fn lost_client_is_not_replaced_by_a_script() {
-        let web = Departure { uptime: MINUTE, ..Departure::of(&node("web", 1, &[]), false) };
+        let web = Departure { uptime: MINUTE, ..Departure::new(&node("web", 1, &[]), false) };
         assert!(!table([web]).replace_by(&node("script", 2, &[]), NOW));
     }
 
     #[test]
     fn client_is_missed_only_when_it_has_run_for_a_minute() {
-        let client = Departure::of(&node("script", 1, &["event:Sent"]), false);
+        let client = Departure::new(&node("script", 1, &["event:Sent"]), false);
         assert!(!client.is_missed() && Departure { uptime: MINUTE, ..client }.is_missed());
     }
 

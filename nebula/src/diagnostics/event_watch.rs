@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use super::contract::{NodeDiagnosticsClient, TimedEvent};
 use super::json::to_json;
 use super::service;
-use crate::pubsub::{PUBLISHER, has_key};
+use crate::pubsub::{PUBLISHER, WantedEvents, has_key};
 
 /// The number of events that wait for a slow reader. Then the publishers drop its copies.
 const BUFFER: usize = 256;
@@ -77,13 +77,6 @@ impl fmt::Debug for EventWatch {
     }
 }
 
-#[derive(Clone)]
-struct WantedEvents {
-    name: String,
-    key: Option<String>,
-    begins_with_last: bool,
-}
-
 /// Reads the events of each node that publishes, until nobody wants them any more.
 async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sender<WatchedEvent>) {
     let mut publishers = node.watch_nodes_serving(PUBLISHER);
@@ -94,16 +87,14 @@ async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sende
             followed.entry(*id).or_insert_with(|| {
                 let (node, wanted) = (node.clone(), wanted.clone());
                 let (publisher, events) = (publisher.clone(), events.clone());
-                streams.spawn(
-                    async move {
-                        if let Err(error) = follow(&node, &publisher, wanted, events).await {
-                            tracing::debug!(%error, "a node does not show its events");
-                        }
-                        sleep(PAUSE).await;
-                        publisher.id
+                let stream = async move {
+                    if let Err(error) = follow(&node, &publisher, wanted, events).await {
+                        tracing::debug!(%error, "a node does not show its events");
                     }
-                    .boxed(),
-                );
+                    sleep(PAUSE).await;
+                    publisher.id
+                };
+                streams.spawn(stream.boxed());
             });
         }
         tokio::select! {
@@ -128,12 +119,13 @@ fn json(cbor: &[u8]) -> String {
 async fn follow(
     node: &Node,
     publisher: &NodeRef,
-    WantedEvents { name, key, begins_with_last }: WantedEvents,
+    wanted: WantedEvents,
     events: mpsc::Sender<WatchedEvent>,
 ) -> Result<(), CallError> {
     let mut copies = if publisher.id == node.id() {
-        service::events(node.clone(), name, key, begins_with_last).map(Ok).boxed()
+        service::events(node.clone(), wanted).map(Ok).boxed()
     } else {
+        let WantedEvents { name, key, begins_with_last } = wanted;
         let client = NodeDiagnosticsClient::new(node);
         let last = match begins_with_last {
             true => Some(client.last_events(name.clone()).to(publisher.id).no_wait().await),

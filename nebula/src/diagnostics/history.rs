@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use macula::sync::{Mutex, MutexGuard};
+use macula::sync::Mutex;
 use macula::{Incident, Mesh};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -36,8 +36,8 @@ pub struct ClusterHistory {
 #[derive(Debug)]
 pub(crate) struct NodeHistory {
     pub(super) began: Instant,
-    departures: Mutex<DepartureTable>,
-    figures: Mutex<FigureLog>,
+    pub(super) table: Mutex<DepartureTable>,
+    pub(super) figures: Mutex<FigureLog>,
     pub(super) is_drained: AtomicBool,
     /// The services that take no calls because of that.
     pub(super) drained: Mutex<Vec<DrainedService>>,
@@ -47,7 +47,7 @@ impl NodeHistory {
     pub(crate) fn new() -> Self {
         Self {
             began: Instant::now(),
-            departures: Mutex::default(),
+            table: Mutex::default(),
             figures: Mutex::default(),
             is_drained: AtomicBool::new(false),
             drained: Mutex::default(),
@@ -63,16 +63,8 @@ impl NodeHistory {
         KEPT_FOR + self.began.elapsed()
     }
 
-    pub(super) fn table(&self) -> MutexGuard<'_, DepartureTable> {
-        self.departures.lock()
-    }
-
-    pub(super) fn figure_log(&self) -> MutexGuard<'_, FigureLog> {
-        self.figures.lock()
-    }
-
     pub(super) fn departures(&self) -> Vec<Departure> {
-        self.table().read(self.now())
+        self.table.lock().read(self.now())
     }
 
     /// What this node knows by itself.

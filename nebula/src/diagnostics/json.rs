@@ -60,6 +60,15 @@ impl<'de> Deserialize<'de> for AnyValue {
 
 struct AnyVisitor;
 
+/// Methods of a visitor that put their argument into a variant.
+macro_rules! visit {
+    ($($method:ident($type:ty) => $variant:ident,)*) => {$(
+        fn $method<E>(self, value: $type) -> Result<AnyValue, E> {
+            Ok(AnyValue::$variant(value.into()))
+        }
+    )*};
+}
+
 impl<'de> Visitor<'de> for AnyVisitor {
     type Value = AnyValue;
 
@@ -67,44 +76,17 @@ impl<'de> Visitor<'de> for AnyVisitor {
         f.write_str("any value")
     }
 
-    fn visit_bool<E>(self, value: bool) -> Result<AnyValue, E> {
-        Ok(AnyValue::Bool(value))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<AnyValue, E> {
-        Ok(AnyValue::Signed(value.into()))
-    }
-
-    fn visit_i128<E>(self, value: i128) -> Result<AnyValue, E> {
-        Ok(AnyValue::Signed(value))
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<AnyValue, E> {
-        Ok(AnyValue::Unsigned(value.into()))
-    }
-
-    fn visit_u128<E>(self, value: u128) -> Result<AnyValue, E> {
-        Ok(AnyValue::Unsigned(value))
-    }
-
-    fn visit_f32<E>(self, value: f32) -> Result<AnyValue, E> {
-        Ok(AnyValue::Single(value))
-    }
-
-    fn visit_f64<E>(self, value: f64) -> Result<AnyValue, E> {
-        Ok(AnyValue::Double(value))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<AnyValue, E> {
-        Ok(AnyValue::Text(value.to_owned()))
-    }
-
-    fn visit_string<E>(self, value: String) -> Result<AnyValue, E> {
-        Ok(AnyValue::Text(value))
-    }
-
-    fn visit_bytes<E>(self, value: &[u8]) -> Result<AnyValue, E> {
-        Ok(AnyValue::Bytes(value.to_vec()))
+    visit! {
+        visit_bool(bool) => Bool,
+        visit_i64(i64) => Signed,
+        visit_i128(i128) => Signed,
+        visit_u64(u64) => Unsigned,
+        visit_u128(u128) => Unsigned,
+        visit_f32(f32) => Single,
+        visit_f64(f64) => Double,
+        visit_str(&str) => Text,
+        visit_string(String) => Text,
+        visit_bytes(&[u8]) => Bytes,
     }
 
     fn visit_none<E>(self) -> Result<AnyValue, E> {

@@ -54,9 +54,12 @@ impl HistoryRecorder {
     ) -> Self {
         let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_file::beside);
         if let Some(path) = &path {
-            history.table().merge(departures_file::read(path, SystemTime::now()), history.now());
+            history
+                .table
+                .lock()
+                .merge(departures_file::read(path, SystemTime::now()), history.now());
         }
-        let (digest, changes) = watch::channel(history.table().digest());
+        let (digest, changes) = watch::channel(history.table.lock().digest());
         if let Some(path) = path {
             let keep = departures_file::keep(path, Arc::clone(&history), mesh.clone(), changes);
             tokio::spawn(keep.boxed());
@@ -77,7 +80,7 @@ impl HistoryRecorder {
     /// Call it each second with the sample of this node. It adds what others learn with the sample.
     pub(crate) fn add_sample(&mut self, mesh: &Mesh, sample: &mut Runtime) {
         let history = &self.history;
-        history.figure_log().add(sample, mesh.view().nodes().len(), history.began.elapsed());
+        history.figures.lock().add(sample, mesh.view().nodes().len(), history.began.elapsed());
         sample.is_drained = history.is_drained();
         sample.departures_digest = short(*self.digest.borrow());
         if let Some(node) = self.node.get().and_then(|node| node()) {
@@ -89,7 +92,7 @@ impl HistoryRecorder {
     /// The number of lost nodes that are [missed](Departure::is_missed).
     #[cfg(feature = "metrics")]
     pub(crate) fn missed_nodes(&self) -> usize {
-        self.history.table().missed()
+        self.history.table.lock().missed()
     }
 
     /// Call it with each new snapshot of the cluster.
@@ -109,7 +112,7 @@ impl HistoryRecorder {
             self.note_gone(mesh, before, &nodes);
             self.note_new(mesh, before, &nodes);
         }
-        let mut table = self.history.table();
+        let mut table = self.history.table.lock();
         self.newcomers.retain(|(id, came)| {
             let is_waiting = |node: NodeInfo| !table.replace_by(&node, *came);
             now.saturating_sub(*came) < START_TIME && nodes.get(*id).is_some_and(is_waiting)
@@ -129,14 +132,14 @@ impl HistoryRecorder {
         let (now, mut gone) = (self.history.now(), Vec::new());
         for node in before.iter().filter(|node| nodes.get(node.id()).is_none()) {
             let has_left = has_left(mesh, &node);
-            gone.push(Departure::of(&node, has_left));
+            gone.push(Departure::new(&node, has_left));
             match has_left {
                 true => note(mesh, IncidentKind::Left, &node),
                 false => self.vanished.push((node, now)),
             }
         }
         if !gone.is_empty() {
-            self.history.table().merge(gone, now);
+            self.history.table.lock().merge(gone, now);
         }
     }
 
@@ -145,7 +148,7 @@ impl HistoryRecorder {
             self.note_vanished(mesh, |(gone, _)| gone.name() == node.name());
             note(mesh, IncidentKind::Came, &node);
             if self.newcomers.len() < MAX_NEWCOMERS
-                && !self.history.table().has(node.name())
+                && !self.history.table.lock().has(node.name())
                 && before.by_name(node.name()).is_none()
             {
                 self.newcomers.push((node.id(), self.history.now()));
@@ -158,7 +161,7 @@ impl HistoryRecorder {
         self.vanished.retain(|vanished| {
             let node = &vanished.0;
             if has_left(mesh, node) {
-                self.history.table().set_left(node.name(), node.id());
+                self.history.table.lock().set_left(node.name(), node.id());
                 note(mesh, IncidentKind::Left, node);
             } else if is_late(vanished) {
                 note(mesh, IncidentKind::Lost, node);
@@ -192,7 +195,7 @@ impl HistoryRecorder {
         let ask = async move {
             let client = NodeDiagnosticsClient::new(&node);
             if let Ok(theirs) = client.cluster_history().to(other.id()).no_wait().await {
-                history.table().merge(theirs.departures, history.now());
+                history.table.lock().merge(theirs.departures, history.now());
             }
         };
         tokio::spawn(ask.boxed());

@@ -13,7 +13,7 @@ use super::contract::{
     ServiceReport, TappedEvent, TimedEvent,
 };
 use super::{ClusterHistory, PastFigures, drain, is_internal_service};
-use crate::pubsub::{EventCopy, EventTap, published_events};
+use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::shared::storage_error;
 
 /// The interval at which a stream of events looks for new types, and whether the node stops.
@@ -35,21 +35,19 @@ impl DiagnosticsService {
 
 impl NodeDiagnostics for DiagnosticsService {
     async fn report(&self) -> NodeReport {
-        match self.node() {
-            Some(node) => report(&node),
-            // It is just starting or stopping.
-            None => NodeReport::empty(),
-        }
+        // Without a node, it is just starting or stopping.
+        self.node().map_or_else(NodeReport::empty, |node| report(&node))
     }
 
     async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent> {
-        let events = self.node().map(|node| events(node, name, key, false));
+        let wanted = WantedEvents { name, key, begins_with_last: false };
+        let events = self.node().map(|node| events(node, wanted));
         stream::iter(events).flatten().map(|timed| timed.event)
     }
 
     async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent> {
-        let events = self.node().map(|node| events(node, name, None, true));
-        stream::iter(events).flatten()
+        let wanted = WantedEvents { name, key: None, begins_with_last: true };
+        stream::iter(self.node().map(|node| events(node, wanted))).flatten()
     }
 
     async fn report_of(&self, node: NodeId) -> Option<NodeReport> {
@@ -61,38 +59,29 @@ impl NodeDiagnostics for DiagnosticsService {
     }
 
     async fn figures(&self, span: Duration) -> Vec<PastFigures> {
-        self.node().map(|node| node.history().figure_log().last(span)).unwrap_or_default()
+        self.node().map(|node| node.history().figures.lock().last(span)).unwrap_or_default()
     }
 
     async fn forget(&self, name: String) -> bool {
-        self.node().is_some_and(|node| node.history().table().forget(&name))
+        self.node().is_some_and(|node| node.history().table.lock().forget(&name))
     }
 
     async fn drain(&self, within: Duration) -> Vec<String> {
-        match self.node() {
-            Some(node) => drain::drain(&node, within).await,
-            None => Vec::new(),
-        }
+        let Some(node) = self.node() else { return Vec::new() };
+        drain::drain(&node, within).await
     }
 
     async fn resume(&self) -> Vec<String> {
-        match self.node() {
-            Some(node) => drain::resume(&node).await,
-            None => Vec::new(),
-        }
+        let Some(node) = self.node() else { return Vec::new() };
+        drain::resume(&node).await
     }
 }
 
-/// The events of this name that a node publishes, until it stops.
-pub(super) fn events(
-    node: Node,
-    name: String,
-    key: Option<String>,
-    begins_with_last: bool,
-) -> impl Stream<Item = TimedEvent> + Send {
+/// The wanted events that a node publishes, until it stops.
+pub(super) fn events(node: Node, wanted: WantedEvents) -> impl Stream<Item = TimedEvent> + Send {
     let mut ticks = interval(LOOK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let tap = EventTap::new(&node, name, key, begins_with_last);
+    let tap = EventTap::new(&node, wanted);
     stream::unfold((tap, node, ticks), |(mut tap, node, mut ticks)| async move {
         loop {
             tokio::select! {

@@ -40,16 +40,11 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
     let mut announced = link.announced.lock().await;
     loop {
         let sessions = link.sessions.load(Ordering::SeqCst);
-        let known = match *announced {
-            Some(AnnouncedInterests { sessions: then, position }) if then == sessions => {
-                match position {
-                    Some(position) => Some(position),
-                    None => return,
-                }
-            }
-            _ => None,
+        let known = match announced.filter(|told| told.sessions == sessions) {
+            Some(AnnouncedInterests { position: None, .. }) => return,
+            told => told.and_then(|told| told.position),
         };
-        let Some((mut update, position)) = topic.subscribers().interests.since(known) else {
+        let Some((mut update, position)) = topic.subscribers.read().interests.since(known) else {
             return;
         };
         update.since = topic.receiving_since.load(Ordering::SeqCst);
@@ -62,11 +57,11 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
         }
         match client.subscribe(topic.service.clone(), update).to(publisher).no_wait().await {
             Ok(publishes) => {
-                *announced =
-                    Some(AnnouncedInterests { sessions, position: publishes.then_some(position) })
+                let position = publishes.then_some(position);
+                *announced = Some(AnnouncedInterests { sessions, position });
             }
             Err(CallError::NoProvider(_)) => return,
-            Err(_) if topic.subscribers().len() == 0 || node.mesh().is_draining() => return,
+            Err(_) if topic.subscribers.read().len() == 0 || node.mesh().is_draining() => return,
             Err(error) => {
                 tracing::debug!(%error, "a publisher is told again what this node wants");
                 *announced = None;
@@ -82,8 +77,7 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     Hub::of(node).follow_workers_here(node, worker.name());
     node.refresh(DIRECTORY_TIMEOUT).await;
     let client = EventSourceClient::new(node);
-    let since = started(worker);
-    let update = FilterUpdate { epoch: 0, since, replaces: false, lossless: false, only: None };
+    let update = FilterUpdate { since: started(worker), ..FilterUpdate::default() };
     // A publisher answers when it has the record of this node.
     let tell = async |publisher: NodeRef| {
         let told = client.subscribe(worker.name().to_owned(), update.clone()).to(publisher.id);
@@ -99,7 +93,7 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
 pub(super) async fn follow_publishers(hub: Arc<Hub>, node: Node) {
     let mut watch = node.watch_nodes_serving(PUBLISHER);
     while watch.changed().await.is_some() {
-        for topic in hub.subscribed() {
+        for topic in hub.topics_where(|topic| topic.subscribers.read().len() > 0) {
             topic.forget_departed_publishers(&node);
             let owned = node.clone();
             spawn(&node, async move { announce(&topic, &owned).await });

@@ -160,24 +160,15 @@ pub(super) struct EventFrame<'b> {
     pub(super) body: &'b [u8],
 }
 
-/// Reads the events of a batch.
-///
-/// # Errors
-///
-/// The bytes are no list of events. No event of the batch may be used then.
-pub(super) fn read(mut bytes: &[u8]) -> Result<Vec<EventFrame<'_>>, MalformedBatch> {
+/// Reads the events of a batch. `None` if the bytes are no list of events: none of them may be used then.
+pub(super) fn read(mut bytes: &[u8]) -> Option<Vec<EventFrame<'_>>> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {
-        let number = bytes.try_get_u64().map_err(|_| MalformedBatch)?;
-        frames.push(read_frame(number, &mut bytes).ok_or(MalformedBatch)?);
+        let number = bytes.try_get_u64().ok()?;
+        frames.push(read_frame(number, &mut bytes)?);
     }
-    Ok(frames)
+    Some(frames)
 }
-
-/// The bytes are no list of events.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("a batch of events is malformed")]
-pub(super) struct MalformedBatch;
 
 /// Reads a frame after its number.
 fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
@@ -284,7 +275,7 @@ pub(super) mod tests {
                 prop_assert_eq!((frame.trace, frame.key, frame.body), (*trace, &**key, &**body));
             }
             if let Some(cut) = out.len().checked_sub(1) {
-                prop_assert!(read(&out[..cut]).is_err());
+                prop_assert!(read(&out[..cut]).is_none());
             }
         }
 
@@ -292,7 +283,7 @@ pub(super) mod tests {
         fn frames_of_any_bytes_are_read_or_refused(
             bytes in proptest::collection::vec(0_u8..4, 0..80)
         ) {
-            if let Ok(frames) = read(&bytes) {
+            if let Some(frames) = read(&bytes) {
                 let length = frames.iter().map(|one| {
                     let trace = one.trace.map_or(0, |_| TRACE);
                     NUMBER + HEADER + trace + one.key.len() + one.body.len()

@@ -16,6 +16,7 @@ use super::contract::{EventWorkerClient, HandleReply};
 use super::group_worker::{ARE_YOU_FREE, CONCURRENCY_METADATA};
 use super::jobs::{Job, NoReply};
 use super::outbox::Group;
+use super::peer_sender::is_unsendable;
 use super::subscribing_nodes::group_service;
 use super::topic::Topic;
 use super::workers::{WorkerId, Workers};
@@ -38,7 +39,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
         Ok(client) => client,
         Err(error) => {
             tracing::error!(%error, "events cannot be given to workers");
-            topic.outbox().end_group(&group);
+            topic.outbox.lock().end_group(&group);
             return;
         }
     };
@@ -118,7 +119,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             Ok(()) = versions.changed() => find(&mut workers),
             () = wake.notified() => {}
             () = end => {
-                let Some(left) = topic.outbox().end_unused_group(&group) else { continue };
+                let Some(left) = topic.outbox.lock().end_unused_group(&group) else { continue };
                 topic.update_needs();
                 if left > 0 {
                     let event = topic.info.name;
@@ -146,7 +147,7 @@ struct OwnedGroupQueue<'t> {
 impl OwnedGroupQueue<'_> {
     /// Calls `work` with the queue, if it still exists.
     fn with<R>(&self, work: impl FnOnce(&mut Group) -> R) -> Option<R> {
-        let mut outbox = self.topic.outbox();
+        let mut outbox = self.topic.outbox.lock();
         let group = outbox.groups.get_mut(self.group);
         group.filter(|group| Arc::ptr_eq(&group.wake, self.wake)).map(work)
     }
@@ -197,7 +198,7 @@ async fn give(
     let answer = match answer {
         Ok(reply) => Ok(reply),
         Err(CallError::Panicked { message, .. }) => Ok(HandleReply::Failed(message.into())),
-        Err(error @ (CallError::TooLarge { .. } | CallError::Protocol(_))) => {
+        Err(error) if is_unsendable(&error) => {
             tracing::warn!(event = info.name, group, %error, "an event cannot be given to workers");
             Ok(HandleReply::Failed(error.to_string()))
         }

@@ -1,6 +1,6 @@
 //! All types of events that a node publishes or subscribes to.
 
-use std::pin::pin;
+use std::any::{TypeId, type_name};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -18,6 +18,7 @@ use super::event::Event;
 use super::frames;
 use super::group_sender::call_workers;
 use super::interest::{FilterUpdate, Interest, KeyFilter};
+use super::outbox::EventDestination;
 use super::peer_sender::send_events;
 use super::subscribing_nodes::{SubscribingNodes, group_of, read_subscribing_nodes};
 use super::topic::Topic;
@@ -50,25 +51,22 @@ pub struct SameName(pub(super) &'static str, pub(super) &'static str);
 impl Hub {
     /// The hub of a node.
     pub(super) fn of(node: &Node) -> Arc<Self> {
-        Arc::clone(&node.extensions().get_or_insert_with(Arc::<Self>::default))
+        node.extensions().get_or_insert_with(Self::default)
     }
 
     /// The topic for events of the type `E`.
     pub(super) fn topic<E: Event>(&self, node: &Node) -> Result<Arc<Topic>, SameName> {
         let name = (E::INFO.name, E::INFO.version);
-        let topics = self.topics.read();
-        let known = topics.get(&name).cloned();
-        drop(topics);
+        let known = self.topics.read().get(&name).cloned();
         let topic = known.unwrap_or_else(|| {
             // Made without the lock, since it runs code of the application.
             let topic = Arc::new(Topic::new::<E>(node));
-            let mut topics = self.topics.write();
-            Arc::clone(topics.entry(name).or_insert(topic))
+            Arc::clone(self.topics.write().entry(name).or_insert(topic))
         });
-        match topic.other_type::<E>() {
-            Some(other) => Err(SameName(std::any::type_name::<E>(), other)),
-            None => Ok(topic),
+        if topic.type_id != TypeId::of::<E>() {
+            return Err(SameName(type_name::<E>(), topic.type_name));
         }
+        Ok(topic)
     }
 
     /// Follows the publishing nodes from the first subscription on.
@@ -87,30 +85,20 @@ impl Hub {
         }
     }
 
-    /// The topics with subscriptions.
-    pub(super) fn subscribed(&self) -> Vec<Arc<Topic>> {
-        let topics = self.topics.read();
-        topics.values().filter(|topic| topic.subscribers().len() > 0).cloned().collect()
-    }
-
-    /// The topics with this name, in all versions.
-    pub(super) fn named(&self, name: &str) -> Vec<Arc<Topic>> {
-        let topics = self.topics.read();
-        topics.values().filter(|topic| topic.info.name == name).cloned().collect()
+    pub(super) fn topics_where(&self, is_wanted: impl Fn(&Topic) -> bool) -> Vec<Arc<Topic>> {
+        self.topics.read().values().filter(|topic| is_wanted(topic)).cloned().collect()
     }
 
     pub(super) fn published(&self) -> Vec<Arc<Topic>> {
-        let topics = self.topics.read();
-        topics.values().filter(|topic| topic.is_published()).cloned().collect()
+        self.topics_where(Topic::is_published)
     }
 
     /// Waits until all events are sent.
     async fn sent(&self) {
         for topic in self.published() {
             loop {
-                let mut changed = pin!(topic.changed.notified());
-                changed.as_mut().enable();
-                if topic.outbox().is_idle() {
+                let changed = topic.changed.notified();
+                if topic.outbox.lock().is_idle() {
                     break;
                 }
                 changed.await;
@@ -121,8 +109,7 @@ impl Hub {
     /// Ends all queues and subscriptions, because the node stops.
     pub(super) fn close(&self) {
         self.closed.cancel();
-        let topics = self.topics.read();
-        topics.values().for_each(|topic| topic.close());
+        self.topics.read().values().for_each(|topic| topic.close());
     }
 }
 
@@ -158,14 +145,8 @@ pub(super) async fn begin_to_publish(
 /// Reads the receivers of one topic from the directory.
 fn load_subscribing_nodes(topic: &Arc<Topic>, node: &Node) {
     let version = *node.mesh().watch_view().borrow();
-    let mut subscribing_nodes =
-        read_subscribing_nodes(&node.mesh().view(), node.id(), Some(&topic.service));
-    set_subscribing_nodes(
-        topic,
-        node,
-        version,
-        &subscribing_nodes.remove(&topic.service).unwrap_or_default(),
-    );
+    let mut all = read_subscribing_nodes(&node.mesh().view(), node.id(), Some(&topic.service));
+    set_subscribing_nodes(topic, node, version, &all.remove(&topic.service).unwrap_or_default());
 }
 
 /// Begins and ends queues as the directory changes.
@@ -187,19 +168,15 @@ async fn follow_directory(hub: Arc<Hub>, node: Node) {
 
 /// Sets the receivers of a topic, as the directory had them in this version, and starts tasks for new
 /// ones.
-fn set_subscribing_nodes(
-    topic: &Arc<Topic>,
-    node: &Node,
-    version: u64,
-    subscribing_nodes: &SubscribingNodes,
-) {
-    let changes = topic.outbox().set_subscribing_nodes(version, subscribing_nodes, topic.types);
+fn set_subscribing_nodes(topic: &Arc<Topic>, node: &Node, version: u64, now: &SubscribingNodes) {
+    let new = topic.outbox.lock().set_subscribing_nodes(version, now, topic.types);
     topic.update_needs();
-    for (peer, wake) in changes.new_peers {
-        spawn(node, send_events(Arc::clone(topic), node.clone(), peer, wake));
-    }
-    for (group, wake) in changes.new_groups {
-        spawn(node, call_workers(Arc::clone(topic), node.clone(), group, wake));
+    for (destination, wake) in new {
+        let (topic, owned) = (Arc::clone(topic), node.clone());
+        match destination {
+            EventDestination::Node(peer) => spawn(node, send_events(topic, owned, peer, wake)),
+            EventDestination::Group(group) => spawn(node, call_workers(topic, owned, group, wake)),
+        };
     }
     topic.notify_changed();
 }
@@ -234,7 +211,7 @@ impl EventSource for PublisherService {
                 && let Some(topic) = self.topic(event)
             {
                 // A new worker asks whether its group gets events.
-                if topic.outbox().groups.get(group).is_some_and(|group| group.has_workers) {
+                if topic.outbox.lock().groups.get(group).is_some_and(|group| group.has_workers) {
                     return true;
                 }
             } else if let Some(topic) = self.topic(&event) {
@@ -257,7 +234,8 @@ impl EventSource for PublisherService {
         wanted: Option<Vec<Interest>>,
     ) -> Option<KeptEvents> {
         let (topic, caller) = (self.topic(&event)?, cx.caller()?);
-        let peer = topic.outbox().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
+        let peer =
+            topic.outbox.lock().peers.get(&caller.id).map(|peer| peer.subscribing_node.clone());
         let peer = peer.filter(|peer| !peer.is_older);
         let has_other_keys =
             peer.as_ref().is_some_and(|peer| peer.common_type(topic.types).is_none());
@@ -270,7 +248,7 @@ impl Topic {
     /// it any more.
     fn set_filter(&self, node: NodeId, update: &FilterUpdate) -> bool {
         let mut update = update.clone();
-        let mut outbox = self.outbox();
+        let mut outbox = self.outbox.lock();
         let peer = outbox.peers.get_mut(&node);
         if let Some(peer) = peer.filter(|peer| peer.subscribing_node.since >= update.since) {
             let other = &peer.subscribing_node;
@@ -309,14 +287,8 @@ impl Topic {
         knows_times: bool,
     ) -> KeptEvents {
         let mut filter = KeyFilter::default();
-        filter.update(FilterUpdate {
-            epoch: 0,
-            since: 0,
-            replaces: true,
-            lossless: false,
-            only: wanted,
-        });
-        let outbox = self.outbox();
+        filter.update(FilterUpdate { replaces: true, only: wanted, ..FilterUpdate::default() });
+        let outbox = self.outbox.lock();
         let (events, forgotten) = outbox.last_events(|key| filter.passes(key));
         let (run, next) = (outbox.run(), outbox.next());
         drop(outbox);
@@ -330,7 +302,7 @@ async fn send_rest(hub: Arc<Hub>, node: Option<Node>) -> nebula::Result<()> {
     // Running handlers may still publish.
     other_services_stopped(&node).await;
     if timeout(SEND_TIMEOUT, hub.sent()).await.is_err() {
-        let unsent = hub.published().into_iter().filter(|topic| !topic.outbox().is_idle());
+        let unsent = hub.published().into_iter().filter(|topic| !topic.outbox.lock().is_idle());
         let unsent: Vec<_> = unsent.map(|topic| topic.info.name).collect();
         tracing::warn!(events = ?unsent, "events were not sent before the node stopped");
     }

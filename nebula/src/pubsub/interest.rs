@@ -88,7 +88,7 @@ pub(super) struct InterestPosition {
 }
 
 /// A change of the filter of a publisher.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct FilterUpdate {
     pub(super) epoch: u64,
     /// When the service was started that receives the events, in milliseconds since the Unix epoch.

@@ -14,6 +14,12 @@ use crate::builtin::cbor::{clear_negative_zeros, has_list};
 /// with a chance of a half.
 const ATTEMPTS: usize = 64;
 
+/// The bytes of a key.
+pub(super) fn key_bytes<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = Vec::new();
+    encode_key(key, &mut bytes).map(|()| bytes)
+}
+
 /// Appends the bytes of a key: it in postcard, with `0.0` for each `-0.0`.
 pub(super) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = out.len();

@@ -36,7 +36,8 @@
 //! the place where it is missing. A slow subscription harms nobody else, unless it is
 //! [`lossless`](Subscribe::lossless).
 //!
-//! The page `docs/guide/events.md` has the rest. This folder uses only the public APIs of nebula and macula.
+//! The page `docs/guide/events.md` has the rest. This folder uses only the public APIs of nebula and macula, and the
+//! folder `builtin`.
 
 mod announce;
 mod buffer;
@@ -101,7 +102,7 @@ pub use subscription::{Received, Subscription};
 pub(crate) use announce::PUBLISHER;
 #[cfg(feature = "json")]
 pub(crate) use tap::has_key;
-pub(crate) use tap::{EventCopy, EventTap, published_events};
+pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};
 
 /// Publishes an event. Short for [`Node::publish`].
 pub fn publish<E: Event>(node: &Node, event: E) -> Publish<'_, E> {

@@ -83,11 +83,6 @@ pub(super) struct NeededEncodings {
 }
 
 impl OutgoingEvent {
-    /// Whether it has these encodings.
-    fn has(&self, needed: NeededEncodings) -> bool {
-        (self.compact.is_some() || !needed.compact) && (self.named.is_some() || !needed.named)
-    }
-
     /// The length of the longest encoding.
     pub(super) fn len(&self) -> usize {
         [&self.compact, &self.named].into_iter().flatten().map(EncodedEvent::len).max().unwrap_or(0)
@@ -111,13 +106,6 @@ pub(super) struct Queued {
 pub(super) enum EventDestination {
     Node(NodeRef),
     Group(String),
-}
-
-/// The receivers that are new.
-#[derive(Debug, Default)]
-pub(super) struct Changes {
-    pub(super) new_peers: Vec<(NodeRef, Arc<Notify>)>,
-    pub(super) new_groups: Vec<(String, Arc<Notify>)>,
 }
 
 impl Outbox {
@@ -163,7 +151,8 @@ impl Outbox {
 
     /// Whether an event has the encodings that receivers need.
     pub(super) fn can_send(&self, event: &OutgoingEvent) -> bool {
-        event.has(self.needed)
+        let NeededEncodings { compact, named } = self.needed;
+        (event.compact.is_some() || !compact) && (event.named.is_some() || !named)
     }
 
     /// Whether an event can be published now. With `waits`, each queue that it would go to must have
@@ -203,10 +192,10 @@ impl Outbox {
             queued.groups += 1;
             group.wake.notify_one();
         }
-        if let Some((last, named)) = self.last.as_mut().zip(named.as_ref()) {
-            last.insert(number, named.clone());
-        }
         if let Some(named) = named {
+            if let Some(last) = &mut self.last {
+                last.insert(number, named.clone());
+            }
             self.taps.iter().for_each(|tap| tap.send(named));
         }
         queued
@@ -239,45 +228,37 @@ impl Outbox {
     }
 
     /// Follows the directory: begins queues for new receivers, and ends those of receivers that have
-    /// gone. An older version than the last one is ignored. `types` are those of this node.
+    /// gone. An older version than the last one is ignored. `types` are those of this node. Returns the new
+    /// receivers, each with what wakes its task.
     pub(super) fn set_subscribing_nodes(
         &mut self,
         version: u64,
         now: &SubscribingNodes,
         types: EventTypes,
-    ) -> Changes {
-        let mut changes = Changes::default();
+    ) -> Vec<(EventDestination, Arc<Notify>)> {
+        let mut new = Vec::new();
         if self.is_closed || version < self.version {
-            return changes;
+            return new;
         }
         self.version = version;
         self.peers.retain(|_, peer| {
             let id = peer.subscribing_node.node.id;
-            let known =
-                now.nodes.binary_search_by_key(&id, |subscribing_node| subscribing_node.node.id);
-            let known = known.ok().and_then(|at| now.nodes.get(at));
-            let stays = known == Some(&peer.subscribing_node);
+            let at = now.nodes.binary_search_by_key(&id, |other| other.node.id);
+            let stays = at.ok().and_then(|at| now.nodes.get(at)) == Some(&peer.subscribing_node);
             if !stays {
                 peer.close();
             }
             stays
         });
-        for subscribing_node in &now.nodes {
-            self.peers.entry(subscribing_node.node.id).or_insert_with(|| {
-                let needs_names = subscribing_node.needs_names(types);
+        for other in &now.nodes {
+            self.peers.entry(other.node.id).or_insert_with(|| {
+                let (type_key, knows_times) = (other.common_type(types), !other.is_older);
+                let session = Session { run: self.run, start: self.next, type_key, knows_times };
                 let kept = self.last.as_ref().map(|last| last.passing(|_| true));
-                let queue = PeerQueue::new(
-                    Session {
-                        run: self.run,
-                        start: self.next,
-                        type_key: subscribing_node.common_type(types),
-                        knows_times: !subscribing_node.is_older,
-                    },
-                    kept.unwrap_or_default(),
-                );
-                let wake = Arc::new(Notify::new());
-                changes.new_peers.push((subscribing_node.node.clone(), Arc::clone(&wake)));
-                Peer { subscribing_node: subscribing_node.clone(), needs_names, queue, wake }
+                let queue = PeerQueue::new(session, kept.unwrap_or_default());
+                let (needs_names, wake) = (other.needs_names(types), Arc::new(Notify::new()));
+                new.push((EventDestination::Node(other.node.clone()), Arc::clone(&wake)));
+                Peer { subscribing_node: other.clone(), needs_names, queue, wake }
             });
         }
         for (name, group) in &mut self.groups {
@@ -289,12 +270,12 @@ impl Outbox {
         for name in now.groups.iter().take(MAX_GROUPS) {
             self.groups.entry(name.clone()).or_insert_with(|| {
                 let group = Group { has_workers: true, ..Group::default() };
-                changes.new_groups.push((name.clone(), Arc::clone(&group.wake)));
+                new.push((EventDestination::Group(name.clone()), Arc::clone(&group.wake)));
                 group
             });
         }
         self.set_needed();
-        changes
+        new
     }
 
     /// Ends the queue of a group that has no workers. Returns how many events were left, or `None` if it

@@ -37,15 +37,15 @@ pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wa
             }
         }
         tokio::select! {
-            Some((batch, answer)) = calls.next() => {
+            Some((batch, answer, time)) = calls.next() => {
                 let settle = |queue: &mut PeerQueue| match answer {
-                    Answer::BatchReply { next, time } => {
+                    Ok(BatchReply::Next(next)) => {
                         queue.record_round_trip(time);
                         queue.confirm(batch, next);
                     }
-                    Answer::Reopen => queue.reopen(batch),
-                    Answer::None => queue.send_again(batch),
-                    Answer::Impossible => queue.give_up(batch),
+                    Ok(BatchReply::Reopen) => queue.reopen(batch),
+                    Err(error) if is_unsendable(&error) => queue.give_up(batch),
+                    Err(_) => queue.send_again(batch),
                 };
                 if with_queue(&topic, peer.id, &wake, settle).is_none() {
                     return;
@@ -63,49 +63,33 @@ fn with_queue<R>(
     wake: &Arc<Notify>,
     work: impl FnOnce(&mut PeerQueue) -> R,
 ) -> Option<R> {
-    let mut outbox = topic.outbox();
+    let mut outbox = topic.outbox.lock();
     let peer = outbox.peers.get_mut(&peer).filter(|peer| Arc::ptr_eq(&peer.wake, wake))?;
     Some(work(&mut peer.queue))
 }
 
-/// What became of a batch.
-enum Answer {
-    /// It was received.
-    BatchReply {
-        /// The next expected number.
-        next: u64,
-        /// How long the answer took.
-        time: Duration,
-    },
-    /// The other node does not know the session.
-    Reopen,
-    /// It may not have arrived.
-    None,
-    /// It can never be sent.
-    Impossible,
+/// Whether the same message would fail again in the same way.
+pub(super) fn is_unsendable(error: &CallError) -> bool {
+    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_))
 }
 
-/// Sends a batch, and returns it with the answer. After a failure it returns after a pause.
+/// Sends a batch, and returns it with the answer and the time that this took. After a failure it returns after a pause.
 async fn send(
     client: &EventReceiverClient,
     peer: NodeId,
     batch: EventBatch,
-) -> (EventBatch, Answer) {
+) -> (EventBatch, Result<BatchReply, CallError>, Duration) {
     let began = Instant::now();
-    let answer = match client.receive(batch.head, batch.events.clone()).to(peer).await {
-        Ok(BatchReply::Next(next)) => {
-            return (batch, Answer::BatchReply { next, time: began.elapsed() });
+    let answer = client.receive(batch.head, batch.events.clone()).to(peer).await;
+    let time = began.elapsed();
+    match &answer {
+        Ok(BatchReply::Next(_)) => return (batch, answer, time),
+        Ok(BatchReply::Reopen) => {}
+        Err(error) if is_unsendable(error) => {
+            tracing::warn!(%error, "a batch of events cannot be sent")
         }
-        Ok(BatchReply::Reopen) => Answer::Reopen,
-        Err(error @ (CallError::TooLarge { .. } | CallError::Protocol(_))) => {
-            tracing::warn!(%error, "a batch of events cannot be sent");
-            Answer::Impossible
-        }
-        Err(error) => {
-            tracing::debug!(%error, "a batch of events is sent again");
-            Answer::None
-        }
-    };
+        Err(error) => tracing::debug!(%error, "a batch of events is sent again"),
+    }
     tokio::time::sleep(PAUSE).await;
-    (batch, answer)
+    (batch, answer, time)
 }

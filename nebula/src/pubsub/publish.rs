@@ -17,7 +17,7 @@ use tracing::Instrument as _;
 use super::event::Event;
 use super::frames::EncodedEvent;
 use super::hub::{Hub, begin_to_publish};
-use super::key::encode_key;
+use super::key::{encode_key, key_bytes};
 use super::outbox::{NeededEncodings, OutgoingEvent, Queued};
 use super::publish_error::{NotReceived, PublishError};
 use super::receipt::Delivery;
@@ -51,13 +51,6 @@ struct Options {
     at_least: usize,
     acknowledged: bool,
     timeout: Duration,
-}
-
-impl Options {
-    /// Whether publishing takes longer than putting the event into queues.
-    fn needs_time(&self) -> bool {
-        self.acknowledged || self.at_least > 0
-    }
 }
 
 /// Where an event has gone.
@@ -180,7 +173,8 @@ fn publish_now<E: Event>(
         let (topic, encode) = (Arc::clone(topic), encode_shared::<E>);
         WaitingEvent { topic, event, encode, options }
     };
-    if options.needs_time() || !topic.is_published() || span::is_shown() {
+    let needs_time = options.acknowledged || options.at_least > 0;
+    if needs_time || !topic.is_published() || span::is_shown() {
         return Ok(Err(later(Arc::new(event))));
     }
     let trace = TraceContext::current();
@@ -192,19 +186,19 @@ fn publish_now<E: Event>(
     let waits = options.waits;
     if !topic.has_subscribers() {
         return Ok(match topic.publish(&outgoing, None, trace, waits, false) {
-            Ok((queued, here)) => Ok(Published::of(&queued, here)),
+            Ok((queued, here)) => Ok(Published::new(&queued, here)),
             Err(_) => Err(later(Arc::new(event))),
         });
     }
     let event: SharedEvent = Arc::new(event);
     Ok(match topic.publish(&outgoing, Some(&event), trace, waits, false) {
-        Ok((queued, here)) => Ok(Published::of(&queued, here)),
+        Ok((queued, here)) => Ok(Published::new(&queued, here)),
         Err(_) => Err(later(event)),
     })
 }
 
 /// Drops an event that cannot be encoded, which may be because it nests too deep.
-fn drop_invalid<E: Event>(event: E, error: PublishError) -> PublishError {
+fn drop_invalid(event: impl Send + 'static, error: PublishError) -> PublishError {
     if matches!(&error, PublishError::Unencodable(error) if error.is_too_deep()) {
         codec::drop_nested(event);
     }
@@ -246,19 +240,14 @@ impl WaitingEvent {
             let begun = timeout_at(deadline, run_in_task(node, begin)).await;
             begun.map_err(|_| PublishError::Service("it does not start in time".into()))??;
         }
-        let needed = self.topic.outbox().needed();
+        let needed = self.topic.outbox.lock().needed();
         let outgoing = match (self.encode)(&self.event, &self.topic, needed, trace) {
             Ok(outgoing) => outgoing,
-            Err(error) => {
-                if matches!(&error, PublishError::Unencodable(error) if error.is_too_deep()) {
-                    codec::drop_nested(self.event);
-                }
-                return Err(error);
-            }
+            Err(error) => return Err(drop_invalid(self.event, error)),
         };
         self.wait_for_subscribers(&outgoing.key, deadline).await?;
         let (queued, here) = self.wait_for_room(outgoing, trace, deadline).await?;
-        let published = Published::of(&queued, here);
+        let published = Published::new(&queued, here);
         wait_for_receipts(queued, deadline).await?;
         Ok(published)
     }
@@ -271,8 +260,7 @@ impl WaitingEvent {
     ) -> Result<(), PublishError> {
         let wanted = self.options.at_least;
         loop {
-            let mut changed = pin!(self.topic.changed.notified());
-            changed.as_mut().enable();
+            let changed = self.topic.changed.notified();
             let found = self.topic.count_wanting(key);
             if found >= wanted {
                 return Ok(());
@@ -292,8 +280,7 @@ impl WaitingEvent {
     ) -> Result<(Queued, usize), PublishError> {
         let Options { waits, acknowledged, timeout, .. } = self.options;
         loop {
-            let mut changed = pin!(self.topic.changed.notified());
-            changed.as_mut().enable();
+            let changed = self.topic.changed.notified();
             let event = Some(&self.event);
             match self.topic.publish(&outgoing, event, trace, waits, acknowledged) {
                 Ok(queued) => return Ok(queued),
@@ -325,7 +312,7 @@ async fn wait_for_receipts(queued: Queued, deadline: Instant) -> Result<(), Publ
 }
 
 impl Published {
-    fn of(queued: &Queued, here: usize) -> Self {
+    fn new(queued: &Queued, here: usize) -> Self {
         let nodes = queued.nodes + usize::from(here > 0);
         Self { nodes, groups: queued.groups, dropped: queued.dropped }
     }
@@ -341,12 +328,7 @@ fn encode<E: Event>(
     trace: Option<TraceContext>,
 ) -> Result<OutgoingEvent, PublishError> {
     let key = |out: &mut Vec<u8>| encode_key(event.key(), out);
-    let mut time = 0;
-    if topic.info.keep_last {
-        let mut bytes = Vec::new();
-        key(&mut bytes)?;
-        time = topic.time_of_next(&bytes);
-    }
+    let time = if topic.info.keep_last { topic.time_of_next(&key_bytes(event.key())?) } else { 0 };
     let encode = |format| {
         let body = |out: &mut Vec<u8>| codec::encode_unchecked(event, format, out);
         EncodedEvent::encode(format, trace, time, key, body)
@@ -359,11 +341,7 @@ fn encode<E: Event>(
     let named = if needed.named { Some(encode(Format::Cbor)?) } else { None };
     let key = match compact.as_ref().or(named.as_ref()) {
         Some(encoded) => encoded.key(),
-        None => {
-            let mut bytes = Vec::new();
-            key(&mut bytes)?;
-            bytes.into()
-        }
+        None => key_bytes(event.key())?.into(),
     };
     if key.len() > MAX_KEY {
         return Err(PublishError::KeyTooLarge { bytes: key.len(), limit: MAX_KEY });

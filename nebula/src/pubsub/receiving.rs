@@ -1,7 +1,6 @@
 //! Receives the events of other nodes.
 
 use std::borrow::Cow;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -35,7 +34,7 @@ pub(super) struct PublisherLink {
     pub(super) has_same_keys: AtomicBool,
 }
 
-/// What a publisher was announced.
+/// What a publisher was told of the interests of this node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AnnouncedInterests {
     /// The number of its sessions at that time.
@@ -67,8 +66,7 @@ impl EventReceiver for EventReceiverService {
         }
         let batch = EventBatch { head, events };
         loop {
-            let mut changed = pin!(self.topic.changed.notified());
-            changed.as_mut().enable();
+            let changed = self.topic.changed.notified();
             match self.topic.receive(&publisher, &link, &batch).await {
                 Some(taken) => return taken,
                 None => changed.await,
@@ -80,8 +78,7 @@ impl EventReceiver for EventReceiverService {
 impl Topic {
     /// The state of a publishing node.
     pub(super) fn link(&self, publisher: nebula::NodeId) -> Arc<PublisherLink> {
-        let mut publishers = self.publishers.lock();
-        Arc::clone(publishers.entry(publisher).or_default())
+        Arc::clone(self.publishers.lock().entry(publisher).or_default())
     }
 
     /// Delivers a batch, and those that waited for it. `None` if a subscription that holds publishers
@@ -93,14 +90,14 @@ impl Topic {
         batch: &EventBatch,
     ) -> Option<BatchReply> {
         let mut sequence = link.sequence.lock().await;
-        if sequence.is_next(batch) && self.subscribers().is_blocked(publisher.id) {
+        if sequence.is_next(batch) && self.subscribers.read().is_blocked(publisher.id) {
             return None;
         }
         let mut batch = batch.clone();
         let numbers = frames::read(&batch.events)
             .map(|frames| frames.iter().map(|frame| frame.number).collect::<Vec<_>>());
-        let numbers = numbers.unwrap_or_else(|error| {
-            tracing::warn!(%publisher, event = self.info.name, "{error}");
+        let numbers = numbers.unwrap_or_else(|| {
+            tracing::warn!(%publisher, event = self.info.name, "a batch of events is malformed");
             batch.head.lost += batch.head.end.saturating_sub(batch.head.first);
             batch.events = Bytes::new();
             Vec::new()
@@ -126,12 +123,12 @@ impl Topic {
             if count > 0 {
                 self.metrics.missed(reason, count);
                 let missed = Missed::new(publisher, count, reason);
-                self.subscribers().push_missed(&missed, &mut deferred);
+                self.subscribers.read().push_missed(&missed, &mut deferred);
             }
         }
         // Decoded without the lock of the subscribers, since this is code of the application.
         let decoded = self.decode_wanted(batch, *from);
-        let subscribers = self.subscribers();
+        let subscribers = self.subscribers.read();
         let mut events = Vec::with_capacity(decoded.len());
         let mut received = 0;
         for DecodedEvent { frame, key, event } in &decoded {
@@ -165,7 +162,7 @@ impl Topic {
         let sent_key = |frame: &EventFrame<'b>| {
             (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
         };
-        let subscribers = self.subscribers();
+        let subscribers = self.subscribers.read();
         let wants = |frame: &EventFrame<'b>| {
             frame.number >= from && sent_key(frame).is_none_or(|key| subscribers.wants(key))
         };
@@ -193,7 +190,7 @@ impl Topic {
     /// of its key. A session begins with kept events, whose numbers are less than `opened`.
     fn is_last(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
         let (Some(key), time @ 1..) = (&event.key, event.frame.time) else { return true };
-        let is_newest = self.newest().add(key, time);
+        let is_newest = self.newest.lock().add(key, time);
         is_newest || opened.is_none_or(|start| event.frame.number >= start)
     }
 }
@@ -238,7 +235,7 @@ impl Topic {
     /// ended for this time.
     pub(super) async fn stop_receiver_if_unused(&self, ending: u64) {
         let mut receiver = self.receiver.lock().await;
-        if self.subscribers().len() > 0 || self.endings.load(Ordering::SeqCst) != ending {
+        if self.subscribers.read().len() > 0 || self.endings.load(Ordering::SeqCst) != ending {
             return;
         }
         if let Some(service) = receiver.take()

@@ -23,7 +23,7 @@ use super::frames;
 use super::group_worker::JoinGroup;
 use super::hub::Hub;
 use super::interest::{Interest, Wanted};
-use super::key::{encode_key, has_fixed_order};
+use super::key::{has_fixed_order, key_bytes};
 use super::missed::{Missed, MissedReason};
 use super::pattern::Pattern;
 use super::publish::MAX_KEY;
@@ -37,8 +37,6 @@ use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, run_in_task, spawn};
 
 /// The number of events that wait for a subscription by default.
 const BUFFER: usize = 1024;
-/// The maximum length of the events that wait for a subscription, in bytes.
-const BUFFER_BYTES: usize = 4 << 20;
 /// The maximum number of subscriptions to one type of events on a node.
 pub(super) const MAX_SUBSCRIPTIONS: usize = 65_536;
 /// The maximum number of those with patterns.
@@ -94,8 +92,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         E: KeyedEvent,
     {
         self.also(key.with_key(|key| {
-            let mut bytes = Vec::new();
-            encode_key(key, &mut bytes)?;
+            let bytes = key_bytes(key)?;
             if bytes.len() > MAX_KEY {
                 return Err(SubscribeError::KeyTooLarge { limit: MAX_KEY });
             }
@@ -115,11 +112,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     where
         E: KeyedEvent,
     {
-        let mut subscribe: Subscribe<'n, E, SomeKeys> = self.with_keys();
-        for key in keys {
-            subscribe = subscribe.key(key);
-        }
-        subscribe
+        keys.into_iter().fold(self.with_keys(), Subscribe::key)
     }
 
     /// Asks for events whose key matches a [pattern](Pattern), such as `eu.*.orders`. It can be
@@ -186,8 +179,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         let hub = Hub::of(node);
         let topic = hub.topic::<E>(node)?;
         let skipped = skips_own.then_some(node.id());
-        let subscriber =
-            LocalSubscription::new(wanted?, is_lossless, skipped, buffer, BUFFER_BYTES);
+        let subscriber = LocalSubscription::new(wanted?, is_lossless, skipped, buffer);
         let registration = Registration::new(&topic, node, subscriber)?;
         let has_started =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
@@ -253,7 +245,7 @@ impl Registration {
         subscriber: LocalSubscription,
     ) -> Result<Self, SubscribeError> {
         let subscriber = Arc::new(subscriber);
-        let mut subscribers = topic.subscribers_mut();
+        let mut subscribers = topic.subscribers.write();
         let has_patterns = subscriber.wanted.has_patterns();
         if subscribers.len() >= MAX_SUBSCRIPTIONS {
             return Err(SubscribeError::TooMany { limit: MAX_SUBSCRIPTIONS });
@@ -312,18 +304,13 @@ impl Registration {
             let mut latest = 0;
             for frame in frames::read(&kept.events).unwrap_or_default() {
                 latest = frame.time.max(latest);
-                let event = (self.topic.decode)(frame.body, frame.format).ok();
-                let Some((event, key)) = event.and_then(|event| {
-                    let key = (self.topic.key_of)(&event)?;
-                    Some((event, key)).filter(|(_, key)| self.subscriber.wanted.passes(key))
-                }) else {
-                    continue;
-                };
+                let Ok(event) = (self.topic.decode)(frame.body, frame.format) else { continue };
+                let key =
+                    (self.topic.key_of)(&event).filter(|key| self.subscriber.wanted.passes(key));
+                let Some(key) = key else { continue };
                 let time = (latest, publisher.id);
-                newest
-                    .entry(key.clone())
-                    .and_modify(|known| *known = time.max(*known))
-                    .or_insert(time);
+                let known = newest.entry(key.clone()).or_insert(time);
+                *known = time.max(*known);
                 let bytes = frame.key.len() + frame.body.len();
                 let (publisher, number) = (Arc::clone(&publisher), frame.number);
                 let trace = frame.trace.map(Box::new);
@@ -331,22 +318,21 @@ impl Registration {
             }
         }
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
-            self.topic.newest().add(key, *time);
+            self.topic.newest.lock().add(key, *time);
         }
         // Nodes of the release `88b674cd` do not tell when they published an event.
         last.retain(|(time, key, _)| time.0 == 0 || newest.get(key) == Some(time));
         last.sort_by_key(|(time, ..)| *time);
         let last = last.into_iter().map(|((time, _), _, event)| (time, event)).collect();
-        self.topic
-            .metrics
-            .missed(MissedReason::NotKept, not_kept.iter().map(|one| one.count).sum());
+        let forgotten = not_kept.iter().map(|one| one.count).sum();
+        self.topic.metrics.missed(MissedReason::NotKept, forgotten);
         self.subscriber.begin_with(begins, last, not_kept);
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut subscribers = self.topic.subscribers_mut();
+        let mut subscribers = self.topic.subscribers.write();
         let narrows = subscribers.remove(self.id);
         let is_last = subscribers.len() == 0;
         drop(subscribers);

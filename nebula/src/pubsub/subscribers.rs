@@ -55,8 +55,11 @@ pub(super) type Entry = Result<Incoming<SharedEvent>, Missed>;
 
 /// The number of entries that a subscription takes from its buffer at once.
 const TAKEN_AT_ONCE: usize = 64;
+/// The maximum length of the events that wait for a subscription, in bytes.
+const BUFFER_BYTES: usize = 4 << 20;
 
 /// A subscription.
+
 pub(super) struct LocalSubscription {
     pub(super) wanted: Wanted,
     pub(super) is_lossless: bool,
@@ -81,9 +84,8 @@ impl LocalSubscription {
         is_lossless: bool,
         skipped: Option<NodeId>,
         max_events: usize,
-        max_bytes: usize,
     ) -> Self {
-        let buffer = Buffer::new(max_events, max_bytes, is_lossless);
+        let buffer = Buffer::new(max_events, BUFFER_BYTES, is_lossless);
         let (waker, begins, is_closed) = (None, BTreeMap::new(), false);
         let state = Mutex::new(SubscriberState { buffer, waker, begins, is_closed });
         Self { wanted, is_lossless, skipped, state }
@@ -97,8 +99,17 @@ impl LocalSubscription {
     ) -> bool {
         let mut state = self.state.lock();
         let mut took = false;
-        for event in events {
-            took |= self.push_one(&mut state, event, deferred);
+        for &DeliveredEvent { publisher, run, number, event, trace, bytes, .. } in events {
+            let begin = state.begins.get(&publisher.id);
+            let is_before_begin =
+                begin.is_some_and(|&(known, first)| known == run && number < first);
+            if self.skipped == Some(publisher.id) || is_before_begin {
+                continue;
+            }
+            let (publisher, event) = (Arc::clone(publisher), Arc::clone(event));
+            let event = Incoming { publisher, number, event, trace: trace.map(Box::new), bytes };
+            state.buffer.push(event, &mut deferred.dropped);
+            took = true;
         }
         if took {
             deferred.wakers.extend(state.waker.take());
@@ -106,38 +117,10 @@ impl LocalSubscription {
         took
     }
 
-    fn push_one(
-        &self,
-        state: &mut SubscriberState,
-        event: &DeliveredEvent<'_>,
-        deferred: &mut Deferred,
-    ) -> bool {
-        if self.skipped == Some(event.publisher.id) {
-            return false;
-        }
-        if !state.begins.is_empty()
-            && let Some((run, first)) = state.begins.get(&event.publisher.id)
-            && *run == event.run
-            && event.number < *first
-        {
-            return false;
-        }
-        let &DeliveredEvent { publisher, number, event, trace, bytes, .. } = event;
-        let (publisher, event) = (Arc::clone(publisher), Arc::clone(event));
-        let trace = trace.map(Box::new);
-        let event = Incoming { publisher, number, event, trace, bytes };
-        state.buffer.push(event, &mut deferred.dropped);
-        true
-    }
-
     pub(super) fn push_missed(&self, missed: Missed, deferred: &mut Deferred) {
         let mut state = self.state.lock();
         state.buffer.push_missed(missed, &mut deferred.dropped);
         deferred.wakers.extend(state.waker.take());
-    }
-
-    fn is_full(&self) -> bool {
-        self.state.lock().buffer.is_full()
     }
 
     /// Begins with the last events of some publishers. `begins` has the run of each, and the first of its numbers
@@ -193,9 +176,6 @@ impl LocalSubscription {
     }
 }
 
-/// A subscription with its patterns.
-type PatternSubscriber = (Vec<Pattern>, Arc<LocalSubscription>);
-
 /// The subscriptions of one type, found by key.
 #[derive(Default)]
 pub(super) struct LocalSubscriptions {
@@ -206,7 +186,7 @@ pub(super) struct LocalSubscriptions {
     /// Those that only name keys.
     by_key: BTreeMap<Bytes, BTreeMap<u64, Arc<LocalSubscription>>>,
     /// Those with patterns.
-    with_patterns: BTreeMap<u64, PatternSubscriber>,
+    with_patterns: BTreeMap<u64, (Vec<Pattern>, Arc<LocalSubscription>)>,
     /// Those that hold publishers back when they are slow.
     lossless: BTreeMap<u64, Arc<LocalSubscription>>,
     next_id: u64,
@@ -291,7 +271,7 @@ impl LocalSubscriptions {
     /// Whether a subscription without room holds this publisher back.
     pub(super) fn is_blocked(&self, publisher: NodeId) -> bool {
         let mut lossless = self.lossless.values();
-        lossless.any(|subscriber| subscriber.skipped != Some(publisher) && subscriber.is_full())
+        lossless.any(|one| one.skipped != Some(publisher) && one.state.lock().buffer.is_full())
     }
 
     /// Gives events to the subscriptions that want them. Returns how many events at least one of them

@@ -32,7 +32,7 @@ pub(super) struct SubscribingNode {
     /// Whether its release does not tell the type of its keys, and does not know the times of events.
     pub(super) is_older: bool,
     /// When its service was started, in milliseconds since the Unix epoch. A service that is started
-    /// again is another subscribing_node.
+    /// again is another subscriber.
     pub(super) since: u64,
 }
 
@@ -76,7 +76,7 @@ pub(super) fn group_of(service: &str) -> Option<(&str, &str)> {
     service.split_once('@')
 }
 
-/// Reads the subscribing_nodes of all events, by the name of their service. `only` restricts it to one.
+/// Reads the subscribers of all events, by the name of their service. `only` restricts it to one.
 pub(super) fn read_subscribing_nodes(
     view: &View,
     this_node: NodeId,
@@ -107,7 +107,6 @@ pub(super) fn read_subscribing_nodes(
             }
         }
     }
-    all.values_mut()
-        .for_each(|known| known.nodes.sort_by_key(|subscribing_node| subscribing_node.node.id));
+    all.values_mut().for_each(|known| known.nodes.sort_by_key(|other| other.node.id));
     all
 }

@@ -25,7 +25,7 @@ use super::subscribers::Entry;
 #[must_use = "events wait until `next` is awaited"]
 pub struct Subscription<E> {
     registration: Registration,
-    /// BatchReply from the buffer, and not returned yet.
+    /// Taken from the buffer, and not returned yet.
     taken: VecDeque<Entry>,
     event: PhantomData<fn() -> E>,
 }

@@ -41,11 +41,20 @@ impl TapSender {
     }
 }
 
+/// The events that a tap copies.
+#[derive(Clone)]
+pub(crate) struct WantedEvents {
+    pub(crate) name: String,
+    /// If there is one, only events that [have it](has_key).
+    pub(crate) key: Option<String>,
+    /// Whether the last event of each key comes first, if the type keeps them.
+    pub(crate) begins_with_last: bool,
+}
+
 /// Copies of the events with one name, in all its versions.
 pub(crate) struct EventTap {
     hub: Arc<Hub>,
-    name: String,
-    key: Option<String>,
+    wanted: WantedEvents,
     topics: Vec<Arc<Topic>>,
     sender: TapSender,
     events: mpsc::Receiver<(usize, EncodedEvent)>,
@@ -66,19 +75,13 @@ pub(crate) struct EventCopy {
 }
 
 impl EventTap {
-    /// Begins to copy the events of this name. With `key`, only those that [have it](has_key). If it is wanted, the last
-    /// event of each key comes first, if the type keeps them.
-    pub(crate) fn new(
-        node: &Node,
-        name: String,
-        key: Option<String>,
-        begins_with_last: bool,
-    ) -> Self {
+    /// Begins to copy events.
+    pub(crate) fn new(node: &Node, wanted: WantedEvents) -> Self {
         let (events, receiver) = mpsc::channel(BUFFER);
         let sender = TapSender { topic: 0, events, missed: Arc::default() };
         let (hub, topics) = (Hub::of(node), Vec::new());
-        let last = begins_with_last.then(VecDeque::new);
-        let mut tap = Self { hub, name, key, topics, sender, events: receiver, last };
+        let last = wanted.begins_with_last.then(VecDeque::new);
+        let mut tap = Self { hub, wanted, topics, sender, events: receiver, last };
         tap.look_for_types();
         tap
     }
@@ -86,10 +89,10 @@ impl EventTap {
     /// Includes the types of this name that this node has come to know. Their first event may still wait for its
     /// receivers.
     pub(crate) fn look_for_types(&mut self) {
-        for topic in self.hub.named(&self.name) {
+        for topic in self.hub.topics_where(|topic| topic.info.name == self.wanted.name) {
             if !self.topics.iter().any(|known| Arc::ptr_eq(known, &topic)) {
                 let at = self.topics.len();
-                let mut outbox = topic.outbox();
+                let mut outbox = topic.outbox.lock();
                 if let Some(last) = &mut self.last {
                     let (events, _) = outbox.last_events(|_| true);
                     last.extend(events.into_iter().map(|(_, event)| (at, event)));
@@ -116,7 +119,7 @@ impl EventTap {
             };
             let Some(topic) = self.topics.get(topic) else { continue };
             let key = (topic.name_key)(&event.key()).unwrap_or_default();
-            if self.key.as_deref().is_none_or(|wanted| has_key(&key, wanted)) {
+            if self.wanted.key.as_deref().is_none_or(|wanted| has_key(&key, wanted)) {
                 let missed = self.sender.missed.swap(0, Ordering::Relaxed);
                 return EventCopy { key, body: event.body(), missed, time: event.time() };
             }
@@ -138,7 +141,7 @@ impl Drop for EventTap {
     fn drop(&mut self) {
         self.events.close();
         for topic in &self.topics {
-            topic.outbox().remove_closed_taps();
+            topic.outbox.lock().remove_closed_taps();
             topic.update_needs();
         }
     }
@@ -147,7 +150,9 @@ impl Drop for EventTap {
 /// The name, the version and the number of the events of each type that this node has published.
 pub(crate) fn published_events(node: &Node) -> Vec<(&'static str, u32, u64)> {
     let topics = Hub::of(node).published().into_iter();
-    topics.map(|topic| (topic.info.name, topic.info.version, topic.outbox().next() - 1)).collect()
+    topics
+        .map(|topic| (topic.info.name, topic.info.version, topic.outbox.lock().next() - 1))
+        .collect()
 }
 
 #[cfg(test)]

@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use macula::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use macula::sync::{Mutex, RwLock};
 use nebula::call::NodeRef;
 use nebula::codec::{self, CodecError, Format};
 use nebula::{Node, NodeId, ServiceHandle, TraceContext};
 use tokio::sync::Notify;
 
 use super::event::{Event, EventInfo};
-use super::key::encode_key;
+use super::key::key_bytes;
 use super::metrics::TopicMetrics;
 use super::missed::MissedReason;
 use super::newest::NewestTimes;
@@ -28,8 +28,8 @@ pub(super) struct Topic {
     pub(super) info: EventInfo,
     /// The name of the service that its subscribers have.
     pub(super) service: String,
-    type_id: TypeId,
-    type_name: &'static str,
+    pub(super) type_id: TypeId,
+    pub(super) type_name: &'static str,
     pub(super) types: EventTypes,
     /// Whether its events have keys.
     pub(super) has_keys: bool,
@@ -39,20 +39,21 @@ pub(super) struct Topic {
     /// Converts a key from postcard to CBOR.
     pub(super) name_key: fn(&[u8]) -> Result<Bytes, CodecError>,
     pub(super) this_node: Arc<NodeRef>,
-    outbox: Mutex<Outbox>,
+    pub(super) outbox: Mutex<Outbox>,
     /// What publishers have to prepare, to be read without a lock: bits for the encodings, and whether
     /// there are subscriptions.
     needed: AtomicU8,
     has_subscribers: AtomicBool,
     /// Whether this node has published such events.
     pub(super) is_published: AtomicBool,
-    subscribers: RwLock<LocalSubscriptions>,
+    pub(super) subscribers: RwLock<LocalSubscriptions>,
     /// The newest events, if the type keeps the last ones.
-    newest: Mutex<NewestTimes>,
+    pub(super) newest: Mutex<NewestTimes>,
     /// Whether the log has a warning that a subscribing node may confuse keys.
     pub(super) has_warned_of_keys: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
-    /// Notified when there may be room again, and when subscribers have come or gone.
+    /// Notified when there may be room again, and when subscribers have come or gone. All waiters are notified, so a
+    /// future counts from its creation on.
     pub(super) changed: Notify,
     pub(super) metrics: TopicMetrics,
     /// The service that receives events, while there are subscribers.
@@ -98,11 +99,7 @@ impl Topic {
             decode: |bytes, format| {
                 codec::decode::<E>(bytes, format).map(|event| Arc::new(event) as _)
             },
-            key_of: |event| {
-                let mut key = Vec::new();
-                encode_key(event.downcast_ref::<E>()?.key(), &mut key).ok()?;
-                Some(key.into())
-            },
+            key_of: |event| key_bytes(event.downcast_ref::<E>()?.key()).ok().map(Bytes::from),
             name_key: |key| {
                 codec::encode(&codec::decode::<E::Key>(key, Format::Postcard)?, Format::Cbor)
             },
@@ -123,36 +120,15 @@ impl Topic {
         }
     }
 
-    /// The name of the event's type, if it is another one than `E`.
-    pub(super) fn other_type<E: Event>(&self) -> Option<&'static str> {
-        (self.type_id != TypeId::of::<E>()).then_some(self.type_name)
-    }
-
     /// Whether this node has published such events.
     pub(super) fn is_published(&self) -> bool {
         self.is_published.load(Ordering::Acquire)
     }
 
-    pub(super) fn outbox(&self) -> MutexGuard<'_, Outbox> {
-        self.outbox.lock()
-    }
-
-    pub(super) fn subscribers(&self) -> RwLockReadGuard<'_, LocalSubscriptions> {
-        self.subscribers.read()
-    }
-
-    pub(super) fn subscribers_mut(&self) -> RwLockWriteGuard<'_, LocalSubscriptions> {
-        self.subscribers.write()
-    }
-
-    pub(super) fn newest(&self) -> MutexGuard<'_, NewestTimes> {
-        self.newest.lock()
-    }
-
     /// The time of an event that is published now, in nanoseconds since the Unix epoch.
     pub(super) fn time_of_next(&self, key: &[u8]) -> u64 {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        self.newest().next(key, now.map_or(1, |now| now.as_nanos() as u64))
+        self.newest.lock().next(key, now.map_or(1, |now| now.as_nanos() as u64))
     }
 
     /// Publishes an event to the subscribers on this node and to the queues for others. Returns how
@@ -171,11 +147,11 @@ impl Topic {
     ) -> Result<(Queued, usize), NotPublished> {
         let mut deferred = Deferred::default();
         // Held to the end, so that all subscribers see the same order.
-        let mut outbox = self.outbox();
+        let mut outbox = self.outbox.lock();
         if outbox.is_closed() {
             return Err(NotPublished::Stopped);
         }
-        let subscribers = self.subscribers();
+        let subscribers = self.subscribers.read();
         if !outbox.can_send(outgoing) || (event.is_none() && subscribers.len() > 0) {
             return Err(NotPublished::Incomplete);
         }
@@ -222,29 +198,29 @@ impl Topic {
     /// Stores what publishers have to prepare, after subscribers have come or gone.
     pub(super) fn update_needs(&self) {
         // Locked until both are stored, so that an older state never replaces a newer one.
-        let outbox = self.outbox();
+        let outbox = self.outbox.lock();
         let NeededEncodings { compact, named } = outbox.needed();
         self.needed.store(u8::from(compact) | u8::from(named) << 1, Ordering::Relaxed);
-        self.has_subscribers.store(self.subscribers().len() > 0, Ordering::Relaxed);
+        self.has_subscribers.store(self.subscribers.read().len() > 0, Ordering::Relaxed);
     }
 
     /// The number of nodes that want events with this key, this node included, and of groups with workers.
     pub(super) fn count_wanting(&self, key: &[u8]) -> usize {
-        let peers = self.outbox().count_wanting(key);
-        peers + usize::from(self.subscribers().wants_from(self.this_node.id, key))
+        let peers = self.outbox.lock().count_wanting(key);
+        peers + usize::from(self.subscribers.read().wants_from(self.this_node.id, key))
     }
 
     /// Ends the subscriptions, because the node stops.
     pub(super) fn close_subscriptions(&self) {
         let mut deferred = Deferred::default();
-        self.subscribers_mut().close(&mut deferred);
+        self.subscribers.write().close(&mut deferred);
         deferred.run();
         self.notify_changed();
     }
 
     /// Ends all queues and subscriptions, because the node has stopped.
     pub(super) fn close(&self) {
-        self.outbox().close();
+        self.outbox.lock().close();
         self.close_subscriptions();
     }
 }
