@@ -5,16 +5,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use nebula::Node;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::claim::ClaimGuard;
-use super::contract::{ClaimState, MAX_NAME_BYTES};
+use super::contract::{ClaimState, LockHolder, MAX_NAME_BYTES};
 use super::session::{LockHub, Purpose, Session, SessionState};
 use super::{Lock, LockError};
+use crate::builtin::spawn;
 
 /// How long a request waits for voters that cannot decide, if it has no timeout.
 const MAX_UNAVAILABLE: Duration = Duration::from_secs(10);
@@ -80,13 +80,13 @@ impl<'n> Acquire<'n> {
     /// Makes the request in a task of the node, since it may be awaited outside of the node's runtime.
     fn run(self, wait: bool) -> impl Future<Output = Result<Lock, LockError>> + Send + 'static {
         let Self { node, name, purpose, timeout } = self;
-        let (node, runtime) = (node.clone(), node.runtime().clone());
+        let node = node.clone();
         async move {
             if name.is_empty() || name.len() > MAX_NAME_BYTES {
                 return Err(LockError::Name { length: name.len() });
             }
-            let request = LockRequest { claim: ClaimGuard::new(&node, name.into(), purpose), wait };
-            let task = AbortOnDropHandle::new(runtime.spawn(request.run(timeout).boxed()));
+            let claim = ClaimGuard::new(&node, name.into(), purpose);
+            let task = AbortOnDropHandle::new(spawn(&node, request(claim, wait, timeout)));
             task.await.unwrap_or(Err(LockError::NodeStopped))
         }
     }
@@ -101,90 +101,67 @@ impl<'n> IntoFuture for Acquire<'n> {
     }
 }
 
-/// A request for a lock that is being made.
-struct LockRequest {
-    claim: ClaimGuard,
-    /// Whether to wait while somebody else holds the lock.
+/// Requests a lock. `wait` says whether to wait while somebody else holds it.
+async fn request(
+    mut claim: ClaimGuard,
     wait: bool,
-}
-
-impl LockRequest {
-    async fn run(mut self, limit: Option<Duration>) -> Result<Lock, LockError> {
-        let began = Instant::now();
-        let hub = Arc::clone(self.claim.hub());
-        let acquired = match limit {
-            Some(limit) => timeout(limit, self.acquire(&hub, limit)).await,
-            None => Ok(self.acquire(&hub, MAX_UNAVAILABLE).await),
-        };
-        let holder = match acquired {
-            Ok(Ok(token)) => return Ok(Lock::new(self.claim, token)),
-            Ok(Err(NotAcquired::Error(error))) => return Err(error),
-            Ok(Err(NotAcquired::HeldBy(node))) => Some(node),
-            Err(_) => {
-                let name = self.claim.name();
-                let ask = hub.voters.ask(ASK_HOLDER / 3, |voters, to| {
-                    voters.holder(name.to_owned()).to(to).no_wait()
-                });
-                match timeout(ASK_HOLDER, ask).await {
-                    Ok(Ok(holder)) => holder.map(|holder| holder.node),
-                    // It has waited for the voters, and not for the lock.
-                    Ok(Err(error)) => return Err(error),
-                    Err(_) => return Err(hub.unavailable()),
-                }
-            }
-        };
-        Err(LockError::Timeout {
-            name: self.claim.name().to_owned(),
-            waited: began.elapsed(),
-            holder,
-        })
-    }
-
-    /// Asks until the claim holds the lock. Returns its token.
-    async fn acquire(
-        &mut self,
-        hub: &LockHub,
-        max_unavailable: Duration,
-    ) -> Result<u64, NotAcquired> {
-        let mut warning = pin!(sleep(SAME_NAME_AFTER));
-        let mut is_warned = !self.wait;
-        loop {
-            let session = open_session(hub, max_unavailable).await?;
-            let claim = self.claim.set_session(&session);
-            let name = self.claim.name();
-            let acquire = hub.voters.ask(max_unavailable, |voters, to| {
-                voters.acquire(claim, name.to_owned(), self.wait).to(to).no_wait()
+    limit: Option<Duration>,
+) -> Result<Lock, LockError> {
+    let began = Instant::now();
+    let acquired = match limit {
+        Some(limit) => timeout(limit, acquire(&mut claim, wait, limit)).await,
+        None => Ok(acquire(&mut claim, wait, MAX_UNAVAILABLE).await),
+    };
+    let holder = match acquired {
+        Ok(acquired) => match acquired? {
+            Ok(token) => return Ok(Lock::new(claim, token)),
+            Err(holder) => Some(holder),
+        },
+        Err(_) => {
+            let ask = claim.hub.voters.ask(ASK_HOLDER / 3, |voters, to| {
+                voters.holder(claim.name.to_string()).to(to).no_wait()
             });
-            let state = tokio::select! {
-                state = acquire => state?,
-                () = session.ended.cancelled() => continue,
-                () = &mut warning, if !is_warned => {
-                    is_warned = true;
-                    hub.warn_of_same_name(claim.ticket);
-                    // The request can be repeated.
-                    continue;
-                }
-            };
-            match state {
-                ClaimState::Held(token) if hub.is_held(&session) => return Ok(token),
-                ClaimState::Taken(holder) => return Err(NotAcquired::HeldBy(holder.node)),
-                ClaimState::Full => return Err(LockError::Full.into()),
-                ClaimState::Waiting(_) => {}
-                // The next session queues again.
-                ClaimState::Held(_) | ClaimState::NoSession => session.ended.cancel(),
-            }
+            // If this fails, it has waited for the voters, and not for the lock.
+            timeout(ASK_HOLDER, ask).await.map_err(|_| claim.hub.unavailable())??
         }
-    }
+    };
+    let (name, holder) = (claim.name.to_string(), holder.map(|holder| holder.node));
+    Err(LockError::Timeout { name, waited: began.elapsed(), holder })
 }
 
-enum NotAcquired {
-    HeldBy(String),
-    Error(LockError),
-}
-
-impl From<LockError> for NotAcquired {
-    fn from(error: LockError) -> Self {
-        Self::Error(error)
+/// Asks until the claim holds the lock. Returns its token, or the other holder if the claim does not wait.
+async fn acquire(
+    guard: &mut ClaimGuard,
+    wait: bool,
+    max_unavailable: Duration,
+) -> Result<Result<u64, LockHolder>, LockError> {
+    let hub = Arc::clone(&guard.hub);
+    let mut warning = pin!(sleep(SAME_NAME_AFTER));
+    let mut is_warned = !wait;
+    loop {
+        let session = open_session(&hub, max_unavailable).await?;
+        let claim = guard.set_session(&session);
+        let acquire = hub.voters.ask(max_unavailable, |voters, to| {
+            voters.acquire(claim, guard.name.to_string(), wait).to(to).no_wait()
+        });
+        let state = tokio::select! {
+            state = acquire => state?,
+            () = session.ended.cancelled() => continue,
+            () = &mut warning, if !is_warned => {
+                is_warned = true;
+                hub.warn_of_same_name(claim.ticket);
+                // The request can be repeated.
+                continue;
+            }
+        };
+        match state {
+            ClaimState::Held(token) if hub.is_held(&session) => return Ok(Ok(token)),
+            ClaimState::Taken(holder) => return Ok(Err(holder)),
+            ClaimState::Full => return Err(LockError::Full),
+            ClaimState::Waiting(_) => {}
+            // The next session queues again.
+            ClaimState::Held(_) | ClaimState::NoSession => session.ended.cancel(),
+        }
     }
 }
 

@@ -12,12 +12,12 @@ use super::session::{LocalClaim, LockHub, Purpose, Session};
 
 /// A lock that is wanted or held here. Dropping it gives the lock back, or withdraws the request.
 pub(super) struct ClaimGuard {
-    hub: Arc<LockHub>,
+    pub(super) hub: Arc<LockHub>,
     runtime: Handle,
-    name: Arc<str>,
+    pub(super) name: Arc<str>,
     ticket: u64,
     /// The last session in which the lock was requested.
-    session: Option<Arc<Session>>,
+    pub(super) session: Option<Arc<Session>>,
 }
 
 impl ClaimGuard {
@@ -25,18 +25,6 @@ impl ClaimGuard {
         let hub = LockHub::of(node);
         let ticket = hub.add_claim(LocalClaim { name: Arc::clone(&name), purpose });
         Self { hub, runtime: node.runtime().clone(), name, ticket, session: None }
-    }
-
-    pub(super) fn hub(&self) -> &Arc<LockHub> {
-        &self.hub
-    }
-
-    pub(super) fn name(&self) -> &str {
-        &self.name
-    }
-
-    pub(super) fn session(&self) -> Option<&Arc<Session>> {
-        self.session.as_ref()
     }
 
     /// Records the lock session in which the lock is requested.

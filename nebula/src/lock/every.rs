@@ -50,7 +50,7 @@ where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
 {
-    let last_runs = LastRuns::of(&node);
+    let last_runs = LastRuns::new(&node);
     // Without any pause, nothing else would run.
     let period = period.max(Duration::from_millis(1));
     let mut logged = None;
@@ -73,14 +73,14 @@ where
         node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
         let (hub, is_running) = (LockHub::of(&node), AtomicBool::new(false));
         let runs = async {
-            let _job = hub.begin_job();
+            let _job = hub.running_jobs.token();
             let mut last = last_runs.find(&hub, &name).await;
             loop {
                 let wait =
                     last.map_or(Duration::ZERO, |last| period.saturating_sub(last.elapsed()));
                 tokio::select! {
                     biased;
-                    () = hub.jobs_must_end() => break,
+                    () = hub.ending_jobs.cancelled() => break,
                     () = sleep(wait) => {}
                 }
                 // A node that stops finishes the run, and leaves the next one to others.

@@ -65,7 +65,7 @@ impl Lock {
 
     /// Its name.
     pub fn name(&self) -> &str {
-        self.claim.name()
+        &self.claim.name
     }
 
     /// The token to send with each write.
@@ -80,7 +80,7 @@ impl Lock {
 
     /// Waits until the lock is lost.
     pub async fn lost(&self) {
-        if let Some(session) = self.claim.session() {
+        if let Some(session) = &self.claim.session {
             session.ended.cancelled().await;
         }
     }

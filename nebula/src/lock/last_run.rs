@@ -47,7 +47,7 @@ pub(super) struct LastRuns {
 }
 
 impl LastRuns {
-    pub(super) fn of(node: &Node) -> Self {
+    pub(super) fn new(node: &Node) -> Self {
         Self { node: node.clone(), shared: node.shared(LAST_RUNS) }
     }
 

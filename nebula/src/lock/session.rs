@@ -15,6 +15,7 @@ use nebula::Node;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::LockError;
 use super::clock::LeaseClock;
@@ -100,10 +101,10 @@ pub(super) struct LockHub {
     /// The locks that are wanted or held here, by their tickets.
     claims: watch::Sender<BTreeMap<u64, LocalClaim>>,
     state: watch::Sender<SessionState>,
-    /// The number of recurring jobs whose locks this node has.
-    running_jobs: watch::Sender<usize>,
+    /// Each recurring job whose lock this node has holds a token. The shutdown of the node waits for them.
+    pub(super) running_jobs: TaskTracker,
     /// Cancelled when they must end.
-    ending_jobs: CancellationToken,
+    pub(super) ending_jobs: CancellationToken,
     /// Cancelled when the node stops.
     closing: CancellationToken,
 }
@@ -114,18 +115,17 @@ impl LockHub {
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
-            NodeLocks(Arc::new(Self {
+            Self {
                 voters: VoterClient::new(node),
                 clock: LeaseClock::new(),
                 next_ticket: AtomicU64::new(0),
                 claims: watch::Sender::default(),
                 state: watch::Sender::new(SessionState::None),
-                running_jobs: watch::Sender::default(),
+                running_jobs: TaskTracker::new(),
                 ending_jobs: CancellationToken::new(),
                 closing: CancellationToken::new(),
-            }))
+            }
         });
-        let hub = Arc::clone(&hub.0);
         if is_new {
             spawn(node, end_with_node(Arc::clone(&hub), node.clone()));
         }
@@ -289,9 +289,9 @@ impl LockHub {
     /// Returns what the voters know of the session.
     async fn renew(&self, session: &Session) -> Result<Option<Vec<(String, u64)>>, LockError> {
         let sent = Mutex::new(Duration::ZERO);
-        let set_sent = |time| *sent.lock() = time;
+
         let renewed = self.voters.ask(LEASE_DURATION, |voters, to| {
-            set_sent(self.clock.now());
+            *sent.lock() = self.clock.now();
             voters.renew(session.id).to(to).no_wait()
         });
         let claims = renewed.await?;
@@ -311,33 +311,20 @@ impl LockHub {
         let unwanted: Vec<_> = unwanted.collect();
         if !unwanted.is_empty() {
             let (hub, session) = (Arc::clone(self), session.id);
-            tokio::spawn(
-                async move {
-                    for (name, ticket) in unwanted {
-                        hub.release(Claim { session, ticket }, &name).await;
-                    }
+            let release = async move {
+                for (name, ticket) in unwanted {
+                    hub.release(Claim { session, ticket }, &name).await;
                 }
-                .boxed(),
-            );
+            };
+            tokio::spawn(release.boxed());
         }
-    }
-
-    /// This node has the lock of a recurring job until the guard is dropped.
-    pub(super) fn begin_job(&self) -> RunningJob<'_> {
-        self.running_jobs.send_modify(|jobs| *jobs += 1);
-        RunningJob(self)
-    }
-
-    /// Waits until the recurring jobs must end, because the node stops.
-    pub(super) async fn jobs_must_end(&self) {
-        self.ending_jobs.cancelled().await;
     }
 
     /// Lets no recurring job begin another run, and waits until none runs.
     pub(super) async fn end_jobs(&self) {
         self.ending_jobs.cancel();
-        // The sender lives as long as this call.
-        let _ = self.running_jobs.subscribe().wait_for(|jobs| *jobs == 0).await;
+        self.running_jobs.close();
+        self.running_jobs.wait().await;
     }
 
     /// Ends the session because the node stops, so that others have its locks at once.
@@ -360,18 +347,6 @@ impl LockHub {
         }
     }
 }
-
-/// A recurring job that this node runs again and again, which the shutdown of the node waits for.
-pub(super) struct RunningJob<'h>(&'h LockHub);
-
-impl Drop for RunningJob<'_> {
-    fn drop(&mut self) {
-        self.0.running_jobs.send_modify(|jobs| *jobs -= 1);
-    }
-}
-
-/// The locks of a node, among its extensions.
-struct NodeLocks(Arc<LockHub>);
 
 #[cfg(test)]
 mod tests {
