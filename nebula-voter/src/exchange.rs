@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::sync::{Mutex, MutexGuard};
+use macula::sync::Mutex;
 use nebula::{Node, NodeId, api, service};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -233,10 +233,6 @@ impl VoterNetwork {
         let client = VoterExchangeClient::new(node);
         Self { node: node.clone(), client, places: Arc::default(), unsynced }
     }
-
-    fn places(&self) -> MutexGuard<'_, BTreeMap<u64, NodeId>> {
-        self.places.lock()
-    }
 }
 
 impl RaftNetworkFactory<VoterTypes> for VoterNetwork {
@@ -264,7 +260,7 @@ impl VoterPeer {
     ) -> Result<RaftAnswer, RpcError<E>> {
         let network = &self.network;
         let not_found = || Unreachable::new(&ExchangeError::NotFound(self.name.clone()));
-        let known = network.places().get(&self.id).copied();
+        let known = network.places.lock().get(&self.id).copied();
         let listed = || listed_voters(&network.node).get(&self.id).map(|voter| voter.node);
         let place = known.or_else(listed).ok_or_else(not_found)?;
         let message = postcard::to_stdvec(request).map_err(|error| NetworkError::new(&error))?;
@@ -272,12 +268,12 @@ impl VoterPeer {
         let answer = match call.timeout(timeout).await {
             Ok(Some(answer)) => answer,
             refused => {
-                network.places().remove(&self.id);
+                network.places.lock().remove(&self.id);
                 let error = refused.err().map(|error| Unreachable::new(&error));
                 return Err(error.unwrap_or_else(not_found).into());
             }
         };
-        network.places().insert(self.id, place);
+        network.places.lock().insert(self.id, place);
         postcard::from_bytes(&answer).map_err(|error| NetworkError::new(&error).into())
     }
 }

@@ -127,17 +127,15 @@ impl VoterEngine {
     }
 
     fn expire_sessions(&self, leader: LeaderId) {
-        let mut commands = Vec::new();
-        {
+        let expired = {
             let state = self.state.borrow();
             let sessions: Vec<_> = state.table.sessions().collect();
             let mut times = self.times.lock();
             times.begin(leader);
-            let expired = times.expired(&sessions, self.began.elapsed(), EXPIRES_AFTER);
-            commands
-                .extend(expired.into_iter().map(|session| Command::Expire { session, by: leader }));
-        }
-        for command in commands {
+            times.expired(&sessions, self.began.elapsed(), EXPIRES_AFTER)
+        };
+        for session in expired {
+            let command = Command::Expire { session, by: leader };
             // If the queue is full, the next check tries again.
             let _ = self.commands.try_send((command, oneshot::channel().0));
         }

@@ -5,7 +5,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::Node;
 use tokio::time::{Instant, sleep};
 
 use crate::engine::VoterEngine;
@@ -20,14 +19,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone)]
 pub struct RunningVoter {
     pub(crate) engine: Arc<VoterEngine>,
-    node: Node,
 }
 
 impl RunningVoter {
-    pub(crate) fn new(engine: Arc<VoterEngine>, node: &Node) -> Self {
-        Self { engine, node: node.clone() }
-    }
-
     /// The names of the voters, in order. Empty before the first start of all of them.
     pub fn voters(&self) -> Vec<String> {
         let names: BTreeSet<_> = self.engine.voters().into_values().collect();
@@ -53,7 +47,8 @@ impl RunningVoter {
                 None => {
                     let left = timeout.saturating_sub(began.elapsed());
                     // Any name will do: whoever leads has to confirm that it still does.
-                    match tokio::time::timeout(left, self.node.leader("nebula.voters")).await {
+                    match tokio::time::timeout(left, self.engine.node.leader("nebula.voters")).await
+                    {
                         Ok(Ok(_)) => return Ok(()),
                         Ok(Err(error)) => error.to_string(),
                         Err(_) => self.engine.not_leading().reason,
@@ -109,7 +104,7 @@ impl RunningVoter {
 
     async fn change(&self, change: VoterChange) -> Result<(), VoterError> {
         // This voter may be removed now.
-        if let Some(info) = Voters::of(&self.node).change(change).await? {
+        if let Some(info) = Voters::of(&self.engine.node).change(change).await? {
             self.engine.learn_voters(&info);
         }
         Ok(())
@@ -119,7 +114,7 @@ impl RunningVoter {
 impl fmt::Debug for RunningVoter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RunningVoter")
-            .field("node", &self.node.name())
+            .field("node", &self.engine.node.name())
             .field("voters", &self.voters())
             .field("leads", &self.leads())
             .finish()

@@ -142,7 +142,7 @@ impl Voter {
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
         Service::new(VoterLocks(Arc::clone(&engine))).start_on(node).await?;
         announce(&engine, node).await?;
-        Ok(RunningVoter::new(engine, node))
+        Ok(RunningVoter { engine })
     }
 }
 

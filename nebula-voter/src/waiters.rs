@@ -17,11 +17,9 @@ pub(crate) enum WaitFor {
     Change(String),
 }
 
-type WaitingCalls = BTreeMap<WaitFor, Vec<oneshot::Sender<()>>>;
-
 /// The calls that wait at this voter. Only those are woken that a change is for: a lock may have a thousand of them.
 #[derive(Debug, Default)]
-pub(crate) struct LockWaiters(Mutex<WaitingCalls>);
+pub(crate) struct LockWaiters(Mutex<BTreeMap<WaitFor, Vec<oneshot::Sender<()>>>>);
 
 impl LockWaiters {
     /// Returns what is ready after the next such change. Look at the table after calling this, and before awaiting.
