@@ -27,7 +27,7 @@ const CORRECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// The names of voters by their ids.
-type Voters = BTreeMap<u64, String>;
+type VoterNames = BTreeMap<u64, String>;
 
 /// Changes the voters. It must run on the one that leads. It can be repeated after a failure.
 pub(crate) async fn change_voters(
@@ -74,7 +74,7 @@ impl VoterEngine {
         if is_leaving && self.hand_over(|id| new.contains_key(&id)).await {
             return Err(ChangeRefused::NotLeading);
         }
-        let added: Voters =
+        let added: VoterNames =
             new.clone().into_iter().filter(|(id, _)| !now.contains_key(id)).collect();
         let expelled = self.state.borrow().table.expelled().to_vec();
         if let Some((_, name)) = added.iter().find(|(id, _)| expelled.contains(id)) {
@@ -105,7 +105,7 @@ impl VoterEngine {
     }
 
     /// Brings the log to new voters, which have no vote yet, and returns when all of them have it at the same time.
-    async fn teach(&self, added: &Voters) -> Result<(), ChangeRefused> {
+    async fn teach(&self, added: &VoterNames) -> Result<(), ChangeRefused> {
         for (id, name) in added {
             let learner = self.raft.add_learner(*id, name.clone(), false);
             learner.await.map_err(refused)?;
@@ -168,7 +168,7 @@ impl VoterEngine {
             let name = &*places.get(id)?.node_name;
             (membership.get_node(id)? != name).then(|| (*id, name.to_owned()))
         };
-        let moved: Voters = voters.iter().filter_map(new_name).collect();
+        let moved: VoterNames = voters.iter().filter_map(new_name).collect();
         if !moved.is_empty() {
             corrections.push(ChangeMembers::SetNodes(moved));
         }
@@ -202,10 +202,10 @@ fn refused(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeRefuse
 
 /// Returns the voters after a change. `find` returns the id of the voter that runs on a node now.
 fn new_voters(
-    now: &Voters,
+    now: &VoterNames,
     change: &VoterChange,
     find: impl Fn(&str) -> Option<u64>,
-) -> Result<Voters, String> {
+) -> Result<VoterNames, String> {
     let start = |name: &str| format!("there is no voter on {name}: start one there first");
     match change {
         VoterChange::Replace { old, new } => {
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn voters_are_replaced_and_set_by_name() {
-        let voters = |all: &[(u64, &str)]| -> Voters {
+        let voters = |all: &[(u64, &str)]| -> VoterNames {
             all.iter().map(|(id, name)| (*id, name.to_string())).collect()
         };
         let now = voters(&[(1, "a"), (2, "b"), (3, "c")]);

@@ -10,7 +10,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// What a journal needs of a file. Until [`sync`](Self::sync) returns, a crash may lose what was appended.
-pub(crate) trait Disk: Send + 'static {
+pub(crate) trait JournalDisk: Send + 'static {
     /// Appends bytes.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
@@ -40,7 +40,7 @@ impl DiskFile {
     }
 }
 
-impl Disk for DiskFile {
+impl JournalDisk for DiskFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)
     }
@@ -152,7 +152,7 @@ pub(crate) mod forgetful {
         }
     }
 
-    impl Disk for ForgetfulDisk {
+    impl JournalDisk for ForgetfulDisk {
         fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
             self.0.lock().unwrap().1.extend_from_slice(bytes);
             Ok(())

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::directory::{knows_new_commands, listed_voters};
 use crate::elections::LastLeaderContact;
 use crate::exchange::{DiskUsage, VoterHealth, VoterInfo};
-use crate::leading::Role;
+use crate::leading::VoterRole;
 use crate::session_times::SessionTimes;
 use crate::store::{AgreedState, LogView, VoterTypes};
 use crate::table::{Command, LeaderId, LockTable, Outcome};
@@ -41,7 +41,7 @@ pub(crate) struct VoterEngine {
     pub(crate) node: Node,
     pub(crate) contact: LastLeaderContact,
     pub(crate) unsynced: Arc<UnsyncedEntries>,
-    pub(crate) role: watch::Sender<Role>,
+    pub(crate) role: watch::Sender<VoterRole>,
     pub(crate) commands: mpsc::Sender<PendingCommand>,
     /// Held while commands are written to the log.
     pub(crate) writing: tokio::sync::Mutex<()>,
@@ -92,7 +92,7 @@ impl VoterEngine {
             node: node.clone(),
             contact: LastLeaderContact::default(),
             unsynced,
-            role: watch::Sender::new(Role::Searches),
+            role: watch::Sender::new(VoterRole::Searches),
             commands,
             writing: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
@@ -120,7 +120,7 @@ impl VoterEngine {
             () = self.correct_voters() => {}
             () = self.stopped.cancelled() => {}
         }
-        self.role.send_replace(Role::Searches);
+        self.role.send_replace(VoterRole::Searches);
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "the agreement of the voters did not stop in good order");
         }
@@ -180,28 +180,28 @@ impl VoterEngine {
         // Cloned, because the error reads it again. If it changed in between, each would wait for the other.
         let (role, obstacle) = (self.role.borrow().clone(), self.obstacle.borrow().clone());
         match role {
-            Role::Leads(leader) if obstacle.is_none() => Ok(leader),
+            VoterRole::Leads(leader) if obstacle.is_none() => Ok(leader),
             _ => Err(self.not_leading()),
         }
     }
 
     /// Whether this voter leads, even if something keeps it from granting locks.
     pub(crate) fn is_leader(&self) -> bool {
-        matches!(*self.role.borrow(), Role::Leads(_))
+        matches!(*self.role.borrow(), VoterRole::Leads(_))
     }
 
     /// Waits until this voter does not lead any more, or leads in another term.
     pub(crate) async fn lost_leadership(&self, leader: LeaderId) {
         // The sender lives as long as this call.
-        let _ = self.role.subscribe().wait_for(|role| *role != Role::Leads(leader)).await;
+        let _ = self.role.subscribe().wait_for(|role| *role != VoterRole::Leads(leader)).await;
     }
 
     /// Who leads, or why nobody does.
     pub(crate) fn not_leading(&self) -> NotLeading {
         let leader = match self.role.borrow().clone() {
             // Without a majority there is no election, and the role stays.
-            Role::Follows(leader) => Some(leader).filter(|_| self.hears_leader()),
-            Role::Leads(_) | Role::Searches => None,
+            VoterRole::Follows(leader) => Some(leader).filter(|_| self.hears_leader()),
+            VoterRole::Leads(_) | VoterRole::Searches => None,
         };
         let obstacle = self.obstacle.borrow().clone();
         let reason = obstacle.unwrap_or_else(|| self.missing_voters());
@@ -270,8 +270,8 @@ impl VoterEngine {
         let obstacle = self.obstacle.borrow().clone().filter(|_| !has_just_begun);
         let role = self.role.borrow().clone();
         VoterHealth {
-            leads: matches!(role, Role::Leads(_)) && obstacle.is_none(),
-            follows: matches!(role, Role::Follows(_)) && self.hears_leader(),
+            leads: matches!(role, VoterRole::Leads(_)) && obstacle.is_none(),
+            follows: matches!(role, VoterRole::Follows(_)) && self.hears_leader(),
             has_stopped: self.failure.get().is_some(),
             problem: self.failure.get().cloned().or(obstacle),
             last_entry: last_entry.map_or((0, 0), |entry| (entry.leader_id.term, entry.index)),

@@ -250,14 +250,14 @@ pub(crate) struct VoterPeer {
     name: String,
 }
 
-type RpcError<E = RaftError<u64>> = RPCError<u64, String, E>;
+type RaftRpcError<E = RaftError<u64>> = RPCError<u64, String, E>;
 
 impl VoterPeer {
     async fn send<E: std::error::Error>(
         &self,
         request: &RaftRequest,
         timeout: Duration,
-    ) -> Result<RaftAnswer, RpcError<E>> {
+    ) -> Result<RaftAnswer, RaftRpcError<E>> {
         let network = &self.network;
         let not_found = || Unreachable::new(&ExchangeError::NotFound(self.name.clone()));
         let known = network.places.lock().get(&self.id).copied();
@@ -279,7 +279,7 @@ impl VoterPeer {
 }
 
 /// The answer to another request than the one that was sent.
-fn wrong_answer<E: std::error::Error>() -> RpcError<E> {
+fn wrong_answer<E: std::error::Error>() -> RaftRpcError<E> {
     NetworkError::new(&ExchangeError::WrongAnswer).into()
 }
 
@@ -288,7 +288,7 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
         &mut self,
         mut request: AppendEntriesRequest<VoterTypes>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, RpcError> {
+    ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
         request.leader_commit = self.network.unsynced.limit(request.leader_commit);
         match self.send(&RaftRequest::Append(request), option.hard_ttl()).await? {
             RaftAnswer::Append(answer) => Ok(answer),
@@ -300,7 +300,7 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
         &mut self,
         request: VoteRequest<u64>,
         option: RPCOption,
-    ) -> Result<VoteResponse<u64>, RpcError> {
+    ) -> Result<VoteResponse<u64>, RaftRpcError> {
         match self.send(&RaftRequest::Vote(request), option.hard_ttl()).await? {
             RaftAnswer::Vote(answer) => Ok(answer),
             _ => Err(wrong_answer()),

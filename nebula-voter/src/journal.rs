@@ -13,7 +13,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{DiskFile, JournalDisk};
 
 /// The first bytes of the file.
 const FORMAT: &[u8] = b"nebvote1";
@@ -38,14 +38,14 @@ pub(crate) enum Change {
 
 /// The entries and values of a [`Journal`].
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Content {
+pub(crate) struct JournalContent {
     /// The entries by their numbers.
     pub(crate) entries: BTreeMap<u64, Vec<u8>>,
     /// The values by their names.
     pub(crate) values: BTreeMap<String, Vec<u8>>,
 }
 
-impl Content {
+impl JournalContent {
     fn apply(&mut self, change: Change) {
         match change {
             Change::Entry(number, entry) => drop(self.entries.insert(number, entry)),
@@ -62,7 +62,7 @@ pub(crate) struct Journal<D = DiskFile> {
     disk: D,
     length: usize,
     rewrite_at: usize,
-    content: Content,
+    content: JournalContent,
 }
 
 impl Journal {
@@ -77,7 +77,7 @@ impl Journal {
     }
 }
 
-impl<D: Disk> Journal<D> {
+impl<D: JournalDisk> Journal<D> {
     /// Opens a journal with this content.
     pub(crate) fn read(mut disk: D, bytes: &[u8]) -> io::Result<Self> {
         // A crash may have cut off the first write too.
@@ -86,7 +86,7 @@ impl<D: Disk> Journal<D> {
             None if FORMAT.starts_with(bytes) => &[],
             None => return Err(io::Error::other("it was not written by a voter of this version")),
         };
-        let (mut rest, mut content) = (records, Content::default());
+        let (mut rest, mut content) = (records, JournalContent::default());
         while let Some((changes, next)) = read_record(rest) {
             changes.into_iter().for_each(|change| content.apply(change));
             rest = next;
@@ -110,7 +110,7 @@ impl<D: Disk> Journal<D> {
     }
 
     /// The present entries and values.
-    pub(crate) fn content(&self) -> &Content {
+    pub(crate) fn content(&self) -> &JournalContent {
         &self.content
     }
 
@@ -132,7 +132,7 @@ impl<D: Disk> Journal<D> {
 
     /// Writes the whole content anew.
     fn rewrite(&mut self) -> io::Result<()> {
-        let Content { entries, values } = self.content.clone();
+        let JournalContent { entries, values } = self.content.clone();
         let values = values.into_iter().map(|(name, value)| Change::Value(name, value));
         let entries = entries.into_iter().map(|(number, entry)| Change::Entry(number, entry));
         let record = to_record(&values.chain(entries).collect::<Vec<_>>())?;
@@ -184,7 +184,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("votes");
         let mut journal = Journal::open(&path).unwrap();
-        let mut states = vec![(0, Content::default())];
+        let mut states = vec![(0, JournalContent::default())];
         for number in 0..20 {
             journal.write(changes(number)).unwrap();
             states.push((journal.length, journal.content().clone()));

@@ -24,7 +24,7 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether this voter leads.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum Role {
+pub(crate) enum VoterRole {
     Leads(LeaderId),
     Follows(String),
     /// No leader is known.
@@ -40,7 +40,7 @@ impl VoterEngine {
             // Without heartbeats, the others choose a leader whose disk works.
             self.raft.runtime_config().heartbeat(!self.unsynced.is_slow());
             let mut role = self.current_role();
-            if let Role::Leads(leader) = role {
+            if let VoterRole::Leads(leader) = role {
                 let has_led = *self.role.borrow() == role
                     && (self.state.borrow().table.has_new_commands()
                         || began.elapsed() < NEW_COMMANDS_AFTER
@@ -53,14 +53,14 @@ impl VoterEngine {
                         self.note_up_to_date();
                         self.expire_sessions(leader);
                     }
-                    false => role = Role::Searches,
+                    false => role = VoterRole::Searches,
                 }
             }
             if self.role.send_if_modified(|old| std::mem::replace(old, role.clone()) != role) {
                 match &role {
-                    Role::Leads(_) => tracing::info!("this voter leads, and grants the locks"),
-                    Role::Follows(leader) => tracing::info!(leader, "another voter leads"),
-                    Role::Searches => {
+                    VoterRole::Leads(_) => tracing::info!("this voter leads, and grants the locks"),
+                    VoterRole::Follows(leader) => tracing::info!(leader, "another voter leads"),
+                    VoterRole::Searches => {
                         tracing::warn!("no voter leads: {}", self.not_leading().reason);
                     }
                 }
@@ -103,26 +103,28 @@ impl VoterEngine {
         matches!(timeout(BEGIN_TIMEOUT, written).await, Ok(Ok(_)))
     }
 
-    fn current_role(&self) -> Role {
+    fn current_role(&self) -> VoterRole {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let silence = metrics.millis_since_quorum_ack.map(Duration::from_millis);
         match metrics.current_leader {
-            Some(leader) if leader == self.id && self.unsynced.has_stopped() => Role::Searches,
+            Some(leader) if leader == self.id && self.unsynced.has_stopped() => VoterRole::Searches,
             Some(leader) if leader == self.id => {
                 let is_heard = silence.is_some_and(|silence| silence < MAX_SILENCE);
                 match metrics.state == ServerState::Leader && is_heard {
-                    true => Role::Leads(LeaderId { term: metrics.current_term, voter: self.id }),
-                    false => Role::Searches,
+                    true => {
+                        VoterRole::Leads(LeaderId { term: metrics.current_term, voter: self.id })
+                    }
+                    false => VoterRole::Searches,
                 }
             }
             Some(leader) => {
                 let membership = metrics.membership_config.membership();
                 membership
                     .get_node(&leader)
-                    .map_or(Role::Searches, |name| Role::Follows(name.clone()))
+                    .map_or(VoterRole::Searches, |name| VoterRole::Follows(name.clone()))
             }
-            None => Role::Searches,
+            None => VoterRole::Searches,
         }
     }
 

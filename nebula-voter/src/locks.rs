@@ -12,19 +12,19 @@ use tokio::time::{Instant, timeout};
 use crate::engine::{VoterEngine, time_of_day};
 use crate::runs::KeptRun;
 use crate::table::{Command, LockTable, Outcome};
-use crate::waiters::WaitFor;
+use crate::waiters::AwaitedChange;
 
 /// The longest name of a node, in bytes.
 const MAX_NODE_NAME_BYTES: usize = 255;
 
 /// The service of a voter.
-pub(crate) struct VoterLocks(pub(crate) Arc<VoterEngine>);
+pub(crate) struct LockService(pub(crate) Arc<VoterEngine>);
 
-impl VoterLocks {
+impl LockService {
     /// Waits for a change, at most for [`MAX_WAIT`]. `is_there` looks whether it has happened already.
     async fn wait_for(
         &self,
-        change: WaitFor,
+        change: AwaitedChange,
         is_there: impl Fn(&LockTable) -> bool,
     ) -> Result<(), NotLeading> {
         let engine = &self.0;
@@ -41,7 +41,7 @@ impl VoterLocks {
     }
 }
 
-impl LockVoters for VoterLocks {
+impl LockVoters for LockService {
     async fn open(&self, cx: &Context, session: SessionId) -> Result<bool, NotLeading> {
         let known = cx.caller().map(|caller| &*caller.name).filter(|name| !name.is_empty());
         let name = known.or_else(|| cx.header(NAME_HEADER)).unwrap_or_default();
@@ -77,7 +77,7 @@ impl LockVoters for VoterLocks {
             }
             if outcome == Outcome::Waiting {
                 let is_decided = |table: &LockTable| state(table) != Outcome::Waiting;
-                self.wait_for(WaitFor::Grant(claim), is_decided).await?;
+                self.wait_for(AwaitedChange::Grant(claim), is_decided).await?;
                 outcome = state(&self.0.state.borrow().table);
             }
             let holder = self.0.state.borrow().table.holder(&name);
@@ -126,7 +126,7 @@ impl LockVoters for VoterLocks {
         known: Option<u64>,
     ) -> Result<Option<LockHolder>, NotLeading> {
         let has_changed = |table: &LockTable| table.lock(&name).map(|lock| lock.token) != known;
-        self.wait_for(WaitFor::Change(name.clone()), has_changed).await?;
+        self.wait_for(AwaitedChange::Change(name.clone()), has_changed).await?;
         Ok(self.0.state.borrow().table.holder(&name))
     }
 }

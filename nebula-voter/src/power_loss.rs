@@ -16,7 +16,7 @@ use crate::disk::forgetful::ForgetfulDisk;
 use crate::journal::Journal;
 use crate::store::{self, TableStore, VoterLogStore, VoterTypes};
 use crate::table::{Command, LockTable};
-use crate::voter::Storage;
+use crate::voter::VoterStorage;
 use crate::writer::JournalWriter;
 use crate::{RunningVoter, Voter};
 
@@ -68,7 +68,7 @@ impl SimulatedVoter {
         is_old: bool,
         names: [&str; 3],
     ) -> Self {
-        let storage = Storage::Simulated { disk: disk.clone(), is_old };
+        let storage = VoterStorage::Simulated { disk: disk.clone(), is_old };
         let voter = Voter::with_storage(storage).among(names);
         let running = voter.start_on(&node).await.unwrap();
         Self { node, disk, running }

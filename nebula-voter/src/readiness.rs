@@ -18,9 +18,9 @@ trait LocalVoter {
     async fn votes(&self) -> bool;
 }
 
-struct VotingVoter;
+struct ReadinessService;
 
-impl LocalVoter for VotingVoter {
+impl LocalVoter for ReadinessService {
     async fn votes(&self) -> bool {
         true
     }
@@ -29,7 +29,7 @@ impl LocalVoter for VotingVoter {
 /// Starts the service.
 pub(crate) async fn announce(engine: &Arc<VoterEngine>, node: &Node) -> Result<(), ServiceError> {
     let votes = VotesAgain { engine: Arc::clone(engine), has_voted: AtomicBool::new(false) };
-    Service::new(VotingVoter).plugin(votes).start_on(node).await.map(drop)
+    Service::new(ReadinessService).plugin(votes).start_on(node).await.map(drop)
 }
 
 struct VotesAgain {

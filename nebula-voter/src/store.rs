@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::disk::Disk;
+use crate::disk::JournalDisk;
 use crate::journal::{Change, Journal};
 use crate::runs::RunTimes;
 use crate::runtime::QuietRuntime;
@@ -39,7 +39,7 @@ openraft::declare_raft_types!(
 
 /// The error of a store.
 pub(crate) type StoreError = StorageError<u64>;
-type Membership = StoredMembership<u64, String>;
+type VoterMembership = StoredMembership<u64, String>;
 
 /// What voters have agreed on so far.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +47,7 @@ pub(crate) struct AgreedState {
     /// The last log entry that is applied.
     pub(crate) applied: Option<LogId<u64>>,
     /// The voters.
-    pub(crate) membership: Membership,
+    pub(crate) membership: VoterMembership,
     /// The locks.
     pub(crate) table: LockTable,
     /// When this voter has applied the last runs of jobs.
@@ -58,13 +58,13 @@ pub(crate) struct AgreedState {
 #[derive(Clone, Debug)]
 pub(crate) struct VoterLogStore {
     id: u64,
-    memory: Arc<Mutex<LogMemory>>,
+    memory: Arc<Mutex<InMemoryLog>>,
     pub(crate) unsynced: Arc<UnsyncedEntries>,
     disk: JournalWriter,
 }
 
 #[derive(Debug, Default)]
-struct LogMemory {
+struct InMemoryLog {
     entries: BTreeMap<u64, Entry<VoterTypes>>,
     purged: Option<LogId<u64>>,
     vote: Option<Vote<u64>>,
@@ -102,7 +102,7 @@ fn named(name: &str, value: &impl Serialize) -> Result<Change, StoreError> {
 /// # Errors
 ///
 /// The journal cannot be read or written.
-pub(crate) fn read<D: Disk>(
+pub(crate) fn read<D: JournalDisk>(
     mut journal: Journal<D>,
     new_id: u64,
     start_writer: impl FnOnce(Journal<D>) -> JournalWriter,
@@ -130,19 +130,19 @@ pub(crate) fn read<D: Disk>(
         state = AgreedState { applied, membership, table: table.clone(), ..AgreedState::default() };
         snapshot = Some(Snapshot { meta, snapshot: Box::new(table) });
     }
-    let memory = LogMemory { entries, purged, vote };
+    let memory = InMemoryLog { entries, purged, vote };
     let (log, table) = stores(id, memory, state, snapshot, start_writer(journal));
     Ok((id, log, table))
 }
 
 /// The stores of a voter that keeps nothing after its process has ended.
 pub(crate) fn in_memory(id: u64) -> (VoterLogStore, TableStore) {
-    stores(id, LogMemory::default(), AgreedState::default(), None, JournalWriter::in_memory())
+    stores(id, InMemoryLog::default(), AgreedState::default(), None, JournalWriter::in_memory())
 }
 
 fn stores(
     id: u64,
-    memory: LogMemory,
+    memory: InMemoryLog,
     state: AgreedState,
     snapshot: Option<Snapshot<VoterTypes>>,
     disk: JournalWriter,
@@ -160,7 +160,7 @@ fn stores(
 
 /// Reads the log of a voter. Unlike the store, it does not keep the file open.
 #[derive(Debug)]
-pub(crate) struct LogView(Arc<Mutex<LogMemory>>);
+pub(crate) struct LogView(Arc<Mutex<InMemoryLog>>);
 
 impl VoterLogStore {
     pub(crate) fn view(&self) -> LogView {
@@ -189,7 +189,7 @@ fn leader_of(entry: &LogId<u64>) -> LeaderId {
     LeaderId { term: entry.leader_id.term, voter: entry.leader_id.node_id }
 }
 
-impl LogMemory {
+impl InMemoryLog {
     fn last(&self) -> Option<LogId<u64>> {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
@@ -315,7 +315,7 @@ impl RaftSnapshotBuilder<VoterTypes> for TableStore {
 impl RaftStateMachine<VoterTypes> for TableStore {
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId<u64>>, Membership), StoreError> {
+    async fn applied_state(&mut self) -> Result<(Option<LogId<u64>>, VoterMembership), StoreError> {
         let state = self.state.borrow();
         Ok((state.applied, state.membership.clone()))
     }
@@ -350,7 +350,7 @@ impl RaftStateMachine<VoterTypes> for TableStore {
                         commands.iter().map(apply).collect()
                     }
                     EntryPayload::Membership(membership) => {
-                        state.membership = Membership::new(Some(log_id), membership);
+                        state.membership = VoterMembership::new(Some(log_id), membership);
                         Vec::new()
                     }
                     EntryPayload::Blank => Vec::new(),

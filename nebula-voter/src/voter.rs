@@ -18,7 +18,7 @@ use crate::engine::VoterEngine;
 use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
 use crate::first_start::watch_others;
 use crate::journal::Journal;
-use crate::locks::VoterLocks;
+use crate::locks::LockService;
 use crate::monitor::monitor;
 use crate::readiness::announce;
 use crate::store::{self, TableStore, VoterLogStore};
@@ -47,14 +47,14 @@ const FILE: &str = "votes";
 #[derive(Clone, Debug)]
 #[must_use = "a voter does nothing until it is started: `.start_on(&node).await?`"]
 pub struct Voter {
-    storage: Storage,
+    storage: VoterStorage,
     among: Option<Vec<String>>,
     config: Config,
 }
 
 /// Where a voter keeps its votes.
 #[derive(Clone, Debug)]
-pub(crate) enum Storage {
+pub(crate) enum VoterStorage {
     Memory,
     Directory(PathBuf),
     #[cfg(test)]
@@ -69,16 +69,16 @@ impl Voter {
     /// A voter that stores its votes in this directory, which is created if it does not exist. It must survive
     /// restarts, and no other node may use it.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        Self::with_storage(Storage::Directory(dir.into()))
+        Self::with_storage(VoterStorage::Directory(dir.into()))
     }
 
     /// A voter that stores nothing, for tests and for trying things out. After a restart it is another voter, which
     /// the others refuse.
     pub fn in_memory() -> Self {
-        Self::with_storage(Storage::Memory)
+        Self::with_storage(VoterStorage::Memory)
     }
 
-    pub(crate) fn with_storage(storage: Storage) -> Self {
+    pub(crate) fn with_storage(storage: VoterStorage) -> Self {
         Self { storage, among: None, config: config() }
     }
 
@@ -104,21 +104,21 @@ impl Voter {
         }
         let new_id = rand::random_range(1..u64::MAX);
         #[cfg(test)]
-        let is_old = matches!(self.storage, Storage::Simulated { is_old: true, .. });
+        let is_old = matches!(self.storage, VoterStorage::Simulated { is_old: true, .. });
         #[cfg(not(test))]
         let is_old = false;
         let file = match &self.storage {
-            Storage::Directory(dir) => Some(dir.join(FILE)),
+            VoterStorage::Directory(dir) => Some(dir.join(FILE)),
             _ => None,
         };
         let (id, log, table) = match self.storage {
-            Storage::Directory(dir) => open(dir, new_id).await?,
-            Storage::Memory => {
+            VoterStorage::Directory(dir) => open(dir, new_id).await?,
+            VoterStorage::Memory => {
                 let (log, table) = store::in_memory(new_id);
                 (new_id, log, table)
             }
             #[cfg(test)]
-            Storage::Simulated { disk, .. } => crate::power_loss::open(disk, new_id),
+            VoterStorage::Simulated { disk, .. } => crate::power_loss::open(disk, new_id),
         };
         let (state, waiters) = (Arc::clone(&table.state), Arc::clone(&table.waiters));
         let (unsynced, view) = (Arc::clone(&log.unsynced), log.view());
@@ -140,7 +140,7 @@ impl Voter {
         node.runtime().spawn(stop_after(exchange, Arc::clone(&engine)));
         node.runtime().spawn(watch_others(Arc::clone(&engine), node.clone(), among));
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
-        Service::new(VoterLocks(Arc::clone(&engine))).start_on(node).await?;
+        Service::new(LockService(Arc::clone(&engine))).start_on(node).await?;
         announce(&engine, node).await?;
         Ok(RunningVoter { engine })
     }

@@ -10,7 +10,7 @@ use crate::table::ChangedLock;
 
 /// What a call waits for.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum WaitFor {
+pub(crate) enum AwaitedChange {
     /// The claim holds its lock.
     Grant(Claim),
     /// The lock of this name has another holder.
@@ -19,11 +19,11 @@ pub(crate) enum WaitFor {
 
 /// The calls that wait at this voter. Only those are woken that a change is for: a lock may have a thousand of them.
 #[derive(Debug, Default)]
-pub(crate) struct LockWaiters(Mutex<BTreeMap<WaitFor, Vec<oneshot::Sender<()>>>>);
+pub(crate) struct LockWaiters(Mutex<BTreeMap<AwaitedChange, Vec<oneshot::Sender<()>>>>);
 
 impl LockWaiters {
     /// Returns what is ready after the next such change. Look at the table after calling this, and before awaiting.
-    pub(crate) fn next(&self, change: WaitFor) -> oneshot::Receiver<()> {
+    pub(crate) fn next(&self, change: AwaitedChange) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().entry(change).or_default().push(sender);
         receiver
@@ -34,9 +34,9 @@ impl LockWaiters {
         let mut calls = self.0.lock();
         for ChangedLock { name, holder } in changed {
             // Dropping the senders wakes the receivers.
-            calls.remove(&WaitFor::Change(name));
+            calls.remove(&AwaitedChange::Change(name));
             if let Some(holder) = holder {
-                calls.remove(&WaitFor::Grant(holder));
+                calls.remove(&AwaitedChange::Grant(holder));
             }
         }
     }

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::disk::Disk;
+use crate::disk::JournalDisk;
 use crate::journal::{Change, Journal};
 
 /// A leader whose disk has not written an entry after this time sends no heartbeats. If the disk answers soon, nothing
@@ -41,7 +41,7 @@ impl JournalWriter {
     }
 
     /// Starts a thread that writes, and ends when no writer is left.
-    pub(crate) fn start(journal: Journal<impl Disk>) -> Self {
+    pub(crate) fn start(journal: Journal<impl JournalDisk>) -> Self {
         let (writer, mut queue) = Self::with_queue(journal);
         if !is_time_virtual() {
             std::thread::spawn(move || {
@@ -69,7 +69,7 @@ impl JournalWriter {
     }
 
     /// A writer, and what has to be called so that its changes are written.
-    pub(crate) fn with_queue<D: Disk>(journal: Journal<D>) -> (Self, JournalWriteQueue<D>) {
+    pub(crate) fn with_queue<D: JournalDisk>(journal: Journal<D>) -> (Self, JournalWriteQueue<D>) {
         let (sender, writes) = mpsc::unbounded_channel();
         (Self(Some(sender)), JournalWriteQueue { writes, journal, failed: None })
     }
@@ -113,7 +113,7 @@ pub(crate) struct JournalWriteQueue<D> {
     failed: Option<String>,
 }
 
-impl<D: Disk> JournalWriteQueue<D> {
+impl<D: JournalDisk> JournalWriteQueue<D> {
     /// Writes this, and what waits behind it.
     pub(crate) fn write(&mut self, first: PendingWrite) {
         let (mut changes, first) = first;
@@ -233,7 +233,7 @@ mod tests {
     /// A disk that takes its time by the clock of the machine.
     struct SlowDisk;
 
-    impl Disk for SlowDisk {
+    impl JournalDisk for SlowDisk {
         fn append(&mut self, _: &[u8]) -> io::Result<()> {
             Ok(())
         }

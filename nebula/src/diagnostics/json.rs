@@ -9,11 +9,12 @@ use serde::ser::{Serialize, Serializer};
 /// Returns the JSON that the type of this value would have: numbers keep all their digits, byte strings are lists of
 /// numbers, and keys that are numbers become texts. Maps with other keys are lists of pairs.
 pub(super) fn to_json(cbor: &[u8]) -> Result<String, String> {
-    let value: AnyValue = codec::decode(cbor, Format::Cbor).map_err(|error| error.to_string())?;
+    let value: UntypedValue =
+        codec::decode(cbor, Format::Cbor).map_err(|error| error.to_string())?;
     serde_json::to_string(&value).map_err(|error| error.to_string())
 }
 
-enum AnyValue {
+enum UntypedValue {
     Null,
     Bool(bool),
     Signed(i128),
@@ -22,17 +23,17 @@ enum AnyValue {
     Double(f64),
     Text(String),
     Bytes(Vec<u8>),
-    List(Vec<AnyValue>),
-    Map(Vec<(AnyValue, AnyValue)>),
+    List(Vec<UntypedValue>),
+    Map(Vec<(UntypedValue, UntypedValue)>),
 }
 
-impl AnyValue {
+impl UntypedValue {
     fn is_key(&self) -> bool {
         matches!(self, Self::Bool(_) | Self::Signed(_) | Self::Unsigned(_) | Self::Text(_))
     }
 }
 
-impl Serialize for AnyValue {
+impl Serialize for UntypedValue {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Null => to.serialize_unit(),
@@ -52,25 +53,25 @@ impl Serialize for AnyValue {
     }
 }
 
-impl<'de> Deserialize<'de> for AnyValue {
+impl<'de> Deserialize<'de> for UntypedValue {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(AnyVisitor)
+        from.deserialize_any(UntypedVisitor)
     }
 }
 
-struct AnyVisitor;
+struct UntypedVisitor;
 
 /// Methods of a visitor that put their argument into a variant.
 macro_rules! visit {
     ($($method:ident($type:ty) => $variant:ident,)*) => {$(
-        fn $method<E>(self, value: $type) -> Result<AnyValue, E> {
-            Ok(AnyValue::$variant(value.into()))
+        fn $method<E>(self, value: $type) -> Result<UntypedValue, E> {
+            Ok(UntypedValue::$variant(value.into()))
         }
     )*};
 }
 
-impl<'de> Visitor<'de> for AnyVisitor {
-    type Value = AnyValue;
+impl<'de> Visitor<'de> for UntypedVisitor {
+    type Value = UntypedValue;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("any value")
@@ -89,36 +90,36 @@ impl<'de> Visitor<'de> for AnyVisitor {
         visit_bytes(&[u8]) => Bytes,
     }
 
-    fn visit_none<E>(self) -> Result<AnyValue, E> {
-        Ok(AnyValue::Null)
+    fn visit_none<E>(self) -> Result<UntypedValue, E> {
+        Ok(UntypedValue::Null)
     }
 
-    fn visit_unit<E>(self) -> Result<AnyValue, E> {
-        Ok(AnyValue::Null)
+    fn visit_unit<E>(self) -> Result<UntypedValue, E> {
+        Ok(UntypedValue::Null)
     }
 
-    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<AnyValue, D::Error> {
-        AnyValue::deserialize(from)
+    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<UntypedValue, D::Error> {
+        UntypedValue::deserialize(from)
     }
 
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<AnyValue, D::Error> {
-        AnyValue::deserialize(from)
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<UntypedValue, D::Error> {
+        UntypedValue::deserialize(from)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<AnyValue, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<UntypedValue, A::Error> {
         let mut list = Vec::new();
         while let Some(item) = items.next_element()? {
             list.push(item);
         }
-        Ok(AnyValue::List(list))
+        Ok(UntypedValue::List(list))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<AnyValue, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<UntypedValue, A::Error> {
         let mut map = Vec::new();
         while let Some(entry) = entries.next_entry()? {
             map.push(entry);
         }
-        Ok(AnyValue::Map(map))
+        Ok(UntypedValue::Map(map))
     }
 }
 

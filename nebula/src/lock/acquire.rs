@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::claim::ClaimGuard;
 use super::contract::{ClaimState, LockHolder, MAX_NAME_BYTES};
-use super::session::{LockHub, Purpose, Session, SessionState};
+use super::session::{LockHub, LockPurpose, SessionState, VoterSession};
 use super::{Lock, LockError};
 use crate::builtin::spawn;
 
@@ -33,17 +33,17 @@ const ASK_HOLDER: Duration = Duration::from_millis(300);
 pub struct Acquire<'n> {
     node: &'n Node,
     name: String,
-    purpose: Purpose,
+    purpose: LockPurpose,
     timeout: Option<Duration>,
 }
 
 impl<'n> Acquire<'n> {
     pub(super) fn new(node: &'n Node, name: String) -> Self {
-        Self { node, name, purpose: Purpose::Lock, timeout: None }
+        Self { node, name, purpose: LockPurpose::Lock, timeout: None }
     }
 
     /// Sets what the lock is for.
-    pub(super) fn purpose(self, purpose: Purpose) -> Self {
+    pub(super) fn purpose(self, purpose: LockPurpose) -> Self {
         Self { purpose, ..self }
     }
 
@@ -166,7 +166,10 @@ async fn acquire(
 }
 
 /// Waits until the node has a session.
-async fn open_session(hub: &LockHub, max_unavailable: Duration) -> Result<Arc<Session>, LockError> {
+async fn open_session(
+    hub: &LockHub,
+    max_unavailable: Duration,
+) -> Result<Arc<VoterSession>, LockError> {
     let began = Instant::now();
     let mut state = hub.watch();
     loop {

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::contract::Claim;
-use super::session::{LocalClaim, LockHub, Purpose, Session};
+use super::session::{LocalClaim, LockHub, LockPurpose, VoterSession};
 
 /// A lock that is wanted or held here. Dropping it gives the lock back, or withdraws the request.
 pub(super) struct ClaimGuard {
@@ -17,18 +17,18 @@ pub(super) struct ClaimGuard {
     pub(super) name: Arc<str>,
     ticket: u64,
     /// The last session in which the lock was requested.
-    pub(super) session: Option<Arc<Session>>,
+    pub(super) session: Option<Arc<VoterSession>>,
 }
 
 impl ClaimGuard {
-    pub(super) fn new(node: &Node, name: Arc<str>, purpose: Purpose) -> Self {
+    pub(super) fn new(node: &Node, name: Arc<str>, purpose: LockPurpose) -> Self {
         let hub = LockHub::of(node);
         let ticket = hub.add_claim(LocalClaim { name: Arc::clone(&name), purpose });
         Self { hub, runtime: node.runtime().clone(), name, ticket, session: None }
     }
 
     /// Records the lock session in which the lock is requested.
-    pub(super) fn set_session(&mut self, session: &Arc<Session>) -> Claim {
+    pub(super) fn set_session(&mut self, session: &Arc<VoterSession>) -> Claim {
         self.session = Some(Arc::clone(session));
         Claim { session: session.id, ticket: self.ticket }
     }

@@ -11,8 +11,8 @@ use nebula::{Node, Outcome};
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use super::last_run::{LastRun, LastRuns};
-use super::session::{LockHub, Purpose};
+use super::last_run::{LastRun, LastRunStore};
+use super::session::{LockHub, LockPurpose};
 use super::{Acquire, FencingToken, LockError};
 use crate::builtin::spawn;
 
@@ -50,12 +50,12 @@ where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
 {
-    let last_runs = LastRuns::new(&node);
+    let last_runs = LastRunStore::new(&node);
     // Without any pause, nothing else would run.
     let period = period.max(Duration::from_millis(1));
     let mut logged = None;
     while !node.mesh().is_draining() {
-        let lock = match Acquire::new(&node, name.clone()).purpose(Purpose::Job).await {
+        let lock = match Acquire::new(&node, name.clone()).purpose(LockPurpose::Job).await {
             Ok(lock) => lock,
             Err(LockError::NodeStopped) => return,
             Err(error) => {

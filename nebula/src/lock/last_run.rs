@@ -1,4 +1,4 @@
-//! When a job has last run: [`LastRuns`].
+//! When a job has last run: [`LastRunStore`].
 //!
 //! The voters keep it with the lock. They count the time by their own clock, so those of the nodes that run jobs need not
 //! agree. Shared state has it too, for nodes and voters of older releases.
@@ -41,12 +41,12 @@ impl LastRun {
 }
 
 /// The last runs of the jobs of a cluster.
-pub(super) struct LastRuns {
+pub(super) struct LastRunStore {
     node: Node,
     shared: Map<String, u64>,
 }
 
-impl LastRuns {
+impl LastRunStore {
     pub(super) fn new(node: &Node) -> Self {
         Self { node: node.clone(), shared: node.shared(LAST_RUNS) }
     }

@@ -17,9 +17,9 @@ trait LockSession {
     async fn is_open(&self) -> bool;
 }
 
-struct RunningLockSession;
+struct LockSessionService;
 
-impl LockSession for RunningLockSession {
+impl LockSession for LockSessionService {
     async fn is_open(&self) -> bool {
         true
     }
@@ -28,7 +28,7 @@ impl LockSession for RunningLockSession {
 /// Keeps the sessions of a node until it stops.
 pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
     let stop = StopHook::new("CloseSessionOnStop", &hub, close_session);
-    let service = Service::new(RunningLockSession).plugin(stop).start_on(&node).await;
+    let service = Service::new(LockSessionService).plugin(stop).start_on(&node).await;
     let service = match service {
         Ok(service) => service,
         Err(error) => {

@@ -36,13 +36,13 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a lock is wanted for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Purpose {
+pub(super) enum LockPurpose {
     Lock,
     Job,
     Singleton,
 }
 
-impl fmt::Display for Purpose {
+impl fmt::Display for LockPurpose {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Lock => "request for a lock",
@@ -56,7 +56,7 @@ impl fmt::Display for Purpose {
 #[derive(Clone, Debug)]
 pub(super) struct LocalClaim {
     pub(super) name: Arc<str>,
-    pub(super) purpose: Purpose,
+    pub(super) purpose: LockPurpose,
 }
 
 /// Returns this claim, and an earlier one of a job or a singleton with the same name.
@@ -67,14 +67,14 @@ fn same_name(
     let waiting = claims.get(&ticket)?;
     let is_same = |other: &&LocalClaim| {
         other.name == waiting.name
-            && other.purpose != Purpose::Lock
+            && other.purpose != LockPurpose::Lock
             && !cfg!(mutant = "second_job_waits_silently")
     };
     Some((waiting, claims.range(..ticket).map(|(_, other)| other).find(is_same)?))
 }
 
 /// A session that is open, or was.
-pub(super) struct Session {
+pub(super) struct VoterSession {
     pub(super) id: SessionId,
     lease: Mutex<Lease>,
     /// Cancelled when it is over. [`LockHub::is_held`] may know earlier.
@@ -86,7 +86,7 @@ pub(super) struct Session {
 pub(super) enum SessionState {
     /// No lock is wanted, or it is being opened.
     None,
-    Open(Arc<Session>),
+    Open(Arc<VoterSession>),
     /// It could not be opened at this time. This is tried again while a lock is wanted.
     Failed(LockError, Instant),
     /// The node does not take locks any more.
@@ -133,11 +133,11 @@ impl LockHub {
     }
 
     /// Whether the node may count on the session.
-    pub(super) fn is_held(&self, session: &Session) -> bool {
+    pub(super) fn is_held(&self, session: &VoterSession) -> bool {
         !session.ended.is_cancelled() && !self.remaining(session).is_zero()
     }
 
-    fn remaining(&self, session: &Session) -> Duration {
+    fn remaining(&self, session: &VoterSession) -> Duration {
         let lease = session.lease.lock();
         lease.remaining(self.clock.now())
     }
@@ -234,7 +234,7 @@ impl LockHub {
         let _ = timeout(limit, closed).await;
     }
 
-    async fn open(&self) -> Result<Arc<Session>, LockError> {
+    async fn open(&self) -> Result<Arc<VoterSession>, LockError> {
         let id = rand::random();
         // The voters may know of the session from this moment on.
         let lease = Lease::new(self.clock.now());
@@ -248,14 +248,14 @@ impl LockHub {
         match opened.await? {
             true => {
                 let ended = CancellationToken::new();
-                Ok(Arc::new(Session { id, lease: Mutex::new(lease), ended }))
+                Ok(Arc::new(VoterSession { id, lease: Mutex::new(lease), ended }))
             }
             false => Err(LockError::Full),
         }
     }
 
     /// Renews a session. Returns whether it is still open, because it is not needed any more.
-    async fn renew_until_over(self: &Arc<Self>, session: &Session) -> bool {
+    async fn renew_until_over(self: &Arc<Self>, session: &VoterSession) -> bool {
         let mut used = Instant::now();
         loop {
             let remaining = self.remaining(session);
@@ -287,7 +287,7 @@ impl LockHub {
     }
 
     /// Returns what the voters know of the session.
-    async fn renew(&self, session: &Session) -> Result<Option<Vec<(String, u64)>>, LockError> {
+    async fn renew(&self, session: &VoterSession) -> Result<Option<Vec<(String, u64)>>, LockError> {
         let sent = Mutex::new(Duration::ZERO);
 
         let renewed = self.voters.ask(LEASE_DURATION, |voters, to| {
@@ -305,7 +305,7 @@ impl LockHub {
 
     /// Releases locks that nobody here wants any more: a request may have arrived after the release that was to end
     /// it. This takes a task of its own, so that the session is renewed meanwhile.
-    fn release_unwanted(self: &Arc<Self>, session: &Session, claims: Vec<(String, u64)>) {
+    fn release_unwanted(self: &Arc<Self>, session: &VoterSession, claims: Vec<(String, u64)>) {
         let wanted = self.claims.borrow();
         let unwanted = claims.into_iter().filter(|(_, ticket)| !wanted.contains_key(ticket));
         let unwanted: Vec<_> = unwanted.collect();
@@ -354,7 +354,7 @@ mod tests {
 
     #[test]
     fn later_claim_is_warned_of_a_job_or_singleton_with_its_name() {
-        use Purpose::{Job, Lock, Singleton};
+        use LockPurpose::{Job, Lock, Singleton};
         let wanted = [
             ("a", Job),
             ("b", Job),
@@ -365,7 +365,7 @@ mod tests {
             ("c", Job),
             ("d", Singleton),
         ];
-        let claim = |(name, purpose): &(&str, Purpose)| LocalClaim {
+        let claim = |(name, purpose): &(&str, LockPurpose)| LocalClaim {
             name: (*name).into(),
             purpose: *purpose,
         };

@@ -9,7 +9,7 @@ use nebula::{Children, DesiredState, Error, Node, Service, ServiceHandle, Servic
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::session::Purpose;
+use super::session::LockPurpose;
 use super::{Acquire, Lock, LockError};
 use crate::builtin::spawn;
 
@@ -26,18 +26,18 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// deactivate it, and then this node does not take part.
 #[derive(Debug)]
 pub struct Election {
-    lock: RunningLock,
+    lock: SingletonLock,
     /// Whether the service starts paused, and takes part when it is activated.
     is_paused: bool,
 }
 
 /// The lock, while this node runs the service.
-type RunningLock = Arc<watch::Sender<Option<Arc<Lock>>>>;
+type SingletonLock = Arc<watch::Sender<Option<Arc<Lock>>>>;
 
 impl Election {
     /// Prepares a service. It must be started before the election [begins](Self::begin).
     pub fn prepare(service: Service, is_paused: bool) -> (Self, Service) {
-        let lock = RunningLock::default();
+        let lock = SingletonLock::default();
         let service = service.plugin(Singleton(Arc::clone(&lock))).paused();
         (Self { lock, is_paused }, service)
     }
@@ -74,7 +74,7 @@ impl Election {
                 }
             }
             let acquired = tokio::select! {
-                acquired = Acquire::new(&node, service.name().to_owned()).purpose(Purpose::Singleton) => acquired,
+                acquired = Acquire::new(&node, service.name().to_owned()).purpose(LockPurpose::Singleton) => acquired,
                 _ = status.wait_for(|status| status.admin != DesiredState::Paused) => continue,
             };
             match acquired {
@@ -120,18 +120,18 @@ impl Election {
 }
 
 /// Among the extensions of a service that waits until this node may run it.
-struct Standby;
+struct StandbyMarker;
 
 fn set_standby(service: &ServiceHandle, stands_by: bool) {
     match stands_by {
-        true => drop(service.extensions().insert(Standby)),
-        false => drop(service.extensions().remove::<Standby>()),
+        true => drop(service.extensions().insert(StandbyMarker)),
+        false => drop(service.extensions().remove::<StandbyMarker>()),
     }
 }
 
 /// See [`ServiceHandle::stands_by`].
 pub fn stands_by(service: &ServiceHandle) -> bool {
-    let waits = service.extensions().get::<Standby>().is_some();
+    let waits = service.extensions().get::<StandbyMarker>().is_some();
     waits && service.is_live() && !cfg!(mutant = "standby_is_not_ready")
 }
 
@@ -145,7 +145,7 @@ async fn stand_by(service: &ServiceHandle) {
 }
 
 /// Runs calls only while this node has the lock, and gives them its [`FencingToken`](super::FencingToken).
-struct Singleton(RunningLock);
+struct Singleton(SingletonLock);
 
 #[plugin]
 impl Plugin for Singleton {

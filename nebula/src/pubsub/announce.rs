@@ -11,7 +11,7 @@ use nebula::{Node, NodeId, ServiceHandle};
 use tokio::time::timeout;
 
 use super::contract::EventSourceClient;
-use super::hub::Hub;
+use super::hub::EventHub;
 use super::interest::{FilterUpdate, Interest};
 use super::receiving::{AnnouncedInterests, started};
 use super::subscribe::ANNOUNCE_TIMEOUT;
@@ -74,7 +74,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
 
 /// Returns when publishers know of a new worker of a group, or after a short time.
 pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
-    Hub::of(node).follow_workers_here(node, worker.name());
+    EventHub::of(node).follow_workers_here(node, worker.name());
     node.refresh(DIRECTORY_TIMEOUT).await;
     let client = EventSourceClient::new(node);
     let update = FilterUpdate { since: started(worker), ..FilterUpdate::default() };
@@ -90,7 +90,7 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
 }
 
 /// Tells publishers that come, or come back, what this node wants, and forgets those that have left.
-pub(super) async fn follow_publishers(hub: Arc<Hub>, node: Node) {
+pub(super) async fn follow_publishers(hub: Arc<EventHub>, node: Node) {
     let mut watch = node.watch_nodes_serving(PUBLISHER);
     while watch.changed().await.is_some() {
         for topic in hub.topics_where(|topic| topic.subscribers.read().len() > 0) {

@@ -22,7 +22,7 @@ const MAX_KINDS: usize = 1024;
 
 /// An event as it was published.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Incoming<E> {
+pub(super) struct BufferedEvent<E> {
     pub(super) publisher: Arc<NodeRef>,
     /// Its number among the events of this type that the node published.
     pub(super) number: u64,
@@ -35,10 +35,10 @@ pub(super) struct Incoming<E> {
 
 /// The events of a subscription that have not been read. `E` is the event.
 #[derive(Debug)]
-pub(super) struct Buffer<E> {
+pub(super) struct SubscriptionBuffer<E> {
     /// Losses before the first entry.
     lost_before: Vec<Missed>,
-    entries: VecDeque<Result<Incoming<E>, Missed>>,
+    entries: VecDeque<Result<BufferedEvent<E>, Missed>>,
     bytes: usize,
     max_events: usize,
     max_bytes: usize,
@@ -46,7 +46,7 @@ pub(super) struct Buffer<E> {
     is_lossless: bool,
 }
 
-impl<E> Buffer<E> {
+impl<E> SubscriptionBuffer<E> {
     pub(super) fn new(max_events: usize, max_bytes: usize, is_lossless: bool) -> Self {
         let max_events = max_events.max(1);
         let (lost_before, entries) = (Vec::new(), VecDeque::new());
@@ -65,7 +65,7 @@ impl<E> Buffer<E> {
     }
 
     /// Appends an event. Events that were dropped to make room are added to `dropped`.
-    pub(super) fn push(&mut self, event: Incoming<E>, dropped: &mut Vec<E>) {
+    pub(super) fn push(&mut self, event: BufferedEvent<E>, dropped: &mut Vec<E>) {
         while !self.is_lossless
             && (self.entries.len() >= self.max_events
                 || (self.bytes + event.bytes > self.max_bytes && !self.entries.is_empty()))
@@ -92,7 +92,7 @@ impl<E> Buffer<E> {
     }
 
     /// The next event or loss.
-    pub(super) fn pop(&mut self) -> Option<Result<Incoming<E>, Missed>> {
+    pub(super) fn pop(&mut self) -> Option<Result<BufferedEvent<E>, Missed>> {
         if !self.lost_before.is_empty() {
             return Some(Err(self.lost_before.remove(0)));
         }
@@ -109,12 +109,12 @@ impl<E> Buffer<E> {
     pub(super) fn begin_with(
         &mut self,
         begins: &BTreeMap<NodeId, u64>,
-        last: Vec<(u64, Incoming<E>)>,
+        last: Vec<(u64, BufferedEvent<E>)>,
         not_kept: Vec<Missed>,
-    ) -> VecDeque<Result<Incoming<E>, Missed>> {
+    ) -> VecDeque<Result<BufferedEvent<E>, Missed>> {
         self.max_events += last.len();
         self.max_bytes += last.iter().map(|(_, event)| event.bytes).sum::<usize>();
-        let id = |event: &Incoming<E>| (event.publisher.id, event.number);
+        let id = |event: &BufferedEvent<E>| (event.publisher.id, event.number);
         let mut missing: BTreeSet<_> =
             last.iter().filter(|(time, _)| *time > 0).map(|(_, event)| id(event)).collect();
         let (rest, mut replaced): (VecDeque<_>, VecDeque<_>) =
@@ -150,7 +150,7 @@ impl<E> Buffer<E> {
     /// Drops the oldest entry and counts it as missed.
     fn drop_oldest(&mut self) -> Option<E> {
         match self.entries.pop_front()? {
-            Ok(Incoming { publisher, event, bytes, .. }) => {
+            Ok(BufferedEvent { publisher, event, bytes, .. }) => {
                 self.bytes -= bytes;
                 let missed = Missed::new(&publisher, 1, MissedReason::SlowSubscriber);
                 merge(&mut self.lost_before, missed);
@@ -189,19 +189,19 @@ mod tests {
         NodeRef { id: NodeId::from_bytes([id; 32]), name: format!("n{id}").into() }
     }
 
-    fn event(publisher: u8, number: u64, bytes: usize) -> Incoming<u64> {
+    fn event(publisher: u8, number: u64, bytes: usize) -> BufferedEvent<u64> {
         let publisher = Arc::new(node(publisher));
-        Incoming { publisher, number, event: number, trace: None, bytes }
+        BufferedEvent { publisher, number, event: number, trace: None, bytes }
     }
 
-    fn rest(buffer: &mut Buffer<u64>) -> Vec<Result<u64, u64>> {
+    fn rest(buffer: &mut SubscriptionBuffer<u64>) -> Vec<Result<u64, u64>> {
         let next = || buffer.pop().map(|one| one.map(|e| e.event).map_err(|m| m.count));
         std::iter::from_fn(next).collect()
     }
 
     #[test]
     fn buffer_drops_the_oldest_events_and_counts_them_when_it_is_full() {
-        let mut buffer = Buffer::new(3, 100, false);
+        let mut buffer = SubscriptionBuffer::new(3, 100, false);
         for number in 0..5 {
             buffer.push(event(1, number, 10), &mut Vec::new());
         }
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn buffer_reports_a_loss_where_it_happened() {
-        let mut buffer = Buffer::new(10, 100, false);
+        let mut buffer = SubscriptionBuffer::new(10, 100, false);
         buffer.push(event(1, 0, 1), &mut Vec::new());
         buffer.push_missed(Missed::new(&node(1), 3, MissedReason::Disconnected), &mut Vec::new());
         buffer.push_missed(Missed::new(&node(1), 4, MissedReason::Disconnected), &mut Vec::new());
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn lossless_buffer_drops_nothing() {
-        let mut buffer = Buffer::new(2, 100, true);
+        let mut buffer = SubscriptionBuffer::new(2, 100, true);
         for number in 0..10 {
             buffer.push(event(1, number, 50), &mut Vec::new());
         }
@@ -242,7 +242,7 @@ mod tests {
 
     #[test]
     fn buffer_keeps_a_bounded_number_of_losses_when_nobody_reads() {
-        let mut buffer = Buffer::new(4, 100, false);
+        let mut buffer = SubscriptionBuffer::new(4, 100, false);
         for number in 0..1000 {
             let publisher = (number % 3) as u8;
             buffer.push(event(publisher, number, 1), &mut Vec::new());
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn buffer_begins_after_the_last_loss_when_a_subscription_is_ready() {
-        let mut buffer = Buffer::new(10, 100, false);
+        let mut buffer = SubscriptionBuffer::new(10, 100, false);
         for number in [1, 2] {
             buffer.push(event(1, number, 1), &mut Vec::new());
             buffer
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn buffer_begins_with_the_last_events_and_without_older_ones() {
-        let mut buffer = Buffer::new(10, 100, false);
+        let mut buffer = SubscriptionBuffer::new(10, 100, false);
         buffer.push(event(1, 6, 1), &mut Vec::new());
         buffer.push(event(2, 1, 1), &mut Vec::new());
         buffer.push(event(1, 7, 1), &mut Vec::new());
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn buffer_begins_with_the_last_events_of_several_nodes_in_their_order() {
-        let mut buffer = Buffer::new(10, 100, false);
+        let mut buffer = SubscriptionBuffer::new(10, 100, false);
         buffer.push(event(3, 1, 1), &mut Vec::new());
         // The time of this one is unknown, so that it may be older than the others.
         buffer.push(event(1, 7, 9), &mut Vec::new());

@@ -14,12 +14,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::contract::{EventWorkerClient, HandleReply};
 use super::group_worker::{ARE_YOU_FREE, CONCURRENCY_METADATA};
-use super::jobs::{Job, NoReply};
-use super::outbox::Group;
+use super::jobs::{GroupJob, UnansweredJob};
+use super::outbox::WorkerGroup;
 use super::peer_sender::is_unsendable;
 use super::subscribing_nodes::group_service;
 use super::topic::Topic;
-use super::workers::{WorkerId, Workers};
+use super::workers::{WorkerBalancer, WorkerId};
 
 /// The pause before a worker that could not be reached is asked again.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -33,7 +33,7 @@ const HANDLER_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Gives events to workers until the group has had none for some time.
 pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, wake: Arc<Notify>) {
-    let queue = OwnedGroupQueue { topic: &topic, group: &group, wake: &wake };
+    let queue = GroupQueueHandle { topic: &topic, group: &group, wake: &wake };
     let service = group_service(&topic.service, &group);
     let client = match EventWorkerClient::named(&node, &service) {
         Ok(client) => client,
@@ -44,8 +44,8 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
         }
     };
     let (mut calls, mut questions) = (FuturesUnordered::new(), FuturesUnordered::new());
-    let mut workers = Workers::default();
-    let find = |workers: &mut Workers| {
+    let mut workers = WorkerBalancer::default();
+    let find = |workers: &mut WorkerBalancer| {
         let at_once = |one: &ServiceInstance| one.metadata.get(CONCURRENCY_METADATA)?.parse().ok();
         let id = |one: &ServiceInstance| WorkerId { node: one.node, started: one.started };
         let found = node.instances(&service);
@@ -88,7 +88,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             }
         };
         while has_next && let Some(worker) = workers.next() {
-            let next = |group: &mut Group| {
+            let next = |group: &mut WorkerGroup| {
                 (group.queue.take(), group.queue.has_next(), group.queue.is_half_empty())
             };
             let Some((job, has_more, has_room)) = queue.with(next) else { return };
@@ -107,7 +107,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
             workers.forget_questions();
         }
         tokio::select! {
-            Some(Given { worker, has_room, length, job }) = calls.next() => {
+            Some(JobOutcome { worker, has_room, length, job }) = calls.next() => {
                 workers.finished(worker, has_room);
                 queue.with(|group| match job {
                     Some(job) => group.queue.put_back(job),
@@ -128,7 +128,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                 topic.notify_changed();
                 // They are not given to other workers any more.
                 while let Some(given) = calls.next().await {
-                    given.job.into_iter().for_each(Job::give_up);
+                    given.job.into_iter().for_each(GroupJob::give_up);
                 }
                 return;
             }
@@ -138,15 +138,15 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
 
 /// The queue of a group, as long as it belongs to this task.
 #[derive(Clone, Copy)]
-struct OwnedGroupQueue<'t> {
+struct GroupQueueHandle<'t> {
     topic: &'t Topic,
     group: &'t str,
     wake: &'t Arc<Notify>,
 }
 
-impl OwnedGroupQueue<'_> {
+impl GroupQueueHandle<'_> {
     /// Calls `work` with the queue, if it still exists.
-    fn with<R>(&self, work: impl FnOnce(&mut Group) -> R) -> Option<R> {
+    fn with<R>(&self, work: impl FnOnce(&mut WorkerGroup) -> R) -> Option<R> {
         let mut outbox = self.topic.outbox.lock();
         let group = outbox.groups.get_mut(self.group);
         group.filter(|group| Arc::ptr_eq(&group.wake, self.wake)).map(work)
@@ -167,26 +167,26 @@ async fn ask(client: &EventWorkerClient, worker: WorkerId) -> (WorkerId, bool) {
 }
 
 /// What became of an event that was given to a worker.
-struct Given {
+struct JobOutcome {
     worker: WorkerId,
     /// Whether the worker may have room for another one.
     has_room: bool,
     /// The length of the event.
     length: usize,
     /// The event if it must be given again: it certainly was not handled, or may be handled twice.
-    job: Option<Job>,
+    job: Option<GroupJob>,
 }
 
 /// Gives an event to a worker.
 async fn give(
     client: &EventWorkerClient,
-    queue: OwnedGroupQueue<'_>,
+    queue: GroupQueueHandle<'_>,
     worker: WorkerId,
-    job: Job,
-) -> Given {
+    job: GroupJob,
+) -> JobOutcome {
     let length = job.event.len();
     if job.receipt.as_ref().is_some_and(|receipt| !receipt.begin()) {
-        return Given { worker, has_room: true, length, job: None };
+        return JobOutcome { worker, has_room: true, length, job: None };
     }
     let (info, group) = (queue.topic.info, queue.group);
     let call = client.handle(job.event.body()).to(worker.node).no_wait().timeout(HANDLER_TIMEOUT);
@@ -206,11 +206,11 @@ async fn give(
             // After its deadline, the handler still runs.
             let is_over = matches!(error, CallError::Deadline(_));
             lost = Some(error);
-            Err(NoReply::MayHaveRun { is_over })
+            Err(UnansweredJob::MayHaveRun { is_over })
         }
         Err(error) => {
             tracing::debug!(%error, "another worker is asked");
-            Err(NoReply::NotRun)
+            Err(UnansweredJob::NotRun)
         }
     };
     let has_room = match &answer {
@@ -221,5 +221,5 @@ async fn give(
     if let (None, Some(error)) = (&job, lost) {
         tracing::warn!(event = info.name, group, %error, "a worker may have failed");
     }
-    Given { worker, has_room, length, job }
+    JobOutcome { worker, has_room, length, job }
 }

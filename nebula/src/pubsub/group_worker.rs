@@ -71,7 +71,7 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         R: Future<Output: WorkerResult> + Send + 'static,
     {
         let handle = Arc::new(handle);
-        let worker = Worker {
+        let worker = WorkerService {
             slots: WorkerSlots::new(self.at_once),
             event: E::INFO.name,
             handle: Box::new(move |body, publisher, trace| {
@@ -120,7 +120,7 @@ pub struct StartWorker<'n> {
     group: String,
     has_options: bool,
     name: String,
-    worker: Worker,
+    worker: WorkerService,
 }
 
 impl<'n> IntoFuture for StartWorker<'n> {
@@ -170,7 +170,7 @@ impl<E> fmt::Debug for JoinGroup<'_, E> {
 }
 
 /// Decodes an event and begins to handle it. Fails if it cannot be decoded.
-type HandleFn = dyn Fn(
+type WorkerHandlerFn = dyn Fn(
         Bytes,
         NodeRef,
         Option<TraceContext>,
@@ -179,13 +179,13 @@ type HandleFn = dyn Fn(
     + Sync;
 
 /// The service of a worker.
-struct Worker {
+struct WorkerService {
     slots: Arc<WorkerSlots>,
     event: &'static str,
-    handle: Box<HandleFn>,
+    handle: Box<WorkerHandlerFn>,
 }
 
-impl Worker {
+impl WorkerService {
     async fn run(&self, cx: &Context, body: Bytes) -> HandleReply {
         let publisher = match cx.caller() {
             Some(caller) => NodeRef { id: caller.id, name: caller.name.as_ref().into() },
@@ -228,7 +228,7 @@ impl Worker {
     }
 }
 
-impl EventWorker for Worker {
+impl EventWorker for WorkerService {
     async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply {
         self.run(cx, event).await
     }

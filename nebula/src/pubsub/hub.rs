@@ -32,7 +32,7 @@ const DIRECTORY_PERIOD: Duration = Duration::from_millis(5);
 
 /// The events of a node.
 #[derive(Default)]
-pub(super) struct Hub {
+pub(super) struct EventHub {
     topics: RwLock<SortedMap<(&'static str, u32), Arc<Topic>>>,
     /// Whether the service for publishers runs. Locked while it starts.
     is_publishing: tokio::sync::Mutex<bool>,
@@ -48,7 +48,7 @@ pub(super) struct Hub {
 )]
 pub struct SameName(pub(super) &'static str, pub(super) &'static str);
 
-impl Hub {
+impl EventHub {
     /// The hub of a node.
     pub(super) fn of(node: &Node) -> Arc<Self> {
         node.extensions().get_or_insert_with(Self::default)
@@ -115,7 +115,7 @@ impl Hub {
 
 /// Starts what a publishing node needs, and the queues of a topic.
 pub(super) async fn begin_to_publish(
-    hub: Arc<Hub>,
+    hub: Arc<EventHub>,
     topic: Arc<Topic>,
     node: Node,
 ) -> Result<(), ServiceError> {
@@ -150,7 +150,7 @@ fn load_subscribing_nodes(topic: &Arc<Topic>, node: &Node) {
 }
 
 /// Begins and ends queues as the directory changes.
-async fn follow_directory(hub: Arc<Hub>, node: Node) {
+async fn follow_directory(hub: Arc<EventHub>, node: Node) {
     let mut versions = node.mesh().watch_view();
     loop {
         let version = *versions.borrow_and_update();
@@ -183,7 +183,7 @@ fn set_subscribing_nodes(topic: &Arc<Topic>, node: &Node, version: u64, now: &Su
 
 /// The service that subscribing nodes call.
 struct PublisherService {
-    hub: Arc<Hub>,
+    hub: Arc<EventHub>,
     node: Node,
 }
 
@@ -297,7 +297,7 @@ impl Topic {
 }
 
 /// Sends the rest of the events before a node stops.
-async fn send_rest(hub: Arc<Hub>, node: Option<Node>) -> nebula::Result<()> {
+async fn send_rest(hub: Arc<EventHub>, node: Option<Node>) -> nebula::Result<()> {
     let Some(node) = node else { return Ok(()) };
     // Running handlers may still publish.
     other_services_stopped(&node).await;

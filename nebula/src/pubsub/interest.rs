@@ -1,6 +1,6 @@
 //! Which events of a type a node wants, by key.
 //!
-//! A node that subscribes keeps its [`Interests`]. Each publisher has a copy, the [`KeyFilter`], and
+//! A node that subscribes keeps its [`NodeInterests`]. Each publisher has a copy, the [`KeyFilter`], and
 //! sends only events that pass it. A filter may be wider than the interests, never narrower: a new
 //! filter passes everything, and keys are only taken out by a new epoch, which replaces the filter.
 //!
@@ -31,13 +31,13 @@ pub(super) enum Interest {
 
 /// What a subscription asks for.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) enum Wanted {
+pub(super) enum KeySelection {
     #[default]
     Everything,
     Only(BTreeSet<Interest>),
 }
 
-impl Wanted {
+impl KeySelection {
     /// The keys and patterns; `None` for all events.
     pub(super) fn interests(&self) -> Option<Vec<Interest>> {
         match self {
@@ -66,7 +66,7 @@ impl Wanted {
 
 /// What all subscriptions of a node ask for together.
 #[derive(Debug, Default)]
-pub(super) struct Interests {
+pub(super) struct NodeInterests {
     /// Increases when publishers must replace their filter instead of extending it.
     epoch: u64,
     /// The subscriptions that want all events.
@@ -80,7 +80,7 @@ pub(super) struct Interests {
     unused: usize,
 }
 
-/// How much of the [`Interests`] a publisher knows.
+/// How much of the [`NodeInterests`] a publisher knows.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct InterestPosition {
     epoch: u64,
@@ -101,14 +101,14 @@ pub(super) struct FilterUpdate {
     pub(super) only: Option<Vec<Interest>>,
 }
 
-impl Interests {
+impl NodeInterests {
     /// Adds what a subscription wants.
-    pub(super) fn add(&mut self, wanted: &Wanted, lossless: bool) {
+    pub(super) fn add(&mut self, wanted: &KeySelection, lossless: bool) {
         let before = self.mode();
         self.lossless += usize::from(lossless);
         match wanted {
-            Wanted::Everything => self.everything += 1,
-            Wanted::Only(interests) => {
+            KeySelection::Everything => self.everything += 1,
+            KeySelection::Only(interests) => {
                 for interest in interests {
                     let count = self.counts.entry(interest.clone()).or_insert_with(|| {
                         self.order.push(interest.clone());
@@ -128,12 +128,12 @@ impl Interests {
     }
 
     /// Removes what a subscription wanted. Returns whether publishers should be told to send less.
-    pub(super) fn remove(&mut self, wanted: &Wanted, lossless: bool) -> bool {
+    pub(super) fn remove(&mut self, wanted: &KeySelection, lossless: bool) -> bool {
         let (before, epoch) = (self.mode(), self.epoch);
         self.lossless -= usize::from(lossless);
         match wanted {
-            Wanted::Everything => self.everything = self.everything.saturating_sub(1),
-            Wanted::Only(interests) => {
+            KeySelection::Everything => self.everything = self.everything.saturating_sub(1),
+            KeySelection::Only(interests) => {
                 for interest in interests {
                     if let Some(count) = self.counts.get_mut(interest).filter(|count| **count > 0) {
                         *count -= 1;
@@ -262,8 +262,8 @@ mod tests {
         nebula::codec::encode(&text.to_owned(), nebula::codec::Format::Postcard).unwrap()
     }
 
-    fn only<const N: usize>(keys: [&str; N]) -> Wanted {
-        Wanted::Only(keys.map(|text| Interest::Key(key(text))).into())
+    fn only<const N: usize>(keys: [&str; N]) -> KeySelection {
+        KeySelection::Only(keys.map(|text| Interest::Key(key(text))).into())
     }
 
     #[test]
@@ -277,8 +277,8 @@ mod tests {
 
     #[test]
     fn filter_passes_patterns_and_keys_after_an_update() {
-        let mut interests = Interests::default();
-        let pattern = Wanted::Only([Interest::Pattern("eu.*.orders".to_owned())].into());
+        let mut interests = NodeInterests::default();
+        let pattern = KeySelection::Only([Interest::Pattern("eu.*.orders".to_owned())].into());
         interests.add(&pattern, false);
         interests.add(&only(["lobby"]), false);
         let mut filter = KeyFilter::default();
@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn publishers_are_told_only_new_keys_until_many_are_unused() {
-        let mut interests = Interests::default();
+        let mut interests = NodeInterests::default();
         interests.add(&only(["a", "b"]), false);
         let (_, known) = interests.since(None).unwrap();
         interests.add(&only(["b", "c"]), false);
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn node_asks_for_all_events_when_it_has_too_many_keys() {
-        let mut interests = Interests::default();
+        let mut interests = NodeInterests::default();
         let keys: Vec<_> = (0..=MAX_INTERESTS).map(|n| only([&*n.to_string()])).collect();
         keys.iter().for_each(|key| interests.add(key, false));
         assert_eq!(interests.since(None).unwrap().0.only, None);
@@ -339,10 +339,10 @@ mod tests {
         #[test]
         fn filter_passes_all_that_subscribers_want_after_each_update(steps in steps()) {
             let wanted = |index: usize| match index {
-                0 => Wanted::Everything,
+                0 => KeySelection::Everything,
                 index => only([&*format!("k{}", index % 8), &*format!("k{}", index / 2)]),
             };
-            let (mut interests, mut filter) = (Interests::default(), KeyFilter::default());
+            let (mut interests, mut filter) = (NodeInterests::default(), KeyFilter::default());
             let (mut live, mut known) = (Vec::new(), None);
             let mut last = None;
             for step in steps {
@@ -367,8 +367,8 @@ mod tests {
                         }
                         for index in &live {
                             match wanted(*index) {
-                                Wanted::Everything => prop_assert!(filter.passes(&key("any"))),
-                                Wanted::Only(keys) => for one in keys {
+                                KeySelection::Everything => prop_assert!(filter.passes(&key("any"))),
+                                KeySelection::Only(keys) => for one in keys {
                                     let Interest::Key(key) = one else { unreachable!() };
                                     prop_assert!(filter.passes(&key));
                                 },

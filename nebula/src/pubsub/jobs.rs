@@ -15,15 +15,15 @@ use macula::sorted::SortedSet;
 use super::contract::HandleReply;
 use super::frames::EncodedEvent;
 use super::peer_queue::{MAX_BYTES, MAX_EVENTS};
-use super::receipt::{Delivery, ReceiptSender, settle};
-use super::workers::{WorkerId, Workers};
+use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
+use super::workers::{WorkerBalancer, WorkerId};
 
 /// The maximum number of workers that are lost while they handle the same event.
 pub(super) const MAX_FAILURES: u32 = 3;
 
 /// An event for one worker.
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct GroupJob {
     /// The number of the event.
     number: u64,
     pub(super) event: EncodedEvent,
@@ -40,14 +40,14 @@ pub(super) struct Job {
 
 /// Why a worker has not said what it did with an event.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum NoReply {
+pub(super) enum UnansweredJob {
     /// It may have handled it. With `is_over`, it had its time, and still handles it.
     MayHaveRun { is_over: bool },
     /// It never got it.
     NotRun,
 }
 
-impl Job {
+impl GroupJob {
     pub(super) fn new(number: u64, event: EncodedEvent, receipt: Option<ReceiptSender>) -> Self {
         Self {
             number,
@@ -70,23 +70,23 @@ impl Job {
     pub(super) fn answered(
         mut self,
         worker: WorkerId,
-        answer: Result<HandleReply, NoReply>,
+        answer: Result<HandleReply, UnansweredJob>,
         is_idempotent: bool,
     ) -> Option<Self> {
         let delivery = match answer {
-            Ok(HandleReply::Done) => Some(Delivery::Done),
-            Ok(HandleReply::Failed(error)) => Some(Delivery::Failed(error)),
+            Ok(HandleReply::Done) => Some(DeliveryOutcome::Done),
+            Ok(HandleReply::Failed(error)) => Some(DeliveryOutcome::Failed(error)),
             Ok(HandleReply::Unreadable(error)) => {
                 self.add_unable(worker, error);
                 None
             }
-            Ok(HandleReply::Busy) | Err(NoReply::NotRun) => None,
-            Err(NoReply::MayHaveRun { is_over }) => {
+            Ok(HandleReply::Busy) | Err(UnansweredJob::NotRun) => None,
+            Err(UnansweredJob::MayHaveRun { is_over }) => {
                 self.may_have_run = true;
                 self.failures += 1;
                 let may_repeat = is_idempotent || cfg!(mutant = "lost_event_is_handled_twice");
                 let ends = is_over || !may_repeat || self.failures >= MAX_FAILURES;
-                ends.then_some(Delivery::Unknown)
+                ends.then_some(DeliveryOutcome::Unknown)
             }
         };
         if let Some(delivery) = delivery {
@@ -101,18 +101,18 @@ impl Job {
 
     /// Tells the publisher that no worker gets the event any more.
     pub(super) fn give_up(self) {
-        self.end(Delivery::NotDelivered);
+        self.end(DeliveryOutcome::NotDelivered);
     }
 
     /// Tells the publisher that no worker can read the event.
     pub(super) fn fail_as_unreadable(mut self) {
         let error = std::mem::take(&mut self.error);
-        self.end(Delivery::Failed(error));
+        self.end(DeliveryOutcome::Failed(error));
     }
 
-    fn end(self, delivery: Delivery) {
+    fn end(self, delivery: DeliveryOutcome) {
         let may_have_run = self.may_have_run && !cfg!(mutant = "lost_event_was_not_delivered");
-        settle(self.receipt, if may_have_run { Delivery::Unknown } else { delivery });
+        settle(self.receipt, if may_have_run { DeliveryOutcome::Unknown } else { delivery });
     }
 
     pub(super) fn is_withdrawn(&self) -> bool {
@@ -123,10 +123,10 @@ impl Job {
 /// The events that wait for a worker of a group.
 #[derive(Debug, Default)]
 pub(super) struct JobQueue {
-    jobs: VecDeque<Job>,
+    jobs: VecDeque<GroupJob>,
     bytes: usize,
     /// Jobs that some workers could not read, by number. They are in flight.
-    unreadable: BTreeMap<u64, Job>,
+    unreadable: BTreeMap<u64, GroupJob>,
     /// Jobs that were taken and are not finished.
     in_flight: usize,
     in_flight_bytes: usize,
@@ -155,7 +155,7 @@ impl JobQueue {
     }
 
     /// Appends a job. Returns how many older ones were dropped to make room.
-    pub(super) fn push(&mut self, job: Job) -> u64 {
+    pub(super) fn push(&mut self, job: GroupJob) -> u64 {
         let mut dropped = 0;
         while !self.has_room(job.event.len()) {
             let Some(oldest) = self.jobs.pop_front() else { break };
@@ -183,7 +183,7 @@ impl JobQueue {
     }
 
     /// The next job.
-    pub(super) fn take(&mut self) -> Option<Job> {
+    pub(super) fn take(&mut self) -> Option<GroupJob> {
         let job = self.jobs.pop_front()?;
         self.bytes -= job.event.len();
         self.in_flight += 1;
@@ -200,8 +200,8 @@ impl JobQueue {
     /// worker if the job has ended: nobody else is left, or it was withdrawn.
     pub(super) fn take_unreadable(
         &mut self,
-        workers: &mut Workers,
-    ) -> Option<(Job, Option<WorkerId>)> {
+        workers: &mut WorkerBalancer,
+    ) -> Option<(GroupJob, Option<WorkerId>)> {
         let (number, worker) = self.unreadable.iter().find_map(|(number, job)| {
             let has_ended = workers.are_all_among(&job.unable)
                 || job.is_withdrawn()
@@ -219,7 +219,7 @@ impl JobQueue {
     }
 
     /// A job that was taken is not finished, and is the next one again for the workers that may read it.
-    pub(super) fn put_back(&mut self, job: Job) {
+    pub(super) fn put_back(&mut self, job: GroupJob) {
         if !job.unable.is_empty() {
             self.unreadable.insert(job.number, job);
             return;
@@ -240,7 +240,7 @@ impl JobQueue {
         let left = self.jobs.len() + self.unreadable.len();
         let unreadable = std::mem::take(&mut self.unreadable).into_values();
         let jobs = std::mem::take(&mut self.jobs).into_iter().chain(unreadable);
-        jobs.for_each(Job::give_up);
+        jobs.for_each(GroupJob::give_up);
         self.bytes = 0;
         left
     }
@@ -263,7 +263,7 @@ mod tests {
         WorkerId { node: NodeId::from_bytes([node; 32]), started }
     }
 
-    fn set(workers: &mut Workers, now: &[WorkerId]) {
+    fn set(workers: &mut WorkerBalancer, now: &[WorkerId]) {
         workers.set(&now.iter().map(|id| (*id, Some(1))).collect());
     }
 
@@ -275,7 +275,7 @@ mod tests {
     fn queue(events: u64) -> JobQueue {
         let mut queue = JobQueue::default();
         for number in 0..events {
-            queue.push(Job::new(number, event(), None));
+            queue.push(GroupJob::new(number, event(), None));
         }
         queue
     }
@@ -288,14 +288,17 @@ mod tests {
     }
 
     /// The number of the job that is taken again, and its worker.
-    fn take_again(queue: &mut JobQueue, workers: &mut Workers) -> Option<(u64, Option<WorkerId>)> {
+    fn take_again(
+        queue: &mut JobQueue,
+        workers: &mut WorkerBalancer,
+    ) -> Option<(u64, Option<WorkerId>)> {
         queue.take_unreadable(workers).map(|(job, worker)| (job.number, worker))
     }
 
     #[test]
     fn unreadable_event_waits_for_a_busy_worker_and_later_ones_go_first() {
         let (old, new) = (worker(0, 0), worker(1, 0));
-        let (mut queue, mut workers) = (queue(3), Workers::default());
+        let (mut queue, mut workers) = (queue(3), WorkerBalancer::default());
         set(&mut workers, &[old, new]);
         workers.finished(new, false);
         for _ in 0..2 {
@@ -314,7 +317,7 @@ mod tests {
 
     #[test]
     fn event_ends_when_no_worker_is_left_that_may_read_it() {
-        let (mut queue, mut workers) = (queue(1), Workers::default());
+        let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
         set(&mut workers, &[worker(0, 0), worker(1, 0)]);
         refuse_next(&mut queue, worker(0, 0));
         // It waits while there is no worker, and for the same node after an update.
@@ -333,7 +336,7 @@ mod tests {
     #[test]
     fn event_waits_for_a_busy_worker_however_many_cannot_read_it() {
         for old in [3, 4, 40] {
-            let (mut queue, mut workers) = (queue(1), Workers::default());
+            let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
             set(&mut workers, &(0..=old).map(|node| worker(node, 0)).collect::<Vec<_>>());
             workers.finished(worker(old, 0), false);
             assert_eq!(workers.next(), Some(worker(0, 0)));
@@ -352,7 +355,7 @@ mod tests {
 
     #[test]
     fn only_workers_that_are_there_are_remembered() {
-        let (mut queue, mut workers) = (queue(1), Workers::default());
+        let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
         set(&mut workers, &[worker(0, 0), worker(1, 0)]);
         workers.finished(worker(1, 0), false);
         refuse_next(&mut queue, worker(0, 0));
@@ -368,7 +371,7 @@ mod tests {
 
     /// What the publisher of a job is told when `end` has ended it.
     #[allow(clippy::disallowed_methods)]
-    async fn told(may_have_run: bool, end: impl FnOnce(JobQueue, Job)) -> Delivery {
+    async fn told(may_have_run: bool, end: impl FnOnce(JobQueue, GroupJob)) -> DeliveryOutcome {
         let (sender, receipt) = receipt();
         let mut queue = queue(1);
         let mut job = queue.take().unwrap();
@@ -379,14 +382,15 @@ mod tests {
 
     #[tokio::test]
     async fn publisher_is_told_that_a_worker_may_have_handled_the_event() {
-        for (may_have_run, expected) in [(false, Delivery::NotDelivered), (true, Delivery::Unknown)]
+        for (may_have_run, expected) in
+            [(false, DeliveryOutcome::NotDelivered), (true, DeliveryOutcome::Unknown)]
         {
             let is_left = |mut queue: JobQueue, job| {
                 queue.put_back(job);
                 queue.close();
             };
             assert_eq!(told(may_have_run, is_left).await, expected);
-            let is_left_and_unreadable = |mut queue: JobQueue, mut job: Job| {
+            let is_left_and_unreadable = |mut queue: JobQueue, mut job: GroupJob| {
                 job.add_unable(worker(0, 0), "unknown variant".to_owned());
                 queue.put_back(job);
                 queue.close();
@@ -394,18 +398,18 @@ mod tests {
             assert_eq!(told(may_have_run, is_left_and_unreadable).await, expected);
             let is_dropped = |mut queue: JobQueue, job| {
                 queue.put_back(job);
-                let later = |number| Job::new(number, event(), None);
+                let later = |number| GroupJob::new(number, event(), None);
                 assert_eq!((1..=MAX_EVENTS as u64).map(|it| queue.push(later(it))).sum::<u64>(), 1);
             };
             assert_eq!(told(may_have_run, is_dropped).await, expected);
         }
-        let is_unreadable = |_, mut job: Job| {
+        let is_unreadable = |_, mut job: GroupJob| {
             job.add_unable(worker(0, 0), "unknown variant".to_owned());
             job.fail_as_unreadable();
         };
-        let expected = Delivery::Failed("unknown variant".to_owned());
+        let expected = DeliveryOutcome::Failed("unknown variant".to_owned());
         assert_eq!(told(false, is_unreadable).await, expected);
-        assert_eq!(told(true, is_unreadable).await, Delivery::Unknown);
+        assert_eq!(told(true, is_unreadable).await, DeliveryOutcome::Unknown);
     }
 
     #[test]

@@ -16,12 +16,12 @@ const MAX_KEYS: usize = 16_384;
 
 /// The times of the newest events, in nanoseconds since the Unix epoch.
 #[derive(Debug, Default)]
-pub(super) struct NewestTimes {
+pub(super) struct NewestEventTimes {
     times: BTreeMap<Bytes, u64>,
     keys: BTreeSet<(u64, Bytes)>,
 }
 
-impl NewestTimes {
+impl NewestEventTimes {
     /// Remembers the time of an event. Returns `false` if a newer one of its key is known.
     pub(super) fn add(&mut self, key: &[u8], time: u64) -> bool {
         if key.len() > MAX_KEY {
@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn newest_event_of_each_key_is_known_whatever_the_order() {
-        let mut newest = NewestTimes::default();
+        let mut newest = NewestEventTimes::default();
         assert!(newest.add(b"a", 5) && newest.add(b"b", 3) && newest.add(b"a", 7));
         assert!(!newest.add(b"a", 6) && newest.add(b"b", 4) && newest.add(b"a", 7));
         // A clock that is behind does not make an event older than those that the node has seen.
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn event_can_be_published_after_one_from_the_end_of_time() {
-        let mut newest = NewestTimes::default();
+        let mut newest = NewestEventTimes::default();
         for time in [u64::MAX - 1, u64::MAX] {
             assert!(newest.add(b"a", time));
             assert_eq!((newest.next(b"a", 5), newest.next(b"a", 6)), (u64::MAX, u64::MAX));
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn oldest_keys_are_forgotten_when_there_are_too_many() {
-        let mut newest = NewestTimes::default();
+        let mut newest = NewestEventTimes::default();
         for time in 1..3 * MAX_KEYS as u64 {
             newest.add(&(time / 2).to_be_bytes(), time);
         }

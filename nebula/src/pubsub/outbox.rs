@@ -15,11 +15,11 @@ use nebula::call::NodeRef;
 use tokio::sync::Notify;
 
 use super::frames::EncodedEvent;
-use super::jobs::{Job, JobQueue};
+use super::jobs::{GroupJob, JobQueue};
 use super::last_events::LastEvents;
-use super::peer_queue::{PeerQueue, Session};
+use super::peer_queue::{PeerQueue, SendSession};
 use super::receipt::{Receipt, ReceiptSender, receipt};
-use super::subscribing_nodes::{EventTypes, SubscribingNode, SubscribingNodes};
+use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
 use super::tap::TapSender;
 
 /// The maximum number of groups that events of one type go to.
@@ -32,8 +32,8 @@ pub(super) struct Outbox {
     run: u64,
     /// The number of the next event.
     next: u64,
-    pub(super) peers: BTreeMap<NodeId, Peer>,
-    pub(super) groups: SortedMap<String, Group>,
+    pub(super) peers: BTreeMap<NodeId, RemoteSubscriber>,
+    pub(super) groups: SortedMap<String, WorkerGroup>,
     /// The last events, if the type keeps them.
     last: Option<LastEvents>,
     /// Copies of all events, for operators.
@@ -46,7 +46,7 @@ pub(super) struct Outbox {
 
 /// Another node with subscribers.
 #[derive(Debug)]
-pub(super) struct Peer {
+pub(super) struct RemoteSubscriber {
     pub(super) subscribing_node: SubscribingNode,
     /// Whether its type differs from ours, so that events are sent with names.
     needs_names: bool,
@@ -57,7 +57,7 @@ pub(super) struct Peer {
 
 /// A group of workers.
 #[derive(Debug, Default)]
-pub(super) struct Group {
+pub(super) struct WorkerGroup {
     pub(super) queue: JobQueue,
     /// Whether the directory has a worker. Without one, the queue is kept for some time.
     pub(super) has_workers: bool,
@@ -91,7 +91,7 @@ impl OutgoingEvent {
 
 /// Where an event has gone.
 #[derive(Debug, Default)]
-pub(super) struct Queued {
+pub(super) struct PublishSummary {
     pub(super) number: u64,
     pub(super) nodes: usize,
     pub(super) groups: usize,
@@ -139,7 +139,7 @@ impl Outbox {
     }
 
     fn set_needed(&mut self) {
-        let needs_names = |peer: &Peer| peer.needs_names;
+        let needs_names = |peer: &RemoteSubscriber| peer.needs_names;
         self.needed = NeededEncodings {
             compact: !self.peers.values().all(needs_names),
             named: self.last.is_some()
@@ -159,7 +159,7 @@ impl Outbox {
     /// room; otherwise only those to nodes that hold publishers back.
     pub(super) fn has_room(&self, event: &OutgoingEvent, waits: bool) -> bool {
         let length = event.len();
-        let blocks = |peer: &Peer| {
+        let blocks = |peer: &RemoteSubscriber| {
             (waits || peer.queue.filter.is_lossless())
                 && !peer.queue.has_room(length)
                 && peer.queue.filter.passes(&event.key)
@@ -169,10 +169,14 @@ impl Outbox {
     }
 
     /// Gives an event its number, and puts it into the queues.
-    pub(super) fn publish(&mut self, event: &OutgoingEvent, needs_receipts: bool) -> Queued {
+    pub(super) fn publish(
+        &mut self,
+        event: &OutgoingEvent,
+        needs_receipts: bool,
+    ) -> PublishSummary {
         let number = self.next;
         self.next += 1;
-        let mut queued = Queued { number, ..Queued::default() };
+        let mut queued = PublishSummary { number, ..PublishSummary::default() };
         let OutgoingEvent { key, compact, named } = event;
         for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(key)) {
             let Some(event) = (if peer.needs_names { named } else { compact }) else { continue };
@@ -188,7 +192,7 @@ impl Outbox {
             let Some(named) = named else { continue };
             let receiver = || EventDestination::Group(name.clone());
             let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
-            queued.dropped += group.queue.push(Job::new(number, named.clone(), receipt));
+            queued.dropped += group.queue.push(GroupJob::new(number, named.clone(), receipt));
             queued.groups += 1;
             group.wake.notify_one();
         }
@@ -234,7 +238,7 @@ impl Outbox {
         &mut self,
         version: u64,
         now: &SubscribingNodes,
-        types: EventTypes,
+        types: EventTypeKeys,
     ) -> Vec<(EventDestination, Arc<Notify>)> {
         let mut new = Vec::new();
         if self.is_closed || version < self.version {
@@ -253,12 +257,13 @@ impl Outbox {
         for other in &now.nodes {
             self.peers.entry(other.node.id).or_insert_with(|| {
                 let (type_key, knows_times) = (other.common_type(types), !other.is_older);
-                let session = Session { run: self.run, start: self.next, type_key, knows_times };
+                let session =
+                    SendSession { run: self.run, start: self.next, type_key, knows_times };
                 let kept = self.last.as_ref().map(|last| last.passing(|_| true));
                 let queue = PeerQueue::new(session, kept.unwrap_or_default());
                 let (needs_names, wake) = (other.needs_names(types), Arc::new(Notify::new()));
                 new.push((EventDestination::Node(other.node.clone()), Arc::clone(&wake)));
-                Peer { subscribing_node: other.clone(), needs_names, queue, wake }
+                RemoteSubscriber { subscribing_node: other.clone(), needs_names, queue, wake }
             });
         }
         for (name, group) in &mut self.groups {
@@ -269,7 +274,7 @@ impl Outbox {
         }
         for name in now.groups.iter().take(MAX_GROUPS) {
             self.groups.entry(name.clone()).or_insert_with(|| {
-                let group = Group { has_workers: true, ..Group::default() };
+                let group = WorkerGroup { has_workers: true, ..WorkerGroup::default() };
                 new.push((EventDestination::Group(name.clone()), Arc::clone(&group.wake)));
                 group
             });
@@ -301,8 +306,8 @@ impl Outbox {
     /// Ends all queues, because the node stops.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
-        std::mem::take(&mut self.peers).values_mut().for_each(Peer::close);
-        std::mem::take(&mut self.groups).values_mut().for_each(Group::close);
+        std::mem::take(&mut self.peers).values_mut().for_each(RemoteSubscriber::close);
+        std::mem::take(&mut self.groups).values_mut().for_each(WorkerGroup::close);
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -310,14 +315,14 @@ impl Outbox {
     }
 }
 
-impl Peer {
+impl RemoteSubscriber {
     fn close(&mut self) {
         self.queue.close();
         self.wake.notify_one();
     }
 }
 
-impl Group {
+impl WorkerGroup {
     fn close(&mut self) {
         self.queue.close();
         self.wake.notify_one();

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frames::{self, EncodedEvent};
 use super::interest::KeyFilter;
-use super::receipt::{Delivery, ReceiptSender, settle};
+use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
 
 /// The maximum number of events that wait for a node.
 pub(super) const MAX_EVENTS: usize = 65_536;
@@ -63,7 +63,7 @@ pub(super) struct EventBatch {
 
 /// A batch whose events are not put together yet, which takes time and needs no lock.
 #[derive(Debug)]
-pub(super) struct NextBatch {
+pub(super) struct UnencodedBatch {
     head: BatchHeader,
     knows_times: bool,
     events: Vec<(u64, EncodedEvent)>,
@@ -71,7 +71,7 @@ pub(super) struct NextBatch {
     encoded: Bytes,
 }
 
-impl NextBatch {
+impl UnencodedBatch {
     /// Puts the events together.
     pub(super) fn encode(self) -> EventBatch {
         let Self { head, knows_times, events, encoded } = self;
@@ -92,7 +92,7 @@ struct QueuedEvent {
 
 /// What the batches of a session have in common.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Session {
+pub(super) struct SendSession {
     /// As in [`BatchHeader`].
     pub(super) run: u64,
     /// The number at which it begins.
@@ -107,7 +107,7 @@ pub(super) struct Session {
 #[derive(Debug)]
 pub(super) struct PeerQueue {
     pub(super) filter: KeyFilter,
-    session: Session,
+    session: SendSession,
     is_open: bool,
     /// Whether a batch was made.
     has_built_batch: bool,
@@ -130,7 +130,7 @@ pub(super) struct PeerQueue {
 
 impl PeerQueue {
     /// A queue for the events of a session, and for those before it that were kept.
-    pub(super) fn new(session: Session, kept: Vec<(u64, EncodedEvent)>) -> Self {
+    pub(super) fn new(session: SendSession, kept: Vec<(u64, EncodedEvent)>) -> Self {
         let covered = kept.first().map_or(session.start, |(number, _)| *number);
         let bytes = kept.iter().map(|(_, event)| event.len()).sum();
         let kept = kept.into_iter();
@@ -181,7 +181,7 @@ impl PeerQueue {
             let Some(oldest) = self.events.pop_front() else { break };
             self.bytes -= oldest.event.len();
             self.lost += 1;
-            settle(oldest.receipt, Delivery::NotDelivered);
+            settle(oldest.receipt, DeliveryOutcome::NotDelivered);
         }
         self.bytes += event.len();
         self.events.push_back(QueuedEvent { number, event, receipt });
@@ -207,13 +207,13 @@ impl PeerQueue {
     }
 
     /// The next batch to send, if there [is one](Self::has_batch).
-    pub(super) fn next_batch(&mut self) -> Option<NextBatch> {
+    pub(super) fn next_batch(&mut self) -> Option<UnencodedBatch> {
         if !self.has_batch() {
             return None;
         }
         let mut batch = match self.to_resend.pop_first() {
             Some((_, EventBatch { head, events })) => {
-                NextBatch { head, knows_times: false, events: Vec::new(), encoded: events }
+                UnencodedBatch { head, knows_times: false, events: Vec::new(), encoded: events }
             }
             None => self.build_batch(),
         };
@@ -243,7 +243,7 @@ impl PeerQueue {
         self.early = self.early.split_off(&next);
         let waiting = self.receipts.split_off(&next);
         for (_, receipt) in std::mem::replace(&mut self.receipts, waiting) {
-            settle(Some(receipt), Delivery::Done);
+            settle(Some(receipt), DeliveryOutcome::Done);
         }
     }
 
@@ -259,7 +259,7 @@ impl PeerQueue {
         batch.head.lost += events as u64;
         let later = self.receipts.split_off(&batch.head.end);
         let lost = self.receipts.split_off(&batch.head.first);
-        lost.into_values().for_each(|receipt| settle(Some(receipt), Delivery::NotDelivered));
+        lost.into_values().for_each(|receipt| settle(Some(receipt), DeliveryOutcome::NotDelivered));
         self.receipts.extend(later);
         batch.events = Bytes::new();
         self.send_again(batch);
@@ -275,15 +275,15 @@ impl PeerQueue {
     /// Ends the queue, because the node has no subscribers any more or has left.
     pub(super) fn close(&mut self) {
         let receipts = std::mem::take(&mut self.receipts).into_values();
-        receipts.for_each(|receipt| settle(Some(receipt), Delivery::Unknown));
+        receipts.for_each(|receipt| settle(Some(receipt), DeliveryOutcome::Unknown));
         let events = std::mem::take(&mut self.events).into_iter();
-        events.for_each(|event| settle(event.receipt, Delivery::NotDelivered));
+        events.for_each(|event| settle(event.receipt, DeliveryOutcome::NotDelivered));
         self.bytes = 0;
     }
 
     /// Takes events for a batch from the queue. The first batch contains all events that were kept
     /// for new subscribers.
-    fn build_batch(&mut self) -> NextBatch {
+    fn build_batch(&mut self) -> UnencodedBatch {
         let (mut events, mut length) = (Vec::new(), 0);
         let mut end = self.session.start.max(self.covered);
         while let Some(QueuedEvent { number, event, .. }) = self.events.front() {
@@ -306,9 +306,9 @@ impl PeerQueue {
         }
         let first = std::mem::replace(&mut self.covered, end);
         let lost = std::mem::take(&mut self.lost);
-        let Session { run, start, type_key, knows_times } = self.session;
+        let SendSession { run, start, type_key, knows_times } = self.session;
         let opened = (!std::mem::replace(&mut self.has_built_batch, true)).then_some(start);
         let head = BatchHeader { run, type_key, first, end, lost, opened };
-        NextBatch { head, knows_times, events, encoded: Bytes::new() }
+        UnencodedBatch { head, knows_times, events, encoded: Bytes::new() }
     }
 }

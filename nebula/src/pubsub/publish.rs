@@ -16,11 +16,11 @@ use tracing::Instrument as _;
 
 use super::event::Event;
 use super::frames::EncodedEvent;
-use super::hub::{Hub, begin_to_publish};
+use super::hub::{EventHub, begin_to_publish};
 use super::key::{encode_key, key_bytes};
-use super::outbox::{NeededEncodings, OutgoingEvent, Queued};
+use super::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
 use super::publish_error::{NotReceived, PublishError};
-use super::receipt::Delivery;
+use super::receipt::DeliveryOutcome;
 use super::runtime::in_runtime;
 use super::span;
 use super::subscribers::SharedEvent;
@@ -111,15 +111,15 @@ impl<'n, E: Event> IntoFuture for Publish<'n, E> {
     type IntoFuture = Publishing<'n, E>;
 
     fn into_future(self) -> Publishing<'n, E> {
-        Publishing(State::New(Some(self)))
+        Publishing(PublishState::New(Some(self)))
     }
 }
 
 /// The future of a [`Publish`].
 #[must_use = "futures do nothing unless they are awaited"]
-pub struct Publishing<'n, E>(State<'n, E>);
+pub struct Publishing<'n, E>(PublishState<'n, E>);
 
-enum State<'n, E> {
+enum PublishState<'n, E> {
     New(Option<Publish<'n, E>>),
     Waiting(BoxFuture<'n, Result<Published, PublishError>>),
 }
@@ -131,7 +131,7 @@ impl<E: Event> Future for Publishing<'_, E> {
     type Output = Result<Published, PublishError>;
 
     fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Self::Output> {
-        if let State::New(publish) = &mut self.0 {
+        if let PublishState::New(publish) = &mut self.0 {
             // A loop that publishes must let the tasks that send events run.
             ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
             let Some(Publish { node, event, options }) = publish.take() else {
@@ -141,37 +141,37 @@ impl<E: Event> Future for Publishing<'_, E> {
                 Err(error) => return Poll::Ready(Err(error)),
                 Ok(Ok(published)) => return Poll::Ready(Ok(published)),
                 Ok(Err(event)) => {
-                    self.0 = State::Waiting(Box::pin(in_runtime(node, event.publish(node))));
+                    self.0 = PublishState::Waiting(Box::pin(in_runtime(node, event.publish(node))));
                 }
             }
         }
         match &mut self.0 {
-            State::Waiting(publishing) => publishing.as_mut().poll(task),
-            State::New(_) => Poll::Pending,
+            PublishState::Waiting(publishing) => publishing.as_mut().poll(task),
+            PublishState::New(_) => Poll::Pending,
         }
     }
 }
 
 /// The topic of the events of the type `E`, kept in the extensions of a node.
-struct TopicOf<E>(Arc<Topic>, PhantomData<fn() -> E>);
+struct CachedTopic<E>(Arc<Topic>, PhantomData<fn() -> E>);
 
 /// Publishes an event without waiting, if that is possible.
 fn publish_now<E: Event>(
     node: &Node,
     event: E,
     options: Options,
-) -> Result<Result<Published, WaitingEvent>, PublishError> {
-    let topic = match node.extensions().get::<TopicOf<E>>() {
+) -> Result<Result<Published, PendingPublish>, PublishError> {
+    let topic = match node.extensions().get::<CachedTopic<E>>() {
         Some(topic) => topic,
         None => {
-            let topic = Hub::of(node).topic::<E>(node)?;
-            node.extensions().get_or_insert_with(|| TopicOf::<E>(topic, PhantomData))
+            let topic = EventHub::of(node).topic::<E>(node)?;
+            node.extensions().get_or_insert_with(|| CachedTopic::<E>(topic, PhantomData))
         }
     };
     let topic = &topic.0;
     let later = |event: SharedEvent| {
         let (topic, encode) = (Arc::clone(topic), encode_shared::<E>);
-        WaitingEvent { topic, event, encode, options }
+        PendingPublish { topic, event, encode, options }
     };
     let needs_time = options.acknowledged || options.at_least > 0;
     if needs_time || !topic.is_published() || span::is_shown() {
@@ -206,7 +206,7 @@ fn drop_invalid(event: impl Send + 'static, error: PublishError) -> PublishError
 }
 
 /// Encodes a shared event.
-type EncodeFn = fn(
+type EncodeEventFn = fn(
     &SharedEvent,
     &Topic,
     NeededEncodings,
@@ -214,14 +214,14 @@ type EncodeFn = fn(
 ) -> Result<OutgoingEvent, PublishError>;
 
 /// An event that cannot be published at once.
-struct WaitingEvent {
+struct PendingPublish {
     topic: Arc<Topic>,
     event: SharedEvent,
-    encode: EncodeFn,
+    encode: EncodeEventFn,
     options: Options,
 }
 
-impl WaitingEvent {
+impl PendingPublish {
     async fn publish(self, node: &Node) -> Result<Published, PublishError> {
         let (span, trace) = span::begin(self.topic.info.name);
         let published = self.publish_in_span(node, trace).instrument(span.clone()).await;
@@ -236,7 +236,7 @@ impl WaitingEvent {
     ) -> Result<Published, PublishError> {
         let deadline = Instant::now() + self.options.timeout;
         if !self.topic.is_published() {
-            let begin = begin_to_publish(Hub::of(node), Arc::clone(&self.topic), node.clone());
+            let begin = begin_to_publish(EventHub::of(node), Arc::clone(&self.topic), node.clone());
             let begun = timeout_at(deadline, run_in_task(node, begin)).await;
             begun.map_err(|_| PublishError::Service("it does not start in time".into()))??;
         }
@@ -277,7 +277,7 @@ impl WaitingEvent {
         mut outgoing: OutgoingEvent,
         trace: Option<TraceContext>,
         deadline: Instant,
-    ) -> Result<(Queued, usize), PublishError> {
+    ) -> Result<(PublishSummary, usize), PublishError> {
         let Options { waits, acknowledged, timeout, .. } = self.options;
         loop {
             let changed = self.topic.changed.notified();
@@ -300,11 +300,11 @@ impl WaitingEvent {
 }
 
 /// Waits until all receivers have the event.
-async fn wait_for_receipts(queued: Queued, deadline: Instant) -> Result<(), PublishError> {
+async fn wait_for_receipts(queued: PublishSummary, deadline: Instant) -> Result<(), PublishError> {
     let mut missing = Vec::new();
     for (receiver, receipt) in queued.receipts {
         let delivery = receipt.wait(deadline).await;
-        if delivery != Delivery::Done {
+        if delivery != DeliveryOutcome::Done {
             missing.push(NotReceived::new(receiver, delivery));
         }
     }
@@ -312,7 +312,7 @@ async fn wait_for_receipts(queued: Queued, deadline: Instant) -> Result<(), Publ
 }
 
 impl Published {
-    fn new(queued: &Queued, here: usize) -> Self {
+    fn new(queued: &PublishSummary, here: usize) -> Self {
         let nodes = queued.nodes + usize::from(here > 0);
         Self { nodes, groups: queued.groups, dropped: queued.dropped }
     }

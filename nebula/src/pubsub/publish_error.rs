@@ -10,7 +10,7 @@ use nebula::{IntoStatus, Status};
 use super::hub::SameName;
 use super::outbox::EventDestination;
 use super::pattern::BadPattern;
-use super::receipt::Delivery;
+use super::receipt::DeliveryOutcome;
 use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
 
 /// An event was not published, or some receivers did not get it.
@@ -83,11 +83,11 @@ pub enum PublishError {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NotReceived {
     receiver: EventDestination,
-    delivery: Delivery,
+    delivery: DeliveryOutcome,
 }
 
 impl NotReceived {
-    pub(super) fn new(receiver: EventDestination, delivery: Delivery) -> Self {
+    pub(super) fn new(receiver: EventDestination, delivery: DeliveryOutcome) -> Self {
         Self { receiver, delivery }
     }
 
@@ -109,7 +109,7 @@ impl NotReceived {
 
     /// Whether it certainly did not get the event. Otherwise it may have got it.
     pub fn is_certain(&self) -> bool {
-        self.delivery == Delivery::NotDelivered
+        self.delivery == DeliveryOutcome::NotDelivered
     }
 }
 
@@ -120,9 +120,9 @@ impl fmt::Display for NotReceived {
             EventDestination::Group(group) => write!(f, "the group {group:?}")?,
         }
         match &self.delivery {
-            Delivery::NotDelivered => f.write_str(" did not get it"),
-            Delivery::Failed(error) => write!(f, " failed: {error:?}"),
-            Delivery::Done | Delivery::Unknown => f.write_str(" may have got it"),
+            DeliveryOutcome::NotDelivered => f.write_str(" did not get it"),
+            DeliveryOutcome::Failed(error) => write!(f, " failed: {error:?}"),
+            DeliveryOutcome::Done | DeliveryOutcome::Unknown => f.write_str(" may have got it"),
         }
     }
 }

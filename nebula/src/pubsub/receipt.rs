@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// What became of an event that was published with `acknowledged()`.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Delivery {
+pub(super) enum DeliveryOutcome {
     /// The subscribers of the node have it, or a worker is done with it.
     Done,
     /// It did not arrive.
@@ -24,21 +24,21 @@ pub(super) enum Delivery {
 /// Tells a publisher what became of its event.
 #[derive(Debug)]
 pub(super) struct ReceiptSender {
-    sender: oneshot::Sender<Delivery>,
+    sender: oneshot::Sender<DeliveryOutcome>,
     /// Whether a worker may be handling the event, or the publisher has withdrawn it.
-    handling: Arc<Mutex<Handling>>,
+    handling: Arc<Mutex<ReceiptState>>,
 }
 
 /// Where a publisher hears what became of its event.
 #[derive(Debug)]
 pub(super) struct Receipt {
-    receiver: oneshot::Receiver<Delivery>,
-    handling: Arc<Mutex<Handling>>,
+    receiver: oneshot::Receiver<DeliveryOutcome>,
+    handling: Arc<Mutex<ReceiptState>>,
 }
 
 /// Whether an event for a worker may be handled.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Handling {
+enum ReceiptState {
     /// It waits in this node.
     Waiting,
     /// It was sent.
@@ -50,7 +50,7 @@ enum Handling {
 /// Creates both ends of a receipt.
 pub(super) fn receipt() -> (ReceiptSender, Receipt) {
     let (sender, receiver) = oneshot::channel();
-    let handling = Arc::new(Mutex::new(Handling::Waiting));
+    let handling = Arc::new(Mutex::new(ReceiptState::Waiting));
     let receipt = Receipt { receiver, handling: Arc::clone(&handling) };
     (ReceiptSender { sender, handling }, receipt)
 }
@@ -59,41 +59,41 @@ impl ReceiptSender {
     /// Begins to send the event. Returns `false` if the publisher has withdrawn it.
     pub(super) fn begin(&self) -> bool {
         let mut handling = self.handling.lock();
-        if *handling == Handling::Waiting {
-            *handling = Handling::Begun;
+        if *handling == ReceiptState::Waiting {
+            *handling = ReceiptState::Begun;
         }
-        *handling == Handling::Begun
+        *handling == ReceiptState::Begun
     }
 
     /// The event was certainly not handled, and waits again.
     pub(super) fn wait_again(&self) {
-        *self.handling.lock() = Handling::Waiting;
+        *self.handling.lock() = ReceiptState::Waiting;
     }
 
     /// Whether the publisher has given up before the event was sent.
     pub(super) fn is_withdrawn(&self) -> bool {
-        *self.handling.lock() == Handling::Withdrawn
+        *self.handling.lock() == ReceiptState::Withdrawn
     }
 }
 
 impl Receipt {
     /// Waits until it is known what became of the event, at most until the deadline. An event that was
     /// not sent by then is withdrawn.
-    pub(super) async fn wait(self, deadline: Instant) -> Delivery {
+    pub(super) async fn wait(self, deadline: Instant) -> DeliveryOutcome {
         if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
-            return delivery.unwrap_or(Delivery::Unknown);
+            return delivery.unwrap_or(DeliveryOutcome::Unknown);
         }
         let mut handling = self.handling.lock();
-        if *handling == Handling::Begun {
-            return Delivery::Unknown;
+        if *handling == ReceiptState::Begun {
+            return DeliveryOutcome::Unknown;
         }
-        *handling = Handling::Withdrawn;
-        Delivery::NotDelivered
+        *handling = ReceiptState::Withdrawn;
+        DeliveryOutcome::NotDelivered
     }
 }
 
 /// Tells the publisher what became of its event. It may have stopped waiting.
-pub(super) fn settle(receipt: Option<ReceiptSender>, delivery: Delivery) {
+pub(super) fn settle(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
     if let Some(receipt) = receipt {
         let _ = receipt.sender.send(delivery);
     }

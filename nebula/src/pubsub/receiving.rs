@@ -14,9 +14,9 @@ use super::frames::{self, EventFrame};
 use super::interest::InterestPosition;
 use super::missed::{Missed, MissedReason};
 use super::peer_queue::{BatchHeader, EventBatch};
-use super::sequence::{InOrder, Sequence};
-use super::subscribers::{Deferred, DeliveredEvent, SharedEvent};
-use super::subscribing_nodes::{EventTypes, KEY_TYPE_METADATA, TYPE_KEY_METADATA};
+use super::sequence::{BatchSequencer, OrderedBatch};
+use super::subscribers::{AfterUnlock, DeliveredEvent, SharedEvent};
+use super::subscribing_nodes::{EventTypeKeys, KEY_TYPE_METADATA, TYPE_KEY_METADATA};
 use super::topic::Topic;
 use crate::builtin::{StopHook, since_epoch, spawn};
 
@@ -25,7 +25,7 @@ use crate::builtin::{StopHook, since_epoch, spawn};
 pub(super) struct PublisherLink {
     /// Locked while events are decoded and delivered, so that they stay in order. That runs code of the
     /// application, for which no other thread must block.
-    sequence: tokio::sync::Mutex<Sequence>,
+    sequence: tokio::sync::Mutex<BatchSequencer>,
     /// What the publisher knows of the interests of this node. Locked while it is announced.
     pub(super) announced: tokio::sync::Mutex<Option<AnnouncedInterests>>,
     /// How many sessions the publisher has opened. It forgets the interests with each.
@@ -53,7 +53,7 @@ impl EventReceiver for EventReceiverService {
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply {
         let Some(caller) = cx.caller() else { return BatchReply::Reopen };
         let publisher = Arc::new(NodeRef { id: caller.id, name: caller.name.as_ref().into() });
-        let EventTypes { event, key } = self.topic.types;
+        let EventTypeKeys { event, key } = self.topic.types;
         if head.type_key.is_some() && ![event, key].contains(&head.type_key) {
             return BatchReply::Reopen;
         }
@@ -113,10 +113,10 @@ impl Topic {
     }
 
     /// Gives the events of a batch to the subscriptions.
-    fn deliver(&self, publisher: &Arc<NodeRef>, in_order: &InOrder) {
-        let InOrder { missed, batch, from } = in_order;
+    fn deliver(&self, publisher: &Arc<NodeRef>, in_order: &OrderedBatch) {
+        let OrderedBatch { missed, batch, from } = in_order;
         let head = &batch.head;
-        let mut deferred = Deferred::default();
+        let mut deferred = AfterUnlock::default();
         for (count, reason) in
             [(*missed, MissedReason::Disconnected), (head.lost, MissedReason::SlowConnection)]
         {

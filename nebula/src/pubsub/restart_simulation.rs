@@ -17,16 +17,16 @@ use tokio::time::Instant;
 
 use super::contract::HandleReply;
 use super::frames::{self, tests::encoded};
-use super::jobs::{Job, NoReply};
+use super::jobs::{GroupJob, UnansweredJob};
 use super::outbox::{EventDestination, Outbox, OutgoingEvent};
-use super::peer_queue::{BATCH_BYTES, EventBatch, NextBatch};
-use super::receipt::{Delivery, Receipt};
-use super::sequence::{Sequence, UnknownSession};
-use super::subscribing_nodes::{EventTypes, SubscribingNode, SubscribingNodes};
-use super::workers::{WorkerId, Workers};
+use super::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
+use super::receipt::{DeliveryOutcome, Receipt};
+use super::sequence::{BatchSequencer, UnknownSession};
+use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
+use super::workers::{WorkerBalancer, WorkerId};
 
 const GROUP: &str = "work";
-const TYPES: EventTypes = EventTypes { event: Some(1), key: Some(2) };
+const TYPES: EventTypeKeys = EventTypeKeys { event: Some(1), key: Some(2) };
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
 /// A node from its start to its end.
@@ -41,12 +41,12 @@ struct ProcessId {
 struct Process {
     id: ProcessId,
     outbox: Outbox,
-    workers: Workers,
+    workers: WorkerBalancer,
     /// The processes that it finds in its directory.
     known: BTreeMap<usize, ProcessId>,
     version: u64,
     /// What it has received, by the publishing node.
-    sequences: BTreeMap<usize, Sequence>,
+    sequences: BTreeMap<usize, BatchSequencer>,
     is_handling: bool,
     is_stopping: bool,
 }
@@ -62,9 +62,9 @@ enum Content {
     Batch(EventBatch, Arc<Notify>),
     /// The sending node has given this one up.
     LateBatch(EventBatch),
-    Job(WorkerId, Job),
+    Job(WorkerId, GroupJob),
     /// The worker has handled it.
-    HandledJob(WorkerId, Job),
+    HandledJob(WorkerId, GroupJob),
     /// Asks a worker whether it is free.
     Question(WorkerId),
 }
@@ -75,7 +75,7 @@ struct Acknowledgement {
     /// `None` for the group.
     to: Option<ProcessId>,
     receipt: Option<Receipt>,
-    delivery: Option<Delivery>,
+    delivery: Option<DeliveryOutcome>,
 }
 
 struct World {
@@ -110,7 +110,7 @@ impl Process {
         Self {
             id,
             outbox: Outbox::new(id.start * 10 + id.node as u64, false),
-            workers: Workers::default(),
+            workers: WorkerBalancer::default(),
             known: BTreeMap::new(),
             version: 0,
             sequences: BTreeMap::new(),
@@ -228,7 +228,7 @@ impl World {
             self.messages.push(Message { from: *from, to: place(to), content });
         };
         for (to, peer) in &mut outbox.peers {
-            while let Some(batch) = peer.queue.next_batch().map(NextBatch::encode) {
+            while let Some(batch) = peer.queue.next_batch().map(UnencodedBatch::encode) {
                 send(*to, Content::Batch(batch, Arc::clone(&peer.wake)));
             }
         }
@@ -265,7 +265,7 @@ impl World {
             Content::HandledJob(worker, job) => {
                 target.is_handling &= !is_there;
                 let answer = match is_lost {
-                    true => Err(NoReply::MayHaveRun { is_over: false }),
+                    true => Err(UnansweredJob::MayHaveRun { is_over: false }),
                     false => Ok(HandleReply::Done),
                 };
                 self.worker_answers(from, worker, job, answer);
@@ -274,14 +274,14 @@ impl World {
             _ if !has_sender => {}
             Content::Job(worker, job) => {
                 let answer = match target.is_stopping || target.is_handling {
-                    _ if !arrives => Err(NoReply::MayHaveRun { is_over: false }),
+                    _ if !arrives => Err(UnansweredJob::MayHaveRun { is_over: false }),
                     false => {
                         target.is_handling = true;
                         *self.got.entry((None, event_of(&job.event.body()))).or_default() += 1;
                         let content = Content::HandledJob(worker, job);
                         return self.messages.push(Message { from, to, content });
                     }
-                    true if target.is_stopping => Err(NoReply::NotRun),
+                    true if target.is_stopping => Err(UnansweredJob::NotRun),
                     true => Ok(HandleReply::Busy),
                 };
                 self.worker_answers(from, worker, job, answer);
@@ -331,8 +331,8 @@ impl World {
         &mut self,
         publisher: ProcessId,
         worker: WorkerId,
-        job: Job,
-        answer: Result<HandleReply, NoReply>,
+        job: GroupJob,
+        answer: Result<HandleReply, UnansweredJob>,
     ) {
         let Process { id, outbox, workers, .. } = &mut self.processes[publisher.node];
         if *id != publisher {
@@ -418,13 +418,13 @@ impl World {
             let may_repeat = to.is_none() && self.is_idempotent && self.loses;
             let has_arrived = times.iter().any(|times| *times > 0);
             let is_true = match delivery {
-                Some(Delivery::Done) => has_arrived,
-                Some(Delivery::NotDelivered) => !has_arrived,
+                Some(DeliveryOutcome::Done) => has_arrived,
+                Some(DeliveryOutcome::NotDelivered) => !has_arrived,
                 _ => true,
             };
             // Those for a subscription that ends are lost with it.
             let stays = to.is_none_or(|to| self.processes[to.node].id == to);
-            let is_lost = !self.loses && stays && *delivery != Some(Delivery::Done);
+            let is_lost = !self.loses && stays && *delivery != Some(DeliveryOutcome::Done);
             let is_doubled = times.iter().any(|times| *times > 1) && !may_repeat;
             if !is_true || is_lost || is_doubled {
                 return Err(format!("event {event} for {to:?}: {delivery:?}, and {times:?} times"));

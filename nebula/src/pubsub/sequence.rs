@@ -17,10 +17,10 @@ const MAX_EARLY: usize = MAX_IN_FLIGHT;
 
 /// The batches of one publisher. `None` before the first one.
 #[derive(Debug, Default)]
-pub(super) struct Sequence(Option<Session>);
+pub(super) struct BatchSequencer(Option<ReceiveSession>);
 
 #[derive(Debug)]
-struct Session {
+struct ReceiveSession {
     run: u64,
     /// The next number.
     next: u64,
@@ -30,7 +30,7 @@ struct Session {
 
 /// A batch whose turn it is.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) struct InOrder {
+pub(super) struct OrderedBatch {
     /// How many events were lost before the batch because the nodes were disconnected.
     pub(super) missed: u64,
     pub(super) batch: EventBatch,
@@ -42,7 +42,7 @@ pub(super) struct InOrder {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct UnknownSession;
 
-impl Sequence {
+impl BatchSequencer {
     /// The next number that is expected; zero before the first batch.
     pub(super) fn next(&self) -> u64 {
         self.0.as_ref().map_or(0, |session| session.next)
@@ -68,7 +68,7 @@ impl Sequence {
         &mut self,
         batch: EventBatch,
         count: impl Fn(Range<u64>) -> u64,
-    ) -> Result<Vec<InOrder>, UnknownSession> {
+    ) -> Result<Vec<OrderedBatch>, UnknownSession> {
         let run = batch.head.run;
         let known = self.0.as_mut().filter(|session| session.run == run);
         let session = match (known, batch.head.opened) {
@@ -78,7 +78,7 @@ impl Sequence {
             (Some(session), _) => session,
             (None, Some(_)) => {
                 let (next, early) = (batch.head.first, BTreeMap::new());
-                let session = self.0.insert(Session { run, next, early });
+                let session = self.0.insert(ReceiveSession { run, next, early });
                 return Ok(vec![session.take(batch, 0)]);
             }
             (None, None) => return Err(UnknownSession),
@@ -101,14 +101,14 @@ impl Sequence {
     }
 }
 
-impl Session {
+impl ReceiveSession {
     /// Goes on with a new session of the same publisher, which begins at the number `start`.
     fn begin_again(
         &mut self,
         batch: EventBatch,
         start: u64,
         count: impl Fn(Range<u64>) -> u64,
-    ) -> Vec<InOrder> {
+    ) -> Vec<OrderedBatch> {
         let mut in_order = Vec::new();
         // The publisher does not send these again, and what is between them is lost.
         while let Some((first, early)) = self.early.pop_first() {
@@ -123,10 +123,10 @@ impl Session {
         in_order
     }
 
-    fn take(&mut self, batch: EventBatch, missed: u64) -> InOrder {
+    fn take(&mut self, batch: EventBatch, missed: u64) -> OrderedBatch {
         let from = self.next;
         self.next = self.next.max(batch.head.end);
-        InOrder { missed, batch, from }
+        OrderedBatch { missed, batch, from }
     }
 }
 

@@ -8,8 +8,8 @@ use proptest::prelude::*;
 
 use super::super::frames::tests::encoded;
 use super::super::frames::{self, EncodedEvent};
-use super::super::peer_queue::{EventBatch, MAX_BYTES, NextBatch, PeerQueue, Session};
-use super::super::sequence::Sequence;
+use super::super::peer_queue::{EventBatch, MAX_BYTES, PeerQueue, SendSession, UnencodedBatch};
+use super::super::sequence::BatchSequencer;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -51,7 +51,7 @@ struct SimulatedConnection {
     queue: PeerQueue,
     in_flight: Vec<EventBatch>,
     sent: Vec<EventBatch>,
-    sequence: Sequence,
+    sequence: BatchSequencer,
     /// The number after the last event that was received or counted as missed.
     expected: u64,
     /// Whether the publisher has given the subscriber up.
@@ -60,7 +60,7 @@ struct SimulatedConnection {
 
 impl SimulatedConnection {
     fn session(start: u64) -> PeerQueue {
-        PeerQueue::new(Session { run: 7, start, type_key: None, knows_times: true }, Vec::new())
+        PeerQueue::new(SendSession { run: 7, start, type_key: None, knows_times: true }, Vec::new())
     }
 
     fn publish(&mut self, bytes: usize) {
@@ -69,7 +69,7 @@ impl SimulatedConnection {
     }
 
     fn send(&mut self) {
-        while let Some(batch) = self.queue.next_batch().map(NextBatch::encode) {
+        while let Some(batch) = self.queue.next_batch().map(UnencodedBatch::encode) {
             self.in_flight.push(batch.clone());
             self.sent.push(batch);
         }
@@ -119,7 +119,7 @@ proptest! {
             queue: SimulatedConnection::session(1),
             in_flight: Vec::new(),
             sent: Vec::new(),
-            sequence: Sequence::default(),
+            sequence: BatchSequencer::default(),
             expected: 1,
             was_disconnected: false,
         };
@@ -162,7 +162,7 @@ proptest! {
 #[test]
 fn repeated_batch_is_not_delivered_again() {
     let mut queue = SimulatedConnection::session(1);
-    let mut sequence = Sequence::default();
+    let mut sequence = BatchSequencer::default();
     for number in 1..5 {
         queue.push(number, event(10), None);
         let batch = queue.next_batch().unwrap().encode();

@@ -16,13 +16,13 @@ use nebula::codec::{self, Format};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::announce::{PUBLISHER, announce, announce_to};
-use super::buffer::Incoming;
+use super::buffer::BufferedEvent;
 use super::contract::{EventSourceClient, KeptEvents};
 use super::event::{Event, IntoKey, KeyedEvent, TextKey};
 use super::frames;
 use super::group_worker::JoinGroup;
-use super::hub::Hub;
-use super::interest::{Interest, Wanted};
+use super::hub::EventHub;
+use super::interest::{Interest, KeySelection};
 use super::key::{has_fixed_order, key_bytes};
 use super::missed::{Missed, MissedReason};
 use super::pattern::Pattern;
@@ -53,7 +53,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 #[must_use = "a subscription does not begin until it is awaited: `.await`"]
 pub struct Subscribe<'n, E, Keys = AllKeys> {
     node: &'n Node,
-    wanted: Result<Wanted, SubscribeError>,
+    wanted: Result<KeySelection, SubscribeError>,
     buffer: usize,
     is_lossless: bool,
     skips_own: bool,
@@ -70,7 +70,7 @@ pub enum SomeKeys {}
 
 impl<'n, E: Event> Subscribe<'n, E> {
     pub(super) fn new(node: &'n Node) -> Self {
-        let wanted = Ok(Wanted::Everything);
+        let wanted = Ok(KeySelection::Everything);
         let (is_lossless, skips_own) = (false, false);
         Self { node, wanted, buffer: BUFFER, is_lossless, skips_own, kind: PhantomData }
     }
@@ -157,7 +157,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     fn also(self, interest: Result<Interest, SubscribeError>) -> Subscribe<'n, E, SomeKeys> {
         let mut subscribe: Subscribe<'n, E, SomeKeys> = self.with_keys();
         match (&mut subscribe.wanted, interest) {
-            (Ok(Wanted::Only(interests)), Ok(interest)) => drop(interests.insert(interest)),
+            (Ok(KeySelection::Only(interests)), Ok(interest)) => drop(interests.insert(interest)),
             (wanted @ Ok(_), Err(error)) => *wanted = Err(error),
             _ => {}
         }
@@ -168,7 +168,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     fn with_keys(self) -> Subscribe<'n, E, SomeKeys> {
         let Self { node, wanted, buffer, is_lossless, skips_own, .. } = self;
         let wanted = wanted.map(|wanted| match wanted {
-            Wanted::Everything => Wanted::Only(Default::default()),
+            KeySelection::Everything => KeySelection::Only(Default::default()),
             only => only,
         });
         Subscribe { node, wanted, buffer, is_lossless, skips_own, kind: PhantomData }
@@ -176,11 +176,11 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
 
     async fn begin(self) -> Result<Subscription<E>, SubscribeError> {
         let Self { node, wanted, buffer, is_lossless, skips_own, .. } = self;
-        let hub = Hub::of(node);
+        let hub = EventHub::of(node);
         let topic = hub.topic::<E>(node)?;
         let skipped = skips_own.then_some(node.id());
         let subscriber = LocalSubscription::new(wanted?, is_lossless, skipped, buffer);
-        let registration = Registration::new(&topic, node, subscriber)?;
+        let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
         let has_started =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
         hub.follow_publishers(node);
@@ -231,14 +231,14 @@ impl<E, Keys> fmt::Debug for Subscribe<'_, E, Keys> {
 }
 
 /// A subscriber that is registered in its topic until this is dropped.
-pub(super) struct Registration {
+pub(super) struct SubscriptionGuard {
     pub(super) topic: Arc<Topic>,
     pub(super) subscriber: Arc<LocalSubscription>,
     node: Node,
     id: u64,
 }
 
-impl Registration {
+impl SubscriptionGuard {
     fn new(
         topic: &Arc<Topic>,
         node: &Node,
@@ -314,7 +314,7 @@ impl Registration {
                 let bytes = frame.key.len() + frame.body.len();
                 let (publisher, number) = (Arc::clone(&publisher), frame.number);
                 let trace = frame.trace.map(Box::new);
-                last.push((time, key, Incoming { publisher, number, event, trace, bytes }));
+                last.push((time, key, BufferedEvent { publisher, number, event, trace, bytes }));
             }
         }
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
@@ -330,7 +330,7 @@ impl Registration {
     }
 }
 
-impl Drop for Registration {
+impl Drop for SubscriptionGuard {
     fn drop(&mut self) {
         let mut subscribers = self.topic.subscribers.write();
         let narrows = subscribers.remove(self.id);

@@ -13,8 +13,8 @@ use macula::sync::Mutex;
 use nebula::call::NodeRef;
 use nebula::{NodeId, TraceContext};
 
-use super::buffer::{Buffer, Incoming};
-use super::interest::{Interest, Interests, Wanted, text_of};
+use super::buffer::{BufferedEvent, SubscriptionBuffer};
+use super::interest::{Interest, KeySelection, NodeInterests, text_of};
 use super::missed::Missed;
 use super::pattern::Pattern;
 
@@ -37,12 +37,12 @@ pub(super) struct DeliveredEvent<'e> {
 /// What must wait until all locks are released, because it runs code of the application: the
 /// destructors of events, and waking tasks.
 #[derive(Default)]
-pub(super) struct Deferred {
+pub(super) struct AfterUnlock {
     dropped: Vec<SharedEvent>,
     wakers: Vec<Waker>,
 }
 
-impl Deferred {
+impl AfterUnlock {
     /// Does it now. Returns the number of events that were dropped because a buffer was full.
     pub(super) fn run(self) -> u64 {
         self.wakers.into_iter().for_each(Waker::wake);
@@ -51,7 +51,7 @@ impl Deferred {
 }
 
 /// An event for a subscription, or a loss.
-pub(super) type Entry = Result<Incoming<SharedEvent>, Missed>;
+pub(super) type BufferEntry = Result<BufferedEvent<SharedEvent>, Missed>;
 
 /// The number of entries that a subscription takes from its buffer at once.
 const TAKEN_AT_ONCE: usize = 64;
@@ -61,15 +61,15 @@ const BUFFER_BYTES: usize = 4 << 20;
 /// A subscription.
 
 pub(super) struct LocalSubscription {
-    pub(super) wanted: Wanted,
+    pub(super) wanted: KeySelection,
     pub(super) is_lossless: bool,
     /// The node whose events are left out.
     skipped: Option<NodeId>,
-    state: Mutex<SubscriberState>,
+    state: Mutex<SubscriptionState>,
 }
 
-struct SubscriberState {
-    buffer: Buffer<SharedEvent>,
+struct SubscriptionState {
+    buffer: SubscriptionBuffer<SharedEvent>,
     /// The task that waits for an event.
     waker: Option<Waker>,
     /// For each publisher whose last events were fetched: its run and the first number that is
@@ -80,14 +80,14 @@ struct SubscriberState {
 
 impl LocalSubscription {
     pub(super) fn new(
-        wanted: Wanted,
+        wanted: KeySelection,
         is_lossless: bool,
         skipped: Option<NodeId>,
         max_events: usize,
     ) -> Self {
-        let buffer = Buffer::new(max_events, BUFFER_BYTES, is_lossless);
+        let buffer = SubscriptionBuffer::new(max_events, BUFFER_BYTES, is_lossless);
         let (waker, begins, is_closed) = (None, BTreeMap::new(), false);
-        let state = Mutex::new(SubscriberState { buffer, waker, begins, is_closed });
+        let state = Mutex::new(SubscriptionState { buffer, waker, begins, is_closed });
         Self { wanted, is_lossless, skipped, state }
     }
 
@@ -95,7 +95,7 @@ impl LocalSubscription {
     fn push<'e>(
         &self,
         events: impl IntoIterator<Item = &'e DeliveredEvent<'e>>,
-        deferred: &mut Deferred,
+        deferred: &mut AfterUnlock,
     ) -> bool {
         let mut state = self.state.lock();
         let mut took = false;
@@ -107,7 +107,8 @@ impl LocalSubscription {
                 continue;
             }
             let (publisher, event) = (Arc::clone(publisher), Arc::clone(event));
-            let event = Incoming { publisher, number, event, trace: trace.map(Box::new), bytes };
+            let event =
+                BufferedEvent { publisher, number, event, trace: trace.map(Box::new), bytes };
             state.buffer.push(event, &mut deferred.dropped);
             took = true;
         }
@@ -117,7 +118,7 @@ impl LocalSubscription {
         took
     }
 
-    pub(super) fn push_missed(&self, missed: Missed, deferred: &mut Deferred) {
+    pub(super) fn push_missed(&self, missed: Missed, deferred: &mut AfterUnlock) {
         let mut state = self.state.lock();
         state.buffer.push_missed(missed, &mut deferred.dropped);
         deferred.wakers.extend(state.waker.take());
@@ -128,7 +129,7 @@ impl LocalSubscription {
     pub(super) fn begin_with(
         &self,
         begins: BTreeMap<NodeId, (u64, u64)>,
-        last: Vec<(u64, Incoming<SharedEvent>)>,
+        last: Vec<(u64, BufferedEvent<SharedEvent>)>,
         not_kept: Vec<Missed>,
     ) {
         let first = begins.iter().map(|(publisher, (_, next))| (*publisher, *next)).collect();
@@ -150,7 +151,7 @@ impl LocalSubscription {
     pub(super) fn poll_take(
         &self,
         task: &mut Context<'_>,
-        taken: &mut VecDeque<Entry>,
+        taken: &mut VecDeque<BufferEntry>,
     ) -> Poll<Option<bool>> {
         let mut state = self.state.lock();
         let was_full = state.buffer.is_full();
@@ -169,7 +170,7 @@ impl LocalSubscription {
     }
 
     /// Ends the subscription after the events that wait.
-    fn close(&self, deferred: &mut Deferred) {
+    fn close(&self, deferred: &mut AfterUnlock) {
         let mut state = self.state.lock();
         state.is_closed = true;
         deferred.wakers.extend(state.waker.take());
@@ -179,7 +180,7 @@ impl LocalSubscription {
 /// The subscriptions of one type, found by key.
 #[derive(Default)]
 pub(super) struct LocalSubscriptions {
-    pub(super) interests: Interests,
+    pub(super) interests: NodeInterests,
     all: BTreeMap<u64, Arc<LocalSubscription>>,
     /// Those that want all events.
     everything: BTreeMap<u64, Arc<LocalSubscription>>,
@@ -207,8 +208,8 @@ impl LocalSubscriptions {
         }
         self.all.insert(id, Arc::clone(subscriber));
         match &subscriber.wanted {
-            Wanted::Everything => drop(self.everything.insert(id, Arc::clone(subscriber))),
-            Wanted::Only(interests) => {
+            KeySelection::Everything => drop(self.everything.insert(id, Arc::clone(subscriber))),
+            KeySelection::Only(interests) => {
                 let patterns = interests.iter().filter_map(|interest| match interest {
                     Interest::Pattern(text) => text.parse().ok(),
                     Interest::Key(_) => None,
@@ -234,7 +235,7 @@ impl LocalSubscriptions {
         self.lossless.remove(&id);
         self.everything.remove(&id);
         self.with_patterns.remove(&id);
-        let Wanted::Only(interests) = &subscriber.wanted else { return narrows };
+        let KeySelection::Only(interests) = &subscriber.wanted else { return narrows };
         for key in keys(interests) {
             if let Some(known) = self.by_key.get_mut(key) {
                 known.remove(&id);
@@ -276,7 +277,11 @@ impl LocalSubscriptions {
 
     /// Gives events to the subscriptions that want them. Returns how many events at least one of them
     /// took.
-    pub(super) fn deliver(&self, events: &[DeliveredEvent<'_>], deferred: &mut Deferred) -> usize {
+    pub(super) fn deliver(
+        &self,
+        events: &[DeliveredEvent<'_>],
+        deferred: &mut AfterUnlock,
+    ) -> usize {
         let mut took_all = false;
         for subscriber in self.everything.values() {
             took_all |= subscriber.push(events, deferred);
@@ -294,19 +299,19 @@ impl LocalSubscriptions {
     }
 
     /// Tells all subscriptions of a loss.
-    pub(super) fn push_missed(&self, missed: &Missed, deferred: &mut Deferred) {
+    pub(super) fn push_missed(&self, missed: &Missed, deferred: &mut AfterUnlock) {
         self.all.values().for_each(|subscriber| subscriber.push_missed(missed.clone(), deferred));
     }
 
     /// Tells those subscriptions of a loss that want events with this key.
-    pub(super) fn push_missed_of(&self, key: &[u8], missed: &Missed, deferred: &mut Deferred) {
+    pub(super) fn push_missed_of(&self, key: &[u8], missed: &Missed, deferred: &mut AfterUnlock) {
         let by_key = self.by_key.get(key).into_iter().flat_map(BTreeMap::values);
         let wanting = self.everything.values().chain(by_key).chain(self.matching(key));
         wanting.for_each(|subscriber| subscriber.push_missed(missed.clone(), deferred));
     }
 
     /// Ends all subscriptions, because the node stops.
-    pub(super) fn close(&mut self, deferred: &mut Deferred) {
+    pub(super) fn close(&mut self, deferred: &mut AfterUnlock) {
         self.is_closed = true;
         self.all.values().for_each(|subscriber| subscriber.close(deferred));
     }
@@ -316,7 +321,7 @@ impl LocalSubscriptions {
         let text = if self.with_patterns.is_empty() { None } else { text_of(key) };
         self.with_patterns.values().filter_map(move |(patterns, subscriber)| {
             let matches = text.is_some_and(|text| patterns.iter().any(|one| one.matches(text)));
-            let Wanted::Only(interests) = &subscriber.wanted else { return None };
+            let KeySelection::Only(interests) = &subscriber.wanted else { return None };
             let is_wanted = matches || keys(interests).any(|known| **known == *key);
             is_wanted.then_some(subscriber)
         })

@@ -17,7 +17,7 @@ pub(super) const KEY_TYPE_METADATA: &str = "key";
 
 /// The [keys](nebula::codec::type_key) of the types of an event on a node; `None` if values need names.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct EventTypes {
+pub(super) struct EventTypeKeys {
     /// That of the event.
     pub(super) event: Option<u64>,
     /// That of its key, together with the name of the field.
@@ -28,7 +28,7 @@ pub(super) struct EventTypes {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct SubscribingNode {
     pub(super) node: NodeRef,
-    pub(super) types: EventTypes,
+    pub(super) types: EventTypeKeys,
     /// Whether its release does not tell the type of its keys, and does not know the times of events.
     pub(super) is_older: bool,
     /// When its service was started, in milliseconds since the Unix epoch. A service that is started
@@ -46,19 +46,19 @@ pub(super) struct SubscribingNodes {
 
 impl SubscribingNode {
     /// Whether events must be sent there with names.
-    pub(super) fn needs_names(&self, ours: EventTypes) -> bool {
+    pub(super) fn needs_names(&self, ours: EventTypeKeys) -> bool {
         let has_same_event = ours.event.is_some() && self.types.event == ours.event;
         !(has_same_event && (self.is_older || self.has_same_keys(ours)))
     }
 
     /// Whether keys have the same type there, as far as its release tells.
-    fn has_same_keys(&self, ours: EventTypes) -> bool {
+    fn has_same_keys(&self, ours: EventTypeKeys) -> bool {
         ours.key.is_some() && self.types.key == ours.key
     }
 
     /// The type that its events or, if they have names, their keys have on both nodes. Without one, it cannot compare
     /// the keys that are sent with them.
-    pub(super) fn common_type(&self, ours: EventTypes) -> Option<u64> {
+    pub(super) fn common_type(&self, ours: EventTypeKeys) -> Option<u64> {
         match self.needs_names(ours) {
             false => ours.event,
             true => ours.key.filter(|_| self.has_same_keys(ours)),
@@ -99,7 +99,7 @@ pub(super) fn read_subscribing_nodes(
             } else if record.node != this_node {
                 let read = |key: &str| u64::from_str_radix(service.metadata.get(key)?, 16).ok();
                 let types =
-                    EventTypes { event: read(TYPE_KEY_METADATA), key: read(KEY_TYPE_METADATA) };
+                    EventTypeKeys { event: read(TYPE_KEY_METADATA), key: read(KEY_TYPE_METADATA) };
                 let node = NodeRef { id: record.node, name: record.name.as_str().into() };
                 let (is_older, since) =
                     (service.metadata.get(KEY_TYPE_METADATA).is_none(), service.started);

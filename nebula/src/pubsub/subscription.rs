@@ -13,25 +13,25 @@ use futures_util::Stream;
 use nebula::TraceContext;
 use nebula::call::NodeRef;
 
-use super::buffer::Incoming;
+use super::buffer::BufferedEvent;
 use super::event::Event;
 use super::missed::Missed;
-use super::subscribe::Registration;
-use super::subscribers::Entry;
+use super::subscribe::SubscriptionGuard;
+use super::subscribers::BufferEntry;
 
 /// The events of a subscription, in order. Dropping it ends the subscription.
 ///
 /// It is also a [`Stream`].
 #[must_use = "events wait until `next` is awaited"]
 pub struct Subscription<E> {
-    registration: Registration,
+    registration: SubscriptionGuard,
     /// Taken from the buffer, and not returned yet.
-    taken: VecDeque<Entry>,
+    taken: VecDeque<BufferEntry>,
     event: PhantomData<fn() -> E>,
 }
 
 impl<E: Event> Subscription<E> {
-    pub(super) fn new(registration: Registration) -> Self {
+    pub(super) fn new(registration: SubscriptionGuard) -> Self {
         Self { registration, taken: VecDeque::new(), event: PhantomData }
     }
 
@@ -47,7 +47,7 @@ impl<E: Event> Subscription<E> {
         loop {
             match self.taken.pop_front() {
                 Some(Ok(incoming)) => {
-                    let Incoming { publisher, event, trace, .. } = incoming;
+                    let BufferedEvent { publisher, event, trace, .. } = incoming;
                     // A topic has one type.
                     if let Ok(event) = event.downcast() {
                         return Poll::Ready(Some(Ok(Received::new(event, publisher, trace))));
@@ -55,7 +55,7 @@ impl<E: Event> Subscription<E> {
                 }
                 Some(Err(missed)) => return Poll::Ready(Some(Err(missed))),
                 None => {
-                    let Registration { subscriber, topic, .. } = &self.registration;
+                    let SubscriptionGuard { subscriber, topic, .. } = &self.registration;
                     match ready!(subscriber.poll_take(task, &mut self.taken)) {
                         None => return Poll::Ready(None),
                         Some(true) if subscriber.is_lossless => topic.notify_changed(),

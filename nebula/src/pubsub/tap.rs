@@ -12,7 +12,7 @@ use nebula::codec::{self, Format};
 use tokio::sync::mpsc;
 
 use super::frames::EncodedEvent;
-use super::hub::Hub;
+use super::hub::EventHub;
 use super::pattern::Pattern;
 use super::topic::Topic;
 
@@ -53,7 +53,7 @@ pub(crate) struct WantedEvents {
 
 /// Copies of the events with one name, in all its versions.
 pub(crate) struct EventTap {
-    hub: Arc<Hub>,
+    hub: Arc<EventHub>,
     wanted: WantedEvents,
     topics: Vec<Arc<Topic>>,
     sender: TapSender,
@@ -79,7 +79,7 @@ impl EventTap {
     pub(crate) fn new(node: &Node, wanted: WantedEvents) -> Self {
         let (events, receiver) = mpsc::channel(BUFFER);
         let sender = TapSender { topic: 0, events, missed: Arc::default() };
-        let (hub, topics) = (Hub::of(node), Vec::new());
+        let (hub, topics) = (EventHub::of(node), Vec::new());
         let last = wanted.begins_with_last.then(VecDeque::new);
         let mut tap = Self { hub, wanted, topics, sender, events: receiver, last };
         tap.look_for_types();
@@ -149,7 +149,7 @@ impl Drop for EventTap {
 
 /// The name, the version and the number of the events of each type that this node has published.
 pub(crate) fn published_events(node: &Node) -> Vec<(&'static str, u32, u64)> {
-    let topics = Hub::of(node).published().into_iter();
+    let topics = EventHub::of(node).published().into_iter();
     topics
         .map(|topic| (topic.info.name, topic.info.version, topic.outbox.lock().next() - 1))
         .collect()

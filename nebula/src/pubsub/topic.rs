@@ -17,11 +17,11 @@ use super::event::{Event, EventInfo};
 use super::key::key_bytes;
 use super::metrics::TopicMetrics;
 use super::missed::MissedReason;
-use super::newest::NewestTimes;
-use super::outbox::{NeededEncodings, Outbox, OutgoingEvent, Queued};
+use super::newest::NewestEventTimes;
+use super::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
 use super::receiving::PublisherLink;
-use super::subscribers::{Deferred, DeliveredEvent, LocalSubscriptions, SharedEvent};
-use super::subscribing_nodes::EventTypes;
+use super::subscribers::{AfterUnlock, DeliveredEvent, LocalSubscriptions, SharedEvent};
+use super::subscribing_nodes::EventTypeKeys;
 
 /// The state of one type of events.
 pub(super) struct Topic {
@@ -30,7 +30,7 @@ pub(super) struct Topic {
     pub(super) service: String,
     pub(super) type_id: TypeId,
     pub(super) type_name: &'static str,
-    pub(super) types: EventTypes,
+    pub(super) types: EventTypeKeys,
     /// Whether its events have keys.
     pub(super) has_keys: bool,
     pub(super) decode: fn(&[u8], Format) -> Result<SharedEvent, CodecError>,
@@ -48,7 +48,7 @@ pub(super) struct Topic {
     pub(super) is_published: AtomicBool,
     pub(super) subscribers: RwLock<LocalSubscriptions>,
     /// The newest events, if the type keeps the last ones.
-    pub(super) newest: Mutex<NewestTimes>,
+    pub(super) newest: Mutex<NewestEventTimes>,
     /// Whether the log has a warning that a subscribing node may confuse keys.
     pub(super) has_warned_of_keys: AtomicBool,
     pub(super) publishers: Mutex<BTreeMap<NodeId, Arc<PublisherLink>>>,
@@ -91,7 +91,7 @@ impl Topic {
             service: E::INFO.service(),
             type_id: TypeId::of::<E>(),
             type_name: type_name::<E>(),
-            types: EventTypes {
+            types: EventTypeKeys {
                 event: codec::type_key::<E>(),
                 key: codec::type_key::<E::Key>().map(|key| key_type(key, E::INFO.key)),
             },
@@ -144,8 +144,8 @@ impl Topic {
         trace: Option<TraceContext>,
         waits: bool,
         needs_receipts: bool,
-    ) -> Result<(Queued, usize), NotPublished> {
-        let mut deferred = Deferred::default();
+    ) -> Result<(PublishSummary, usize), NotPublished> {
+        let mut deferred = AfterUnlock::default();
         // Held to the end, so that all subscribers see the same order.
         let mut outbox = self.outbox.lock();
         if outbox.is_closed() {
@@ -212,7 +212,7 @@ impl Topic {
 
     /// Ends the subscriptions, because the node stops.
     pub(super) fn close_subscriptions(&self) {
-        let mut deferred = Deferred::default();
+        let mut deferred = AfterUnlock::default();
         self.subscribers.write().close(&mut deferred);
         deferred.run();
         self.notify_changed();

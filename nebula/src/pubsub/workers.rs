@@ -28,14 +28,14 @@ pub(super) struct WorkerId {
 
 /// The workers of a group, one on each node.
 #[derive(Debug, Default)]
-pub(super) struct Workers {
-    all: SortedMap<WorkerId, Worker>,
+pub(super) struct WorkerBalancer {
+    all: SortedMap<WorkerId, WorkerLoad>,
     /// The number of events that were given to them.
     given: u64,
 }
 
 #[derive(Debug)]
-struct Worker {
+struct WorkerLoad {
     /// How many events it handles at once; `None` for an older release.
     at_once: Option<usize>,
     state: WorkerState,
@@ -57,13 +57,13 @@ enum WorkerState {
     Asked,
 }
 
-impl Workers {
+impl WorkerBalancer {
     /// Sets which workers there are, and how many events each handles at once: `None` for an older release.
     pub(super) fn set(&mut self, now: &SortedMap<WorkerId, Option<usize>>) {
         self.all.retain(|id, worker| now.get(id) == Some(&worker.at_once));
         for (id, &at_once) in now {
             let state = if at_once.is_none() { WorkerState::Busy } else { WorkerState::Free };
-            self.all.entry(*id).or_insert(Worker {
+            self.all.entry(*id).or_insert(WorkerLoad {
                 at_once,
                 state,
                 events: 0,
@@ -84,7 +84,7 @@ impl Workers {
             let can_read = !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
             can_read && worker.has_room()
         });
-        let load = |worker: &Worker| worker.events / worker.at_once.unwrap_or(1).max(1);
+        let load = |worker: &WorkerLoad| worker.events / worker.at_once.unwrap_or(1).max(1);
         let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last))?;
         self.given += 1;
         worker.events += 1;
@@ -144,7 +144,7 @@ impl Workers {
     }
 }
 
-impl Worker {
+impl WorkerLoad {
     fn has_room(&self) -> bool {
         let most = self.at_once.unwrap_or(1).saturating_add(self.waiting);
         self.state == WorkerState::Free && self.events < most
@@ -159,8 +159,8 @@ mod tests {
         WorkerId { node: NodeId::from_bytes([number; 32]), started: SystemTime::UNIX_EPOCH }
     }
 
-    fn workers(at_once: &[Option<usize>]) -> Workers {
-        let mut workers = Workers::default();
+    fn workers(at_once: &[Option<usize>]) -> WorkerBalancer {
+        let mut workers = WorkerBalancer::default();
         workers.set(&(0..).map(id).zip(at_once.iter().copied()).collect());
         workers
     }

@@ -7,31 +7,31 @@ use macula::sync::Mutex;
 
 use super::SharedError;
 use super::encoded::Encoded;
-use super::equal_keys::{KeyReader, ReadKeys};
-use super::hub::Hub;
+use super::equal_keys::{KeyForms, KeyReader};
+use super::hub::ObjectHub;
 use super::peers::ExchangeProtocol;
 use super::watch::KeyChange;
-use super::watchers::ChangedKey;
+use super::watchers::PendingChange;
 use crate::builtin::cbor::has_list;
 
 /// The number of changed keys that are taken at the same time, to read them.
 const MAX_READ_AT_ONCE: usize = 256;
 /// The number of objects whose keys are remembered as a program reads them.
-const MAX_READ_KEYS: usize = 1024;
+const MAX_KEY_FORMS: usize = 1024;
 /// The number of keys of an object that must be encoded in the same way each time.
 const MIN_STABLE: usize = 64;
 
 /// An object that a program has opened.
 pub(super) struct ObjectHandle<S: ExchangeProtocol> {
-    pub(super) hub: Arc<Hub<S>>,
+    pub(super) hub: Arc<ObjectHub<S>>,
     pub(super) id: S::Id,
     pub(super) reader: KeyReader,
 }
 
 impl<S: ExchangeProtocol> ObjectHandle<S> {
     /// Calls `work` with the state and with the keys of the object, as this program reads them.
-    pub(super) fn with_keys<R>(&self, mut work: impl FnMut(&mut S, &ReadKeys) -> R) -> R {
-        let (id, keys) = (&self.id, self.read_keys());
+    pub(super) fn with_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
+        let (id, keys) = (&self.id, self.key_forms());
         // This runs code of the application, which must not use the object itself.
         let mut keys = keys.lock();
         loop {
@@ -42,7 +42,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
                 while changed.len() < MAX_READ_AT_ONCE
                     && let Some(next) = state.objects().next_change(id, watcher, Waker::noop())
                 {
-                    changed.push((state.values(id, &ReadKeys::default(), &next.key), next.key));
+                    changed.push((state.values(id, &KeyForms::default(), &next.key), next.key));
                 }
                 if changed.is_empty() { Ok(work(state, &keys)) } else { Err(changed) }
             });
@@ -57,17 +57,17 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
 
     /// Like [`with_keys`](Self::with_keys), but `work` only looks for keys that are equal. Most types of keys need
     /// nothing for that.
-    pub(super) fn with_equal_keys<R>(&self, mut work: impl FnMut(&mut S, &ReadKeys) -> R) -> R {
+    pub(super) fn with_equal_keys<R>(&self, mut work: impl FnMut(&mut S, &KeyForms) -> R) -> R {
         if self.reader.has_one_form {
-            return self.hub.with(|state| work(state, &ReadKeys::default()));
+            return self.hub.with(|state| work(state, &KeyForms::default()));
         }
         self.with_keys(work)
     }
 
-    fn read_keys(&self) -> Arc<Mutex<ReadKeys>> {
+    fn key_forms(&self) -> Arc<Mutex<KeyForms>> {
         let mut all = self.hub.keys.lock();
         let keys = Arc::clone(all.entry((self.id.clone(), self.reader.types)).or_default());
-        if all.len() > MAX_READ_KEYS
+        if all.len() > MAX_KEY_FORMS
             && let Some(((id, _), old)) =
                 all.extract_if(.., |_, old| Arc::strong_count(old) == 1).next()
         {
@@ -85,7 +85,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
         if self.reader.has_one_form || !has_list(key, 2) {
             return Ok(());
         }
-        let keys = self.read_keys();
+        let keys = self.key_forms();
         let mut keys = keys.lock();
         if keys.stable < MIN_STABLE {
             if !(self.reader.is_stable)(key) {
@@ -99,7 +99,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
     /// The next change for a watcher. `None` after the node has stopped.
     pub(super) fn poll_change(&self, watcher: u64, task: &Context<'_>) -> Poll<Option<KeyChange>> {
         let next = self.with_equal_keys(|state, keys| {
-            let ChangedKey { key, was_there } =
+            let PendingChange { key, was_there } =
                 state.objects().next_change(&self.id, watcher, task.waker())?;
             Some(KeyChange { values: state.values(&self.id, keys, &key), key, was_there })
         });

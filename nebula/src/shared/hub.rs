@@ -14,22 +14,22 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::SharedError;
-use super::equal_keys::ReadKeys;
+use super::equal_keys::KeyForms;
 use super::metrics::SharedMetrics;
 use super::peers::ExchangeProtocol;
 use crate::builtin::run_in_task;
 
-/// How long [`Hub::confirmed`] waits.
+/// How long [`ObjectHub::confirmed`] waits.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long [`Hub::synced`] waits.
+/// How long [`ObjectHub::synced`] waits.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const SYNC_PERIOD: Duration = Duration::from_millis(20);
 
 /// The keys of objects, by the id of the object and the types of the program.
-type KeysOfObjects<I> = BTreeMap<(I, TypeId), Arc<Mutex<ReadKeys>>>;
+type KeysOfObjects<I> = BTreeMap<(I, TypeId), Arc<Mutex<KeyForms>>>;
 
 /// The state of one kind of objects on a node.
-pub(super) struct Hub<S: ExchangeProtocol> {
+pub(super) struct ObjectHub<S: ExchangeProtocol> {
     state: Mutex<S>,
     /// The keys of objects, as they are read with some types.
     pub(super) keys: Mutex<KeysOfObjects<S::Id>>,
@@ -44,7 +44,7 @@ pub(super) struct Hub<S: ExchangeProtocol> {
     metrics: SharedMetrics,
 }
 
-impl<S: ExchangeProtocol> Hub<S> {
+impl<S: ExchangeProtocol> ObjectHub<S> {
     pub(super) fn new(state: S, node: &Node, kind: &'static str) -> Self {
         let (changed, progress) = (watch::Sender::default(), watch::Sender::default());
         let (closed, stopping) = (OnceLock::new(), CancellationToken::new());
@@ -59,10 +59,10 @@ impl<S: ExchangeProtocol> Hub<S> {
     pub(super) fn with<R>(&self, work: impl FnOnce(&mut S) -> R) -> R {
         let mut state = self.state.lock();
         let result = work(&mut state);
-        let (wakers, figures) = (state.objects().take_wakers(), state.figures());
+        let (wakers, stats) = (state.objects().take_wakers(), state.stats());
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
-        self.metrics.set(figures);
+        self.metrics.set(stats);
         result
     }
 

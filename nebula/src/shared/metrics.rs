@@ -3,7 +3,7 @@
 
 /// What one kind of objects takes up on a node, and what was exchanged.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Figures {
+pub(super) struct ExchangeStats {
     pub(super) entries: usize,
     /// What the entries count for in the limit.
     pub(super) bytes: usize,
@@ -63,8 +63,8 @@ impl SharedMetrics {
         }
     }
 
-    pub(super) fn set(&self, figures: Figures) {
-        let Figures { entries, bytes, sent, received, is_storage_failing } = figures;
+    pub(super) fn set(&self, stats: ExchangeStats) {
+        let ExchangeStats { entries, bytes, sent, received, is_storage_failing } = stats;
         self.entries.set(entries as f64);
         self.bytes.set(bytes as f64);
         self.sent.absolute(sent);
@@ -82,5 +82,5 @@ impl SharedMetrics {
         Self
     }
 
-    pub(super) fn set(&self, _figures: Figures) {}
+    pub(super) fn set(&self, _figures: ExchangeStats) {}
 }

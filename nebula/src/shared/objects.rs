@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 use std::task::Waker;
 
 use super::encoded::Encoded;
-use super::watchers::{ChangedKey, Watchers};
+use super::watchers::{PendingChange, Watchers};
 
 /// Objects by their ids. An object exists while it has entries or watchers.
 #[derive(Debug)]
 pub(super) struct ObjectTable<I, E> {
-    all: BTreeMap<I, Object<E>>,
+    all: BTreeMap<I, StoredObject<E>>,
     /// Tasks to wake as soon as nothing is locked.
     wakers: Vec<Waker>,
 }
 
 #[derive(Debug)]
-struct Object<E> {
+struct StoredObject<E> {
     /// The entries of each key; at least one.
     keys: BTreeMap<Encoded, Vec<E>>,
     watchers: Watchers,
@@ -104,7 +104,7 @@ impl<I: Clone + Ord, E> ObjectTable<I, E> {
         id: &I,
         watcher: u64,
         waker: &Waker,
-    ) -> Option<ChangedKey> {
+    ) -> Option<PendingChange> {
         self.all.get_mut(id)?.watchers.next(watcher, waker)
     }
 
@@ -132,7 +132,7 @@ impl<I, E> Default for ObjectTable<I, E> {
     }
 }
 
-impl<E> Default for Object<E> {
+impl<E> Default for StoredObject<E> {
     fn default() -> Self {
         Self { keys: BTreeMap::new(), watchers: Watchers::default() }
     }

@@ -9,14 +9,14 @@ use nebula::NodeId;
 use nebula::call::NodeRef;
 
 use super::encoded::Encoded;
-use super::equal_keys::ReadKeys;
-use super::metrics::Figures;
+use super::equal_keys::KeyForms;
+use super::metrics::ExchangeStats;
 use super::objects::ObjectTable;
 
 /// The state of one kind of objects: the rules, without a clock, tasks or a network.
 pub(super) trait ExchangeProtocol: Send + 'static {
     /// What it remembers of another node.
-    type Peer: Default + Send;
+    type PeerState: Default + Send;
     /// What one node sends to another.
     type Message: Send + 'static;
     type Answer: Send + 'static;
@@ -31,9 +31,9 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     fn name(id: &Self::Id) -> &str;
 
     /// What is shown for a key, and for those that are equal to it.
-    fn values(&self, id: &Self::Id, keys: &ReadKeys, key: &Encoded) -> Vec<Encoded>;
+    fn values(&self, id: &Self::Id, keys: &KeyForms, key: &Encoded) -> Vec<Encoded>;
 
-    fn peers(&mut self) -> &mut Peers<Self::Peer>;
+    fn peers(&mut self) -> &mut ExchangePeers<Self::PeerState>;
 
     /// Sets the other nodes that are there. Returns those that are new.
     fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>>;
@@ -45,13 +45,13 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     fn last_change(&self) -> u64;
 
     /// What to send to another node.
-    fn next(&mut self, peer: NodeId) -> Next<Self::Message>;
+    fn next(&mut self, peer: NodeId) -> SendDecision<Self::Message>;
 
     /// Another node has answered the last message, or `None`. Returns whether the next one may follow at
     /// once.
     fn answered(&mut self, peer: NodeId, answer: Option<Self::Answer>) -> bool;
 
-    fn figures(&self) -> Figures;
+    fn stats(&self) -> ExchangeStats;
 }
 
 /// The nodes in the directory, with their runs.
@@ -59,13 +59,13 @@ pub(super) type DirectoryPeers = BTreeMap<NodeId, (NodeRef, u64)>;
 
 /// The other nodes.
 #[derive(Debug)]
-pub(super) struct Peers<P> {
-    all: BTreeMap<NodeId, Peer<P>>,
+pub(super) struct ExchangePeers<P> {
+    all: BTreeMap<NodeId, ExchangePeer<P>>,
 }
 
 /// Another node.
 #[derive(Debug)]
-pub(super) struct Peer<P> {
+pub(super) struct ExchangePeer<P> {
     pub(super) node: Arc<NodeRef>,
     /// A random number that tells the runs of the node apart.
     pub(super) run: u64,
@@ -75,22 +75,23 @@ pub(super) struct Peer<P> {
     pub(super) state: P,
 }
 
-impl<P: Default> Peers<P> {
+impl<P: Default> ExchangePeers<P> {
     /// Sets the nodes that are there. `gone` is given each of the others. Returns those that are new.
     pub(super) fn set(
         &mut self,
         listed: DirectoryPeers,
-        mut gone: impl FnMut(Peer<P>),
+        mut gone: impl FnMut(ExchangePeer<P>),
     ) -> Vec<Arc<NodeRef>> {
-        let is_listed =
-            |id: &NodeId, peer: &Peer<P>| listed.get(id).is_some_and(|(_, run)| *run == peer.run);
+        let is_listed = |id: &NodeId, peer: &ExchangePeer<P>| {
+            listed.get(id).is_some_and(|(_, run)| *run == peer.run)
+        };
         self.all.extract_if(.., |id, peer| !is_listed(id, peer)).for_each(|(_, peer)| gone(peer));
         let mut new = Vec::new();
         for (id, (node, run)) in listed {
             self.all.entry(id).or_insert_with(|| {
                 let node = Arc::new(node);
                 new.push(Arc::clone(&node));
-                Peer { node, run, confirmed: None, state: P::default() }
+                ExchangePeer { node, run, confirmed: None, state: P::default() }
             });
         }
         new
@@ -100,11 +101,11 @@ impl<P: Default> Peers<P> {
         self.all.len()
     }
 
-    pub(super) fn get(&self, id: NodeId) -> Option<&Peer<P>> {
+    pub(super) fn get(&self, id: NodeId) -> Option<&ExchangePeer<P>> {
         self.all.get(&id)
     }
 
-    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut Peer<P>> {
+    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut ExchangePeer<P>> {
         self.all.get_mut(&id)
     }
 
@@ -119,7 +120,7 @@ impl<P: Default> Peers<P> {
     }
 }
 
-impl<P> Default for Peers<P> {
+impl<P> Default for ExchangePeers<P> {
     fn default() -> Self {
         Self { all: BTreeMap::new() }
     }
@@ -127,7 +128,7 @@ impl<P> Default for Peers<P> {
 
 /// What to do next for another node.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Next<M> {
+pub(super) enum SendDecision<M> {
     Send(M),
     /// It has everything.
     Idle,

@@ -10,9 +10,9 @@ use nebula::{Node, NodeId, Service};
 use tokio::time::sleep;
 
 use super::SharedError;
-use super::hub::Hub;
+use super::hub::ObjectHub;
 use super::peers::ExchangeProtocol;
-use super::peers::Next;
+use super::peers::SendDecision;
 use crate::builtin::{node_of, spawn};
 
 /// The metadata of the service with the run of its node, in hexadecimal digits.
@@ -36,7 +36,7 @@ pub(super) trait PeerClient<S: ExchangeProtocol>: Send + Sync + 'static {
     ) -> impl Future<Output = Result<S::Answer, CallError>> + Send;
 }
 
-impl<S: ExchangeProtocol> Hub<S> {
+impl<S: ExchangeProtocol> ObjectHub<S> {
     /// Exchanges changes with all nodes that serve the same service, until this node stops. `run` is a random
     /// number that tells the runs of this node apart. The service must [close](Self::close) the hub when it stops.
     pub(super) async fn take_part(
@@ -96,16 +96,16 @@ impl<S: ExchangeProtocol> Hub<S> {
             let (next, last) = self.with(|state| {
                 // Another run of the node has a task of its own.
                 let is_there = state.peers().has(&peer);
-                let next = if is_there { state.next(peer.id) } else { Next::Left };
+                let next = if is_there { state.next(peer.id) } else { SendDecision::Left };
                 (next, state.last_change())
             });
             let message = match next {
-                Next::Left => return,
-                Next::Idle => {
+                SendDecision::Left => return,
+                SendDecision::Idle => {
                     let _ = changed.changed().await;
                     continue;
                 }
-                Next::Send(message) => message,
+                SendDecision::Send(message) => message,
             };
             let answer = client.send(peer.id, message).await;
             let answer = answer

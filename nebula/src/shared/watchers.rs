@@ -20,7 +20,7 @@ pub(super) struct Watchers {
 
 /// A key whose state has changed since a watcher was last told.
 #[derive(Debug)]
-pub(super) struct ChangedKey {
+pub(super) struct PendingChange {
     pub(super) key: Encoded,
     /// Whether it had a value then.
     pub(super) was_there: bool,
@@ -71,7 +71,7 @@ impl Watchers {
     }
 
     /// The next key whose state this watcher must be told. If there is none, `waker` is woken as soon as there is.
-    pub(super) fn next(&mut self, id: u64, waker: &Waker) -> Option<ChangedKey> {
+    pub(super) fn next(&mut self, id: u64, waker: &Waker) -> Option<PendingChange> {
         let watcher = self.all.get_mut(&id)?;
         let Some((_, key)) = watcher.order.pop_first() else {
             match &mut watcher.waker {
@@ -81,7 +81,7 @@ impl Watchers {
             return None;
         };
         let (_, was_there) = watcher.changed.remove(&key)?;
-        Some(ChangedKey { key, was_there })
+        Some(PendingChange { key, was_there })
     }
 
     /// Adds all tasks that wait to `wakers`.

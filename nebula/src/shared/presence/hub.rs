@@ -8,7 +8,7 @@ use nebula::{Context, Node, NodeId, Service};
 
 use super::super::SharedError;
 use super::super::handle::ObjectHandle;
-use super::super::hub::Hub;
+use super::super::hub::ObjectHub;
 use super::super::sending::PeerClient;
 use super::super::watch::{KeyChange, WatchedObject};
 use super::contract::{PresenceExchange, PresenceExchangeClient};
@@ -16,13 +16,13 @@ use super::state::{Answer, Message, PresenceState};
 use crate::builtin::{StopHook, other_services_stopped, spawn};
 
 /// The entries of a node. The first call starts the exchange with other nodes.
-pub(super) fn presence_hub(node: &Node) -> Arc<Hub<PresenceState>> {
+pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
     let mut is_new = false;
     let run = rand::random();
     let hub = node.extensions().get_or_insert_with(|| {
         is_new = true;
         let this_node = NodeRef { id: node.id(), name: node.name().into() };
-        Hub::new(PresenceState::new(this_node, run), node, "presence")
+        ObjectHub::new(PresenceState::new(this_node, run), node, "presence")
     });
     if is_new {
         let stop = StopHook::new("CloseOnStop", &hub, finish);
@@ -35,7 +35,7 @@ pub(super) fn presence_hub(node: &Node) -> Arc<Hub<PresenceState>> {
 
 /// Ends the exchange because the node stops. The services of the application may use the objects until they have
 /// stopped too.
-async fn finish(hub: Arc<Hub<PresenceState>>, node: Option<Node>) -> nebula::Result<()> {
+async fn finish(hub: Arc<ObjectHub<PresenceState>>, node: Option<Node>) -> nebula::Result<()> {
     if let Some(node) = node {
         other_services_stopped(&node).await;
     }
@@ -50,7 +50,7 @@ impl PeerClient<PresenceState> for PresenceExchangeClient {
 }
 
 /// The service that other nodes call.
-struct PresenceService(Arc<Hub<PresenceState>>);
+struct PresenceService(Arc<ObjectHub<PresenceState>>);
 
 impl PresenceExchange for PresenceService {
     async fn exchange(&self, cx: &Context, message: Message) -> Answer {

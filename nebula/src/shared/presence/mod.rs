@@ -29,11 +29,11 @@ use nebula::pubsub::IntoKey;
 use self::contract::SERVICE;
 use self::hub::presence_hub;
 use self::state::PresenceState;
-use self::table::Entry;
+use self::table::PresenceEntry;
 use super::encoded::Encoded;
 use super::equal_keys::KeyReader;
 use super::handle::{ObjectHandle, impl_shared_object};
-use super::hub::Hub;
+use super::hub::ObjectHub;
 use super::key::private::OpenObject;
 use super::peers::ExchangeProtocol as _;
 use super::watch::KeyChange;
@@ -103,7 +103,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         nodes
     }
 
-    fn read<R>(&self, key: impl IntoKey<K>, read: impl Fn(&Entry) -> R) -> Vec<R> {
+    fn read<R>(&self, key: impl IntoKey<K>, read: impl Fn(&PresenceEntry) -> R) -> Vec<R> {
         // What cannot be encoded was never added.
         let Ok(key) = key.with_key(Encoded::key) else { return Vec::new() };
         self.object.with_equal_keys(|state, keys| {
@@ -174,7 +174,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
     /// [`SharedError::NotSynced`] has the nodes whose entries are missing. They arrive later, unless the
     /// nodes leave.
     pub async fn synced(&self) -> Result<(), SharedError> {
-        let missing = |node: &Node, hub: &Hub<PresenceState>| {
+        let missing = |node: &Node, hub: &ObjectHub<PresenceState>| {
             let mut missing = others_serving(node, SERVICE);
             missing.retain(|other| !hub.with(|state| state.is_synced(other.id)));
             (!missing.is_empty()).then_some(missing)
@@ -197,7 +197,7 @@ fn decode<K: Wire, V: Wire>(name: &str, key: &Encoded, values: &[Encoded]) -> Op
 
 impl<K: Wire, V: Wire> OpenObject for Presence<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let (hub, reader) = (presence_hub(node), KeyReader::of::<K, V>());
+        let (hub, reader) = (presence_hub(node), KeyReader::for_entries::<K, V>());
         let object = ObjectHandle { hub, id: key.name().into(), reader };
         Self { node: node.clone(), object: Arc::new(object), types: PhantomData }
     }

@@ -9,7 +9,7 @@ use nebula::call::NodeRef;
 
 use super::super::encoded::Encoded;
 use super::own_entries::{Batch, EntryChange};
-use super::table::{EntryPlace, Table, cost};
+use super::table::{EntryPlace, PresenceTable, cost};
 
 /// How far this node has the entries of another one.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl ReceivedEntries {
         node: &Arc<NodeRef>,
         batch: Option<Batch>,
         last: u64,
-        table: &mut Table,
+        table: &mut PresenceTable,
         room: usize,
     ) -> bool {
         // A message that was delayed has older entries than there are here.
@@ -73,7 +73,7 @@ impl ReceivedEntries {
         &mut self,
         node: &Arc<NodeRef>,
         batch: Batch,
-        table: &mut Table,
+        table: &mut PresenceTable,
         room: usize,
     ) -> bool {
         let cost_of = |change: &EntryChange| {
@@ -103,7 +103,7 @@ impl ReceivedEntries {
     }
 
     /// Replaces the entries in the table by those that were sent again.
-    fn show_resent(&mut self, node: &Arc<NodeRef>, table: &mut Table) {
+    fn show_resent(&mut self, node: &Arc<NodeRef>, table: &mut PresenceTable) {
         let Some(ResentEntries { number, entries, .. }) = self.resent.take() else { return };
         self.shown = number;
         table.retain(node, |place| entries.contains_key(place));

@@ -12,7 +12,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::encoded::Encoded;
 use super::super::peers::ExchangeProtocol as _;
-use super::super::peers::Next;
+use super::super::peers::SendDecision;
 use super::state::{Message, PresenceState};
 use super::table::EntryPlace;
 
@@ -88,7 +88,7 @@ impl World {
     /// A node sends its next message to another. The message or its answer may be lost.
     fn send(&mut self, from: usize, to: usize, loss: f64) {
         let peer = node_ref(to).id;
-        let Next::Send(message) = self.nodes[from].state.next(peer) else { return };
+        let SendDecision::Send(message) = self.nodes[from].state.next(peer) else { return };
         if !self.is_connected[from][to] || self.rng.random_bool(loss) {
             if self.rng.random_bool(0.2) {
                 self.late.push((from, to, message));
@@ -170,7 +170,7 @@ impl World {
             for at in (0..self.nodes.len()).filter(|&at| at != node) {
                 assert_eq!(self.entries_of(node, at), own, "of node {node} at node {at}");
                 assert!(self.nodes[at].state.is_synced(node_ref(node).id));
-                assert_eq!(self.nodes[at].state.next(node_ref(node).id), Next::Idle);
+                assert_eq!(self.nodes[at].state.next(node_ref(node).id), SendDecision::Idle);
             }
         }
     }

@@ -13,15 +13,15 @@ use nebula::call::NodeRef;
 use serde::{Deserialize, Serialize};
 
 use super::super::encoded::Encoded;
-use super::super::equal_keys::ReadKeys;
-use super::super::metrics::Figures;
+use super::super::equal_keys::KeyForms;
+use super::super::metrics::ExchangeStats;
 use super::super::objects::ObjectTable;
 use super::super::peers::ExchangeProtocol;
-use super::super::peers::{DirectoryPeers, Next, Peer, Peers};
+use super::super::peers::{DirectoryPeers, ExchangePeer, ExchangePeers, SendDecision};
 use super::super::{MAX_BYTES, MAX_RECEIVED_BYTES, SharedError};
 use super::own_entries::{Batch, OwnEntries};
 use super::received::ReceivedEntries;
-use super::table::{Entry, EntryPlace, Table, cost};
+use super::table::{EntryPlace, PresenceEntry, PresenceTable, cost};
 
 /// The entries of all nodes, and the other nodes.
 #[derive(Debug)]
@@ -30,8 +30,8 @@ pub(super) struct PresenceState {
     /// A random number that tells the runs of a node apart.
     run: u64,
     own: OwnEntries,
-    pub(super) table: Table,
-    peers: Peers<ReceivedEntries>,
+    pub(super) table: PresenceTable,
+    peers: ExchangePeers<ReceivedEntries>,
     sent: u64,
     received: u64,
 }
@@ -62,7 +62,8 @@ pub(super) enum Answer {
 
 impl PresenceState {
     pub(super) fn new(this_node: NodeRef, run: u64) -> Self {
-        let (own, table, peers) = (OwnEntries::default(), Table::default(), Peers::default());
+        let (own, table, peers) =
+            (OwnEntries::default(), PresenceTable::default(), ExchangePeers::default());
         Self { this_node: Arc::new(this_node), run, own, table, peers, sent: 0, received: 0 }
     }
 
@@ -116,7 +117,7 @@ impl PresenceState {
         let Some(peer) = self.peers.get_mut(from).filter(|peer| peer.run == run) else {
             return (Answer::Unknown, false);
         };
-        let Peer { node, confirmed, state, .. } = peer;
+        let ExchangePeer { node, confirmed, state, .. } = peer;
         let has_lost = own_run == self.run && *confirmed > Some(received);
         if has_lost {
             *confirmed = Some(received);
@@ -131,13 +132,13 @@ impl PresenceState {
 }
 
 impl ExchangeProtocol for PresenceState {
-    type Peer = ReceivedEntries;
+    type PeerState = ReceivedEntries;
     type Message = Message;
     type Answer = Answer;
     type Id = Arc<str>;
-    type Entry = Entry;
+    type Entry = PresenceEntry;
 
-    fn objects(&mut self) -> &mut ObjectTable<Arc<str>, Entry> {
+    fn objects(&mut self) -> &mut ObjectTable<Arc<str>, PresenceEntry> {
         &mut self.table.objects
     }
 
@@ -145,11 +146,11 @@ impl ExchangeProtocol for PresenceState {
         id
     }
 
-    fn values(&self, id: &Arc<str>, keys: &ReadKeys, key: &Encoded) -> Vec<Encoded> {
+    fn values(&self, id: &Arc<str>, keys: &KeyForms, key: &Encoded) -> Vec<Encoded> {
         self.table.equal(id, keys.equal(key)).into_iter().map(|entry| entry.value.clone()).collect()
     }
 
-    fn peers(&mut self) -> &mut Peers<ReceivedEntries> {
+    fn peers(&mut self) -> &mut ExchangePeers<ReceivedEntries> {
         &mut self.peers
     }
 
@@ -162,18 +163,18 @@ impl ExchangeProtocol for PresenceState {
         self.own.last()
     }
 
-    fn next(&mut self, peer: NodeId) -> Next<Message> {
-        let Some(peer) = self.peers.get(peer) else { return Next::Left };
+    fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
+        let Some(peer) = self.peers.get(peer) else { return SendDecision::Left };
         let value = |place: &EntryPlace| self.table.value(place, &self.this_node).cloned();
         let batch = match peer.confirmed {
             // The first message only asks what the node has.
             None => None,
-            Some(confirmed) if confirmed == self.own.last() => return Next::Idle,
+            Some(confirmed) if confirmed == self.own.last() => return SendDecision::Idle,
             Some(confirmed) => Some(self.own.batch(confirmed, value)),
         };
         self.sent += batch.as_ref().map_or(0, |batch| batch.changes.len() as u64);
         let received = (peer.run, peer.state.number());
-        Next::Send(Message { run: self.run, last: self.own.last(), received, batch })
+        SendDecision::Send(Message { run: self.run, last: self.own.last(), received, batch })
     }
 
     fn answered(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
@@ -188,8 +189,14 @@ impl ExchangeProtocol for PresenceState {
         }
     }
 
-    fn figures(&self) -> Figures {
+    fn stats(&self) -> ExchangeStats {
         let (entries, bytes) = (self.table.entries(), self.table.bytes());
-        Figures { entries, bytes, sent: self.sent, received: self.received, ..Figures::default() }
+        ExchangeStats {
+            entries,
+            bytes,
+            sent: self.sent,
+            received: self.received,
+            ..ExchangeStats::default()
+        }
     }
 }

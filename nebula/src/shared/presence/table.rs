@@ -14,17 +14,17 @@ const ENTRY_BYTES: usize = 32;
 
 /// The entries of all nodes.
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(super) struct PresenceTable {
     /// By the name of the object. The entries of a key are sorted by node and id, so that all nodes have the same
     /// order.
-    pub(super) objects: ObjectTable<Arc<str>, Entry>,
+    pub(super) objects: ObjectTable<Arc<str>, PresenceEntry>,
     entries: usize,
     bytes: usize,
 }
 
 /// An entry of a node.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
+pub(super) struct PresenceEntry {
     pub(super) node: Arc<NodeRef>,
     /// Its id among the entries of the node.
     pub(super) id: u64,
@@ -45,11 +45,11 @@ pub(super) fn cost(name: &str, key: &[u8], value: &[u8]) -> usize {
 }
 
 /// The position of an entry among those of its key, or where it belongs.
-fn find(entries: &[Entry], node: &NodeRef, id: u64) -> Result<usize, usize> {
+fn find(entries: &[PresenceEntry], node: &NodeRef, id: u64) -> Result<usize, usize> {
     entries.binary_search_by_key(&(node.id, id), |entry| (entry.node.id, entry.id))
 }
 
-impl Table {
+impl PresenceTable {
     /// The number of all entries.
     pub(super) fn entries(&self) -> usize {
         self.entries
@@ -65,7 +65,7 @@ impl Table {
         &self,
         name: &str,
         keys: impl Iterator<Item = &'k Encoded>,
-    ) -> Vec<&Entry> {
+    ) -> Vec<&PresenceEntry> {
         let mut entries: Vec<_> = keys.flat_map(|key| self.objects.get(name, key)).collect();
         entries.sort_by_key(|entry| (entry.node.id, entry.id));
         entries
@@ -97,7 +97,7 @@ impl Table {
                     *bytes += cost(name, key, &value);
                     // Most keys have one entry only.
                     entries.reserve_exact(1);
-                    entries.insert(at, Entry { node: Arc::clone(node), id: *id, value });
+                    entries.insert(at, PresenceEntry { node: Arc::clone(node), id: *id, value });
                 }
             }
             true

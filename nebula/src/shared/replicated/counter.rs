@@ -82,7 +82,7 @@ impl Counter {
 impl OpenObject for Counter {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let object =
-            ReplicatedObject::open(node, Kind::COUNTER, key.name(), KeyReader::of_keys::<u64>());
+            ReplicatedObject::open(node, Kind::COUNTER, key.name(), KeyReader::for_keys::<u64>());
         let cell = object.hub.with(|state| state.open_counter(&object.handle.id));
         Self { object, cell }
     }

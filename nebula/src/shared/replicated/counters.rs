@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use super::super::encoded::Encoded;
 use super::state::Replica;
 use super::store::read_number;
-use super::versions::{ObjectId, Place};
+use super::versions::{ObjectId, ValuePlace};
 
 /// What all handles of a counter share.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ impl OpenCounters {
             let added = counter.cell.unwritten.swap(0, Ordering::AcqRel);
             if added != 0 {
                 counter.own = counter.own.wrapping_add(added);
-                let place = Place { object: Arc::clone(id), key: own_key(replica) };
+                let place = ValuePlace { object: Arc::clone(id), key: own_key(replica) };
                 replica.put_unlimited(place, 0, counter.own.to_le_bytes()[..].into());
             }
             has_handles

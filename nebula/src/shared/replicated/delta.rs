@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::encoded::Encoded;
 use super::removals::Removal;
-use super::versions::{ChangeId, ObjectId, Place, Seen, Version};
+use super::versions::{ChangeId, ObjectId, Seen, ValuePlace, Version};
 
 /// The changes from one state to another.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -58,13 +58,13 @@ pub(super) enum Removed {
 
 /// Values for a delta, with each object once.
 #[derive(Default)]
-pub(super) struct ValueList<'s> {
+pub(super) struct DeltaBuilder<'s> {
     positions: BTreeMap<&'s ObjectId, u32>,
     values: Vec<DeltaValue>,
 }
 
-impl<'s> ValueList<'s> {
-    pub(super) fn add(&mut self, place: &'s Place, version: &Version) {
+impl<'s> DeltaBuilder<'s> {
+    pub(super) fn add(&mut self, place: &'s ValuePlace, version: &Version) {
         let next = self.positions.len() as u32;
         let object = *self.positions.entry(&place.object).or_insert(next);
         let Version { change, time, value } = version.clone();

@@ -12,14 +12,14 @@ use nebula::call::NodeRef;
 use serde::{Deserialize, Serialize};
 
 use super::super::encoded::Encoded;
-use super::super::equal_keys::ReadKeys;
-use super::super::metrics::Figures;
+use super::super::equal_keys::KeyForms;
+use super::super::metrics::ExchangeStats;
 use super::super::objects::ObjectTable;
 use super::super::peers::ExchangeProtocol;
-use super::super::peers::{DirectoryPeers, Next, Peer, Peers};
+use super::super::peers::{DirectoryPeers, ExchangePeer, ExchangePeers, SendDecision};
 use super::counters::{AtomicCounter, OpenCounters};
 use super::delta::Delta;
-use super::leaving::{LastState, LastStateProgress, Sources};
+use super::leaving::{HandOverProgress, HandOverState, SyncSources};
 use super::state::{MergeError, Replica};
 use super::versions::{ObjectId, Seen, Version};
 
@@ -28,14 +28,14 @@ use super::versions::{ObjectId, Seen, Version};
 pub(super) struct ReplicatedState {
     pub(super) replica: Replica,
     pub(super) counters: OpenCounters,
-    peers: Peers<LastStateProgress>,
+    peers: ExchangePeers<HandOverProgress>,
     /// Whether this node has fetched what others had when it started.
     pub(super) is_synced: bool,
-    pub(super) sources: Sources,
+    pub(super) sources: SyncSources,
     /// A node that has something that this one lacks.
     pub(super) ahead: Option<NodeId>,
     /// Set when this node stops.
-    last_state: Option<LastState>,
+    hand_over: Option<HandOverState>,
     /// How often others have fetched something.
     pub(super) fetches: u64,
     /// Why the copy on disk is not up to date.
@@ -81,11 +81,11 @@ impl ReplicatedState {
         Self {
             replica,
             counters: OpenCounters::default(),
-            peers: Peers::default(),
+            peers: ExchangePeers::default(),
             is_synced: false,
-            sources: Sources::default(),
+            sources: SyncSources::default(),
             ahead: None,
-            last_state: None,
+            hand_over: None,
             fetches: 0,
             storage_error: None,
             sent: 0,
@@ -132,7 +132,7 @@ impl ReplicatedState {
 
     /// Another node fetches what it has not seen, or a piece of it.
     pub(super) fn fetched(&mut self, by: NodeId, seen: Option<&Seen>) {
-        let peer = self.peers.get_mut(by).filter(|_| self.last_state.is_some());
+        let peer = self.peers.get_mut(by).filter(|_| self.hand_over.is_some());
         if peer.is_none_or(|peer| peer.state.fetches(seen)) {
             self.fetches += 1;
         }
@@ -169,25 +169,25 @@ impl ReplicatedState {
     /// any more. Returns whether there is anything.
     pub(super) fn begin_hand_over(&mut self, only_sends: bool) -> bool {
         let (own, seen) = (self.replica.writer(), self.replica.seen());
-        let new = || LastState { seen: seen.of_others(own), ..LastState::default() };
-        let all = self.last_state.get_or_insert_with(new);
+        let new = || HandOverState { seen: seen.of_others(own), ..HandOverState::default() };
+        let all = self.hand_over.get_or_insert_with(new);
         (all.last, all.only_sends) = (self.replica.last(), only_sends);
         seen.len() > 0
     }
 
     /// Whether another node has all of that.
     pub(super) fn has_handed_over(&self, to: NodeId) -> bool {
-        let has = |all: &LastState| {
+        let has = |all: &HandOverState| {
             let peer = self.peers.get(to);
             peer.is_some_and(|peer| peer.confirmed >= Some(all.last) && peer.state.has(all))
         };
-        let last_state = self.last_state.as_ref();
-        last_state.filter(|_| !cfg!(mutant = "state_is_not_handed_over")).is_none_or(has)
+        let hand_over = self.hand_over.as_ref();
+        hand_over.filter(|_| !cfg!(mutant = "state_is_not_handed_over")).is_none_or(has)
     }
 }
 
 impl ExchangeProtocol for ReplicatedState {
-    type Peer = LastStateProgress;
+    type PeerState = HandOverProgress;
     type Message = Message;
     type Answer = Answer;
     type Id = Arc<ObjectId>;
@@ -201,11 +201,11 @@ impl ExchangeProtocol for ReplicatedState {
         &id.name
     }
 
-    fn values(&self, id: &Arc<ObjectId>, keys: &ReadKeys, key: &Encoded) -> Vec<Encoded> {
+    fn values(&self, id: &Arc<ObjectId>, keys: &KeyForms, key: &Encoded) -> Vec<Encoded> {
         self.replica.store.get_any(id, keys.readable(key)).into_iter().cloned().collect()
     }
 
-    fn peers(&mut self) -> &mut Peers<LastStateProgress> {
+    fn peers(&mut self) -> &mut ExchangePeers<HandOverProgress> {
         &mut self.peers
     }
 
@@ -225,28 +225,32 @@ impl ExchangeProtocol for ReplicatedState {
         self.replica.last()
     }
 
-    fn next(&mut self, peer: NodeId) -> Next<Message> {
-        let Self { replica, last_state, peers, .. } = self;
-        let Some(Peer { confirmed, state, .. }) = peers.get_mut(peer) else { return Next::Left };
+    fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
+        let Self { replica, hand_over, peers, .. } = self;
+        let Some(ExchangePeer { confirmed, state, .. }) = peers.get_mut(peer) else {
+            return SendDecision::Left;
+        };
         let last = replica.last();
         let Some(confirmed) = confirmed.filter(|confirmed| *confirmed <= last) else {
-            return Next::Send(self.message(Content::Ask));
+            return SendDecision::Send(self.message(Content::Ask));
         };
         let own = if confirmed < last { replica.own_changes(confirmed) } else { None };
-        let delta = own.or_else(|| state.last_delta(last_state.as_ref()?, replica, confirmed));
+        let delta = own.or_else(|| state.last_delta(hand_over.as_ref()?, replica, confirmed));
         let Some(delta) = delta else {
-            if confirmed == last && last_state.as_ref().is_none_or(|all| state.has(all)) {
-                return Next::Idle;
+            if confirmed == last && hand_over.as_ref().is_none_or(|all| state.has(all)) {
+                return SendDecision::Idle;
             }
-            state.unconfirmed = last_state.is_some().then(|| replica.seen().clone());
-            return Next::Send(self.comparison());
+            state.unconfirmed = hand_over.is_some().then(|| replica.seen().clone());
+            return SendDecision::Send(self.comparison());
         };
         self.sent += delta.values.len() as u64;
-        Next::Send(self.message(Content::Changes(delta)))
+        SendDecision::Send(self.message(Content::Changes(delta)))
     }
 
     fn answered(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
-        let Some(Peer { confirmed, state, .. }) = self.peers.get_mut(peer) else { return true };
+        let Some(ExchangePeer { confirmed, state, .. }) = self.peers.get_mut(peer) else {
+            return true;
+        };
         state.answered(answer);
         match answer {
             Some(Answer::Seen(number)) => confirmed.replace(number) != Some(number),
@@ -260,9 +264,15 @@ impl ExchangeProtocol for ReplicatedState {
         }
     }
 
-    fn figures(&self) -> Figures {
+    fn stats(&self) -> ExchangeStats {
         let (entries, bytes) = (self.replica.store.len(), self.replica.store.bytes());
         let is_storage_failing = self.storage_error.is_some();
-        Figures { entries, bytes, sent: self.sent, received: self.received, is_storage_failing }
+        ExchangeStats {
+            entries,
+            bytes,
+            sent: self.sent,
+            received: self.received,
+            is_storage_failing,
+        }
     }
 }

@@ -10,10 +10,10 @@ use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::peers::ExchangeProtocol as _;
-use super::super::peers::Next;
+use super::super::peers::SendDecision;
 use super::exchange::{Answer, Message, ReplicatedState};
 use super::state::Replica;
-use super::versions::{Kind, ObjectId, Place};
+use super::versions::{Kind, ObjectId, ValuePlace};
 
 struct World {
     rng: SmallRng,
@@ -22,7 +22,7 @@ struct World {
     late: Vec<(usize, usize, Message)>,
     runs: u64,
     /// The keys that nobody removes.
-    kept: Vec<Place>,
+    kept: Vec<ValuePlace>,
 }
 
 fn node_ref(index: usize) -> NodeRef {
@@ -78,7 +78,7 @@ impl World {
 
     fn write(&mut self, at: usize) {
         let key: u8 = self.rng.random_range(0..10);
-        let place = Place { object: flags(), key: [key][..].into() };
+        let place = ValuePlace { object: flags(), key: [key][..].into() };
         match self.rng.random_range(0..4) {
             0 => drop(self.nodes[at].replica.remove(&place)),
             1 => {
@@ -95,7 +95,7 @@ impl World {
     /// A node writes a value that nobody removes.
     fn write_kept(&mut self, at: usize) {
         let key = (1000 + self.kept.len() as u64).to_le_bytes();
-        let place = Place { object: flags(), key: key[..].into() };
+        let place = ValuePlace { object: flags(), key: key[..].into() };
         self.nodes[at].replica.put(place.clone(), 0, [0; 100][..].into()).unwrap();
         self.kept.push(place);
     }
@@ -104,7 +104,7 @@ impl World {
     /// meanwhile.
     fn send(&mut self, from: usize, to: usize, loss: f64) {
         let peer = node_ref(to).id;
-        let Next::Send(message) = self.nodes[from].next(peer) else { return };
+        let SendDecision::Send(message) = self.nodes[from].next(peer) else { return };
         if self.rng.random_bool(loss) {
             self.late.push((from, to, message));
             self.nodes[from].answered(peer, None);
@@ -244,7 +244,7 @@ fn nodes_have_the_same_values_after_losses_and_restarts() {
             assert_eq!(*world.nodes[at].replica.seen(), first);
             assert_eq!(world.nodes[at].open_counter(&counter()).sum(), sum);
             for other in world.others(at) {
-                assert_eq!(world.nodes[at].next(node_ref(other).id), Next::Idle);
+                assert_eq!(world.nodes[at].next(node_ref(other).id), SendDecision::Idle);
             }
         }
     }
@@ -267,7 +267,8 @@ fn nothing_is_lost_when_all_nodes_are_restarted_one_by_one() {
         }
         world.settle();
         for node in &world.nodes {
-            let has = |place: &Place| node.replica.store.get(&place.object, &place.key).is_some();
+            let has =
+                |place: &ValuePlace| node.replica.store.get(&place.object, &place.key).is_some();
             let lost = world.kept.iter().filter(|place| !has(place)).count();
             assert_eq!(lost, 0, "of {} values with the seed {seed}", world.kept.len());
         }

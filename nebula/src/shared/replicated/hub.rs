@@ -10,7 +10,7 @@ use nebula::{Context, Node, NodeId, Service};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::super::hub::Hub;
+use super::super::hub::ObjectHub;
 use super::super::peers::ExchangeProtocol as _;
 use super::super::sending::PeerClient;
 use super::contract::{FirstPiece, ReplicaExchange, ReplicaExchangeClient};
@@ -26,7 +26,7 @@ const WRITE_COUNTERS_EVERY: Duration = Duration::from_millis(10);
 
 /// The values that a node has.
 pub(super) struct ReplicatedHub {
-    pub(super) hub: Arc<Hub<ReplicatedState>>,
+    pub(super) hub: Arc<ObjectHub<ReplicatedState>>,
     /// Notified when something was added to a counter.
     pub(super) added: Notify,
     pub(super) transfers: OutgoingTransfers,
@@ -43,7 +43,7 @@ impl ReplicatedHub {
             is_new = true;
             let state = ReplicatedState::new(Replica::new(rand::random()));
             Self {
-                hub: Arc::new(Hub::new(state, node, "replicated")),
+                hub: Arc::new(ObjectHub::new(state, node, "replicated")),
                 added: Notify::new(),
                 transfers: OutgoingTransfers::default(),
                 #[cfg(feature = "persist")]
@@ -77,7 +77,7 @@ impl ReplicatedHub {
 }
 
 impl Deref for ReplicatedHub {
-    type Target = Arc<Hub<ReplicatedState>>;
+    type Target = Arc<ObjectHub<ReplicatedState>>;
 
     fn deref(&self) -> &Self::Target {
         &self.hub

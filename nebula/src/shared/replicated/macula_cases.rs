@@ -9,7 +9,7 @@ use super::super::encoded::Encoded;
 use super::super::peers::ExchangeProtocol as _;
 use super::exchange::ReplicatedState;
 use super::state::Replica;
-use super::versions::{Kind, ObjectId, Place, Seen};
+use super::versions::{Kind, ObjectId, Seen, ValuePlace};
 
 /// The nodes. The number of the first one is the smallest.
 const A: usize = 0;
@@ -144,7 +144,7 @@ fn check(kind: Kind, cases: &[Case]) {
 }
 
 fn take(step: &Step, nodes: &mut [ReplicatedState; 3], object: &Arc<ObjectId>) {
-    let place = |key: &str| Place { object: Arc::clone(object), key: key.as_bytes().into() };
+    let place = |key: &str| ValuePlace { object: Arc::clone(object), key: key.as_bytes().into() };
     let mut put = |node: usize, time, key, value: &str| {
         nodes[node].replica.put(place(key), time, value.as_bytes().into()).unwrap();
     };

@@ -121,7 +121,8 @@ impl<K: Wire, V: Wire> Map<K, V> {
 
 impl<K: Wire, V: Wire> OpenObject for Map<K, V> {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let object = ReplicatedObject::open(node, Kind::MAP, key.name(), KeyReader::of::<K, V>());
+        let object =
+            ReplicatedObject::open(node, Kind::MAP, key.name(), KeyReader::for_entries::<K, V>());
         Self { object, types: PhantomData }
     }
 }

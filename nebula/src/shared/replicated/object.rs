@@ -9,14 +9,14 @@ use nebula::Node;
 
 use super::super::SharedError;
 use super::super::encoded::Encoded;
-use super::super::equal_keys::{KeyReader, ReadKeys};
+use super::super::equal_keys::{KeyForms, KeyReader};
 use super::super::handle::ObjectHandle;
-use super::super::hub::Hub;
+use super::super::hub::ObjectHub;
 use super::super::watch::{KeyChange, WatchedObject};
 use super::contract::SERVICE;
 use super::exchange::ReplicatedState;
 use super::hub::ReplicatedHub;
-use super::versions::{Kind, ObjectId, Place};
+use super::versions::{Kind, ObjectId, ValuePlace};
 use crate::builtin::{others_serving, since_epoch};
 
 /// An object of a node.
@@ -34,8 +34,8 @@ impl ReplicatedObject {
         Arc::new(Self { node: node.clone(), hub, handle })
     }
 
-    fn place(&self, key: &Encoded) -> Place {
-        Place { object: Arc::clone(&self.handle.id), key: key.clone() }
+    fn place(&self, key: &Encoded) -> ValuePlace {
+        ValuePlace { object: Arc::clone(&self.handle.id), key: key.clone() }
     }
 
     /// Sets the value of a key.
@@ -73,7 +73,7 @@ impl ReplicatedObject {
     }
 
     /// The places of the stored keys that are equal to this one.
-    fn stored(&self, state: &ReplicatedState, keys: &ReadKeys, key: &Encoded) -> Vec<Place> {
+    fn stored(&self, state: &ReplicatedState, keys: &KeyForms, key: &Encoded) -> Vec<ValuePlace> {
         let objects = &state.replica.store.objects;
         let stored = keys.equal(key).filter(|key| !objects.get(&*self.handle.id, key).is_empty());
         stored.map(|key| self.place(key)).collect()
@@ -111,7 +111,7 @@ impl ReplicatedObject {
     }
 
     pub(super) async fn synced(&self) -> Result<(), SharedError> {
-        let missing = |node: &Node, hub: &Hub<ReplicatedState>| {
+        let missing = |node: &Node, hub: &ObjectHub<ReplicatedState>| {
             let view = node.mesh().view();
             let is_there = |node| view.node(&node).is_some();
             let others = others_serving(node, SERVICE);

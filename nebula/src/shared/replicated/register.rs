@@ -84,7 +84,7 @@ impl<T: Wire> Register<T> {
 impl<T: Wire> OpenObject for Register<T> {
     fn open(node: &Node, key: Key<Self>) -> Self {
         let object =
-            ReplicatedObject::open(node, Kind::REGISTER, key.name(), KeyReader::of_keys::<u64>());
+            ReplicatedObject::open(node, Kind::REGISTER, key.name(), KeyReader::for_keys::<u64>());
         Self { object, value: PhantomData }
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Removal {
 
 /// The removals that are remembered.
 #[derive(Debug, Default)]
-pub(super) struct Removals {
+pub(super) struct RemovalLog {
     by: BTreeSet<(ChangeId, ChangeId)>,
     of: BTreeSet<(ChangeId, ChangeId)>,
     /// From the oldest to the newest.
@@ -37,7 +37,7 @@ pub(super) struct Removals {
     forgotten: Seen,
 }
 
-impl Removals {
+impl RemovalLog {
     /// Remembers a removal. `values` is the number of all values.
     pub(super) fn add(&mut self, removal: Removal, values: usize) {
         let Removal { by, of } = removal;

@@ -115,7 +115,8 @@ impl<T: Wire> Set<T> {
 
 impl<T: Wire> OpenObject for Set<T> {
     fn open(node: &Node, key: Key<Self>) -> Self {
-        let object = ReplicatedObject::open(node, Kind::SET, key.name(), KeyReader::of_keys::<T>());
+        let object =
+            ReplicatedObject::open(node, Kind::SET, key.name(), KeyReader::for_keys::<T>());
         Self { object, value: PhantomData }
     }
 }

@@ -9,15 +9,15 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::encoded::Encoded;
-use super::delta::{Delta, Removed, ValueList};
+use super::delta::{Delta, DeltaBuilder, Removed};
 use super::state::{MergeError, Replica};
 use super::store::read_number;
-use super::versions::{ChangeId, Kind, ObjectId, Place, Seen, Version};
+use super::versions::{ChangeId, Kind, ObjectId, Seen, ValuePlace, Version};
 
 const KINDS: [Kind; 4] = [Kind::COUNTER, Kind::REGISTER, Kind::SET, Kind::MAP];
 
 /// What a node has on its disk.
-type Stored = (Seen, Vec<(Place, Version)>);
+type Stored = (Seen, Vec<(ValuePlace, Version)>);
 
 struct World {
     rng: SmallRng,
@@ -27,7 +27,7 @@ struct World {
     delayed: Vec<(usize, Delta)>,
     writers: u64,
     /// All values that were ever written.
-    written: BTreeMap<ChangeId, (Place, Encoded)>,
+    written: BTreeMap<ChangeId, (ValuePlace, Encoded)>,
     /// The changes that replaced or removed each value.
     removed_by: BTreeMap<ChangeId, Vec<ChangeId>>,
 }
@@ -37,7 +37,7 @@ fn object(kind: Kind) -> Arc<ObjectId> {
 }
 
 /// All values of a node.
-fn versions(node: &Replica) -> Vec<(Place, Version)> {
+fn versions(node: &Replica) -> Vec<(ValuePlace, Version)> {
     let writers = node.seen().iter().map(|(writer, _)| writer);
     let written = writers.flat_map(|writer| node.store.written_after(writer, 0));
     written.map(|(place, version)| (place.clone(), version.clone())).collect()
@@ -69,7 +69,7 @@ impl World {
             Kind::COUNTER => *writer,
             _ => self.rng.random_range(0..3),
         };
-        let place = Place { object: object(kind), key: key.to_le_bytes()[..].into() };
+        let place = ValuePlace { object: object(kind), key: key.to_le_bytes()[..].into() };
         let before = node.store.objects.get(&*place.object, &place.key).iter();
         let before: Vec<_> = before.map(|version| version.change).collect();
         if self.rng.random_bool(0.7) {
@@ -115,7 +115,7 @@ impl World {
     fn restart(&mut self, at: usize, has_disk: bool) {
         self.writers += 1;
         let (seen, versions) = if has_disk { self.stored[at].clone() } else { Stored::default() };
-        let mut values = ValueList::default();
+        let mut values = DeltaBuilder::default();
         versions.iter().for_each(|(place, version)| values.add(place, version));
         let stored = values.into_delta(Seen::default(), seen, Removed::AllBut(Vec::new()));
         let mut replica = Replica::new(self.writers);

@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use super::super::encoded::Encoded;
 use super::super::{MAX_BYTES, MAX_RECEIVED_BYTES, SharedError};
-use super::delta::{Delta, DeltaValue, Removed, VALUE_BYTES, ValueList};
-use super::removals::{Removal, Removals};
-use super::store::{Store, cost};
-use super::versions::{ChangeId, ObjectId, Place, Seen, Version};
+use super::delta::{Delta, DeltaBuilder, DeltaValue, Removed, VALUE_BYTES};
+use super::removals::{Removal, RemovalLog};
+use super::store::{VersionStore, cost};
+use super::versions::{ChangeId, ObjectId, Seen, ValuePlace, Version};
 
 /// The limit for the number of values and writers together, which also counts what the limit in bytes does not.
 const MAX_COUNT: usize = 4 << 20;
@@ -31,8 +31,8 @@ pub(super) struct Replica {
     /// The random number of this run of the node.
     writer: u64,
     seen: Seen,
-    removals: Removals,
-    pub(super) store: Store,
+    removals: RemovalLog,
+    pub(super) store: VersionStore,
 }
 
 /// Why a delta was not merged. Nothing has changed.
@@ -46,7 +46,8 @@ pub(super) enum MergeError {
 
 impl Replica {
     pub(super) fn new(writer: u64) -> Self {
-        let (seen, removals, store) = (Seen::default(), Removals::default(), Store::default());
+        let (seen, removals, store) =
+            (Seen::default(), RemovalLog::default(), VersionStore::default());
         Self { writer, seen, removals, store }
     }
 
@@ -67,7 +68,7 @@ impl Replica {
     /// Sets the value of a key at the time `now`, in milliseconds since the Unix epoch.
     pub(super) fn put(
         &mut self,
-        place: Place,
+        place: ValuePlace,
         now: u64,
         value: Encoded,
     ) -> Result<(), SharedError> {
@@ -82,7 +83,7 @@ impl Replica {
     }
 
     /// Sets the value of a key, also if there is no room.
-    pub(super) fn put_unlimited(&mut self, place: Place, now: u64, value: Encoded) {
+    pub(super) fn put_unlimited(&mut self, place: ValuePlace, now: u64, value: Encoded) {
         let change = self.begin_change();
         let replaced = self.changes_of(&place);
         // First the new value, so that no watcher is told that the key has gone.
@@ -91,7 +92,7 @@ impl Replica {
     }
 
     /// Removes a key. Returns whether it was there.
-    pub(super) fn remove(&mut self, place: &Place) -> bool {
+    pub(super) fn remove(&mut self, place: &ValuePlace) -> bool {
         let removed = self.changes_of(place);
         if removed.is_empty() {
             return false;
@@ -107,7 +108,7 @@ impl Replica {
         change
     }
 
-    fn changes_of(&self, place: &Place) -> Vec<ChangeId> {
+    fn changes_of(&self, place: &ValuePlace) -> Vec<ChangeId> {
         let versions = self.store.objects.get(&*place.object, &place.key);
         versions.iter().map(|version| version.change).collect()
     }
@@ -122,7 +123,7 @@ impl Replica {
     /// The changes that this node has made after the one with this number. `None` if they are too many, or
     /// are not enough: then the other node needs a [`delta`](Self::delta).
     pub(super) fn own_changes(&self, after: u64) -> Option<Delta> {
-        let (mut values, mut bytes) = (ValueList::default(), 0);
+        let (mut values, mut bytes) = (DeltaBuilder::default(), 0);
         for (place, version) in self.store.written_after(self.writer, after) {
             bytes += VALUE_BYTES + place.key.len() + version.value.len();
             if bytes > MAX_PUSH_BYTES {
@@ -144,7 +145,7 @@ impl Replica {
     pub(super) fn delta(&self, since: &Seen) -> Option<Delta> {
         let newer = || self.seen.iter().filter(|&(writer, last)| last > since.last(writer));
         newer().next()?;
-        let mut values = ValueList::default();
+        let mut values = DeltaBuilder::default();
         for (writer, _) in newer() {
             let written = self.store.written_after(writer, since.last(writer));
             written.for_each(|(place, version)| values.add(place, version));
@@ -177,7 +178,7 @@ impl Replica {
         let values =
             values.into_iter().filter_map(|DeltaValue(object, key, change, time, value)| {
                 let object = Arc::clone(objects.get(object as usize)?);
-                Some((Place { object, key }, Version { change, time, value }))
+                Some((ValuePlace { object, key }, Version { change, time, value }))
             });
         let mut values: Vec<_> = values.collect();
         // What still exists besides them, if the delta lists it.

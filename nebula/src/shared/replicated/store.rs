@@ -7,27 +7,27 @@ use std::sync::Arc;
 
 use super::super::encoded::Encoded;
 use super::super::objects::ObjectTable;
-use super::versions::{ChangeId, Kind, ObjectId, Place, Version};
+use super::versions::{ChangeId, Kind, ObjectId, ValuePlace, Version};
 
 /// What a value counts for, besides its name, key and value.
 const VALUE_BYTES: usize = 64;
 
 /// The values of all objects.
 #[derive(Debug, Default)]
-pub(super) struct Store {
+pub(super) struct VersionStore {
     /// A key has several versions if they were written without knowledge of each other.
     pub(super) objects: ObjectTable<Arc<ObjectId>, Version>,
     /// Where each change has left a value.
-    by_change: BTreeMap<ChangeId, Place>,
+    by_change: BTreeMap<ChangeId, ValuePlace>,
     /// The sums of counters.
     sums: BTreeMap<Arc<ObjectId>, i64>,
     bytes: usize,
     /// The places that have changed since the last [`take_unsaved`](Self::take_unsaved).
-    unsaved: Option<BTreeSet<Place>>,
+    unsaved: Option<BTreeSet<ValuePlace>>,
 }
 
 /// What a value counts for in the limit. Counters are free: their entries cannot be removed.
-pub(super) fn cost(place: &Place, value: &[u8]) -> usize {
+pub(super) fn cost(place: &ValuePlace, value: &[u8]) -> usize {
     match place.object.kind {
         Kind::COUNTER => 0,
         _ => VALUE_BYTES + place.object.name.len() + place.key.len() + value.len(),
@@ -39,7 +39,7 @@ fn winner<'v>(versions: impl IntoIterator<Item = &'v Version>) -> Option<&'v Ver
     versions.into_iter().reduce(|a, b| if b.wins_over(a) { b } else { a })
 }
 
-impl Store {
+impl VersionStore {
     /// The number of values.
     pub(super) fn len(&self) -> usize {
         self.by_change.len()
@@ -85,7 +85,7 @@ impl Store {
         &self,
         writer: u64,
         number: u64,
-    ) -> impl Iterator<Item = (&Place, &Version)> {
+    ) -> impl Iterator<Item = (&ValuePlace, &Version)> {
         let least = ChangeId { writer, number: number.saturating_add(1) };
         let range = self.by_change.range(least..=ChangeId { writer, number: u64::MAX });
         range.filter_map(|(change, place)| {
@@ -95,7 +95,7 @@ impl Store {
     }
 
     /// Adds a version.
-    pub(super) fn add(&mut self, place: Place, version: Version) {
+    pub(super) fn add(&mut self, place: ValuePlace, version: Version) {
         self.bytes += cost(&place, &version.value);
         self.by_change.insert(version.change, place.clone());
         self.edit(&place, |versions| {
@@ -117,8 +117,8 @@ impl Store {
     }
 
     /// Changes the versions of a key. Watchers are told if its value has changed.
-    fn edit(&mut self, place: &Place, edit: impl FnOnce(&mut Vec<Version>)) {
-        let Place { object, key } = place;
+    fn edit(&mut self, place: &ValuePlace, edit: impl FnOnce(&mut Vec<Version>)) {
+        let ValuePlace { object, key } = place;
         let value = |versions: &[Version]| winner(versions).map(|version| version.value.clone());
         let (mut before, mut after) = (None, None);
         self.objects.edit(object, key, |versions| {
@@ -152,7 +152,7 @@ impl Store {
 
     /// The places that have changed since the last call.
     #[cfg(feature = "persist")]
-    pub(super) fn take_unsaved(&mut self) -> BTreeSet<Place> {
+    pub(super) fn take_unsaved(&mut self) -> BTreeSet<ValuePlace> {
         self.unsaved.as_mut().map(std::mem::take).unwrap_or_default()
     }
 }

@@ -93,7 +93,7 @@ pub(super) struct ObjectId {
 
 /// Where a value is.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct Place {
+pub(super) struct ValuePlace {
     pub(super) object: Arc<ObjectId>,
     pub(super) key: Encoded,
 }

@@ -16,8 +16,8 @@ use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefini
 
 use super::super::super::SharedError;
 use super::super::super::encoded::Encoded;
-use super::super::delta::{Delta, Removed, ValueList};
-use super::super::versions::{ObjectId, Place, Seen, Version};
+use super::super::delta::{Delta, DeltaBuilder, Removed};
+use super::super::versions::{ObjectId, Seen, ValuePlace, Version};
 
 const NAME: &str = "shared.redb";
 const VERSION: u64 = 1;
@@ -36,27 +36,27 @@ pub(super) struct StoredFile {
 
 /// What has changed in a node.
 #[derive(Clone, Default)]
-pub(super) struct Changes {
+pub(super) struct UnsavedChanges {
     /// The versions of the keys that have changed; none if the key is gone.
-    pub(super) values: BTreeMap<Place, Vec<Version>>,
+    pub(super) values: BTreeMap<ValuePlace, Vec<Version>>,
     /// The writers with new changes, and the numbers of their last ones.
     pub(super) seen: BTreeMap<u64, u64>,
 }
 
-impl Changes {
+impl UnsavedChanges {
     pub(super) fn is_empty(&self) -> bool {
         self.values.is_empty() && self.seen.is_empty()
     }
 }
 
 /// The content cannot be read.
-fn damaged(reason: impl Display) -> Failure {
+fn damaged(reason: impl Display) -> DatabaseFailure {
     format!("{reason}. If it is damaged, delete it: the node gets everything from the others")
         .into()
 }
 
 /// An error of the database, or text that says what is wrong.
-type Failure = Box<dyn std::error::Error + Send + Sync>;
+type DatabaseFailure = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) fn storage_error(path: &Path, reason: impl Display) -> SharedError {
     SharedError::Storage { path: path.into(), reason: reason.to_string().into() }
@@ -85,11 +85,11 @@ impl StoredFile {
     }
 
     /// Writes changes in one transaction. The first one must have all values, and replaces the whole content.
-    pub(super) fn write(&self, changes: &Changes) -> Result<(), SharedError> {
+    pub(super) fn write(&self, changes: &UnsavedChanges) -> Result<(), SharedError> {
         self.try_write(changes).map_err(|reason| self.error(reason))
     }
 
-    fn try_write(&self, changes: &Changes) -> Result<(), Failure> {
+    fn try_write(&self, changes: &UnsavedChanges) -> Result<(), DatabaseFailure> {
         let transaction = self.database.begin_write()?;
         if !self.is_current.load(Ordering::Relaxed) {
             transaction.delete_table(VALUES)?;
@@ -120,7 +120,7 @@ impl StoredFile {
     }
 }
 
-fn open_database(dir: &Path, path: &Path) -> Result<Database, Failure> {
+fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
     fs::create_dir_all(dir)?;
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
@@ -140,9 +140,9 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, Failure> {
 }
 
 /// Reads the content, as what a node that has seen nothing lacks.
-fn read(database: &Database) -> Result<Delta, Failure> {
+fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
     let transaction = database.begin_read()?;
-    let (mut seen, mut values) = (Seen::default(), ValueList::default());
+    let (mut seen, mut values) = (Seen::default(), DeltaBuilder::default());
     // A new file has no tables.
     if transaction.list_tables()?.next().is_none() {
         return Ok(values.into_delta(Seen::default(), seen, Removed::AllBut(Vec::new())));
@@ -160,7 +160,7 @@ fn read(database: &Database) -> Result<Delta, Failure> {
     for entry in transaction.open_table(VALUES)?.iter()? {
         let (key, value) = entry?;
         let (object, key): (ObjectId, Encoded) = codec::decode(key.value(), Format::Cbor)?;
-        let place = Place { object: Arc::new(object), key };
+        let place = ValuePlace { object: Arc::new(object), key };
         let all: Vec<Version> = codec::decode(value.value(), Format::Cbor)?;
         versions.extend(all.into_iter().map(|version| (place.clone(), version)));
     }
@@ -175,8 +175,8 @@ mod tests {
     use super::super::super::versions::{ChangeId, Kind};
     use super::*;
 
-    fn changes(first: u64) -> Changes {
-        let place = |number: u64| Place {
+    fn changes(first: u64) -> UnsavedChanges {
+        let place = |number: u64| ValuePlace {
             object: Arc::new(ObjectId { kind: Kind::SET, name: format!("object {}", number % 3) }),
             key: format!("user {number}").as_bytes().into(),
         };
@@ -186,7 +186,7 @@ mod tests {
             value: [number as u8; 20][..].into(),
         };
         let values = (first..first + 100).map(|number| (place(number), vec![version(number)]));
-        Changes { values: values.collect(), seen: [(7, first + 99)].into() }
+        UnsavedChanges { values: values.collect(), seen: [(7, first + 99)].into() }
     }
 
     #[test]

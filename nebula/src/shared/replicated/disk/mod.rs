@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
-use self::file::{Changes, StoredFile, storage_error};
+use self::file::{StoredFile, UnsavedChanges, storage_error};
 use super::super::SharedError;
 use super::super::peers::ExchangeProtocol as _;
 use super::contract::SERVICE;
@@ -57,7 +57,7 @@ async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     let copy = Arc::new(DiskCopy {
         hub: Arc::clone(&hub),
         dir,
-        saved: Mutex::new(Some(Saved { file: Some(file), ..Saved::default() })),
+        saved: Mutex::new(Some(SavedFile { file: Some(file), ..SavedFile::default() })),
     });
     copy.save().await?;
     if let Some(service) = node.service(SERVICE) {
@@ -73,11 +73,11 @@ struct DiskCopy {
     hub: Arc<ReplicatedHub>,
     dir: PathBuf,
     /// `None` after the node has stopped, so that the next node can open the file.
-    saved: Mutex<Option<Saved>>,
+    saved: Mutex<Option<SavedFile>>,
 }
 
 #[derive(Default)]
-struct Saved {
+struct SavedFile {
     /// `None` after it could not be written. The database refuses everything then until it is opened again.
     file: Option<StoredFile>,
     /// What the file has seen; `None` if it is not known.
@@ -103,7 +103,7 @@ impl DiskCopy {
         }
     }
 
-    async fn save_to(&self, saved: &mut Saved) -> Result<(), SharedError> {
+    async fn save_to(&self, saved: &mut SavedFile) -> Result<(), SharedError> {
         let (changes, seen) = self.hub.with(|state| {
             state.write_gathered();
             let store = &mut state.replica.store;
@@ -111,14 +111,14 @@ impl DiskCopy {
                 store.begin_saving();
             }
             let places = store.take_unsaved().into_iter();
-            let read = |place: super::versions::Place| {
+            let read = |place: super::versions::ValuePlace| {
                 let versions = store.objects.get(&*place.object, &place.key).to_vec();
                 (place, versions)
             };
             let (values, seen) = (places.map(read).collect(), state.replica.seen().clone());
             let last = |writer| saved.seen.as_ref().map_or(0, |seen| seen.last(writer));
             let new = seen.iter().filter(|(writer, number)| last(*writer) < *number);
-            (Changes { values, seen: new.collect() }, seen)
+            (UnsavedChanges { values, seen: new.collect() }, seen)
         });
         if changes.is_empty() && saved.seen.is_some() {
             return Ok(());
@@ -140,7 +140,7 @@ impl DiskCopy {
             }
             state.storage_error = error;
         });
-        *saved = Saved { file: Some(written?), seen: Some(seen) };
+        *saved = SavedFile { file: Some(written?), seen: Some(seen) };
         Ok(())
     }
 
