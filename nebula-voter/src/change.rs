@@ -24,7 +24,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(1);
 /// How long a correction may take. It is tried again later.
 const CORRECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The leader looks this often whether something is to be corrected.
-const PERIOD: Duration = Duration::from_secs(1);
+const CORRECTION_PERIOD: Duration = Duration::from_secs(1);
 
 /// The names of voters by their ids.
 type VoterNames = BTreeMap<u64, String>;
@@ -138,7 +138,7 @@ impl VoterEngine {
             {
                 tracing::debug!(%error, "the voters are not corrected yet");
             }
-            sleep(PERIOD).await;
+            sleep(CORRECTION_PERIOD).await;
         }
     }
 

@@ -19,7 +19,7 @@ use crate::exchange::VoterExchangeClient;
 
 /// A follower that has heard nothing of the leader for this time has none. `openraft` refuses other candidates for just
 /// as long.
-const MAX_SILENCE: Duration = Duration::from_secs(1);
+const MAX_LEADER_SILENCE: Duration = Duration::from_secs(1);
 /// A voter without a leader asks the others this often.
 const PERIOD: Duration = Duration::from_millis(100);
 /// An election takes no longer than this, unless two voters stand at the same time. It has to be repeated then.
@@ -37,7 +37,7 @@ impl LastLeaderContact {
 
     fn is_recent(&self) -> bool {
         let last = *self.0.lock();
-        last.is_some_and(|last| last.elapsed() < MAX_SILENCE)
+        last.is_some_and(|last| last.elapsed() < MAX_LEADER_SILENCE)
     }
 }
 

@@ -13,7 +13,7 @@ use crate::voter::check_names;
 use crate::{VoterError, Voters};
 
 /// The pause before the state of the voters is looked at again.
-const PAUSE: Duration = Duration::from_millis(100);
+const READY_PERIOD: Duration = Duration::from_millis(100);
 
 /// A voter that runs on a node of this process. Dropping this does not stop it: it runs until its node stops.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ impl RunningVoter {
             if began.elapsed() >= timeout {
                 return Err(VoterError::NotReady(reason));
             }
-            sleep(PAUSE).await;
+            sleep(READY_PERIOD).await;
         }
     }
 

@@ -3,6 +3,8 @@
 pub(crate) mod cbor;
 
 use std::borrow::Cow;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -11,6 +13,7 @@ use nebula::call::NodeRef;
 use nebula::diagnostics::is_internal_service;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, ServiceError, ServiceInstance, plugin};
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -33,6 +36,17 @@ pub(crate) fn run_in_task<T: Send + 'static, E: From<ServiceError> + Send + 'sta
     work: impl Future<Output = Result<T, E>> + Send + 'static,
 ) -> impl Future<Output = Result<T, E>> {
     spawn(node, work).map(|ended| ended.unwrap_or_else(|_| Err(ServiceError::NodeStopped.into())))
+}
+
+/// Runs `work`, and enters the runtime of the node whenever it is polled outside of one, for example by
+/// another executor. So its timers work there too.
+pub(crate) async fn in_runtime<T>(node: &Node, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    poll_fn(|task| {
+        let _entered = Handle::try_current().is_err().then(|| node.runtime().enter());
+        work.as_mut().poll(task)
+    })
+    .await
 }
 
 /// The node on which an instance runs.

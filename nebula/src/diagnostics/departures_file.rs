@@ -32,18 +32,18 @@ struct StoredDepartures {
 }
 
 /// The file of a node with this key file.
-pub(super) fn beside(key: &Path) -> PathBuf {
+pub(super) fn departures_path(key: &Path) -> PathBuf {
     key.with_added_extension("departures")
 }
 
 /// Returns the departures with their ages at the time `now`. A node starts without them if they cannot be read.
-pub(super) fn read(path: &Path, now: SystemTime) -> Vec<Departure> {
+pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
     let mut bytes = Vec::new();
     let stored =
         match File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
             Err(error) => Err(error.to_string()),
-            Ok(_) => decode(&bytes),
+            Ok(_) => decode_departures(&bytes),
         };
     match stored {
         Ok(StoredDepartures { written, mut departures }) => {
@@ -59,12 +59,12 @@ pub(super) fn read(path: &Path, now: SystemTime) -> Vec<Departure> {
     }
 }
 
-fn decode(bytes: &[u8]) -> Result<StoredDepartures, String> {
+fn decode_departures(bytes: &[u8]) -> Result<StoredDepartures, String> {
     let content = bytes.strip_prefix(FORMAT).ok_or("it was not written by this release")?;
     codec::decode(content, Format::Cbor).map_err(|error| error.to_string())
 }
 
-fn write(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
+fn write_departures(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
     if stored.departures.is_empty() {
         return fs::remove_file(path);
     }
@@ -75,7 +75,7 @@ fn write(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
 }
 
 /// Writes the file after each change, until the sender of `changes` is dropped.
-pub(super) async fn keep(
+pub(super) async fn keep_departures(
     path: PathBuf,
     history: Arc<NodeHistory>,
     mesh: Mesh,
@@ -85,7 +85,7 @@ pub(super) async fn keep(
         let stored =
             StoredDepartures { written: SystemTime::now(), departures: history.departures() };
         let to = path.clone();
-        match spawn_blocking(move || write(&to, &stored)).await {
+        match spawn_blocking(move || write_departures(&to, &stored)).await {
             // Not found: there is nothing to remove, or somebody has removed the whole directory.
             Ok(Err(error)) if error.kind() != io::ErrorKind::NotFound && !mesh.is_draining() => {
                 let subject = path.display().to_string();
@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn file_of_format_1_is_read_with_the_time_that_has_passed() {
-        let [lost] = &read(Path::new(SAMPLE), written() + Duration::from_secs(60))[..] else {
+        let [lost] = &read_departures(Path::new(SAMPLE), written() + Duration::from_secs(60))[..]
+        else {
             panic!("one departure");
         };
         assert_eq!((&*lost.name, &*lost.machine, lost.ago.as_secs()), ("db-3", "b", 65));
@@ -124,7 +125,7 @@ mod tests {
         let path = dir.path().join("key.departures");
         for content in (0..sample.len()).map(|end| &sample[..end]).chain([&b"nebgone2\xa0"[..]]) {
             fs::write(&path, content).unwrap();
-            assert_eq!(read(&path, written()), []);
+            assert_eq!(read_departures(&path, written()), []);
         }
     }
 }

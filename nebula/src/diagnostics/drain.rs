@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use macula::IncidentKind;
+use nebula::{DesiredState, Node, ServiceHandle};
 use tokio::time::timeout;
 
 use super::service::offered_services;
 use crate::lock::FencingToken;
-use crate::node::Node;
-use crate::service::instance::ServiceHandle;
-use crate::service::lifecycle::DesiredState;
 
 const DRAINED: &str = "an operator has drained the node";
 const RESUMED: &str = "an operator has resumed the node";

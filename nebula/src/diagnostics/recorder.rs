@@ -9,10 +9,11 @@ use macula::directory::{NodeStatus, View};
 use macula::{IncidentKind, Mesh};
 use tokio::sync::watch;
 
+use super::NodeCell;
 use super::contract::NodeDiagnosticsClient;
 use super::departures::Departure;
+use super::departures_file::{departures_path, keep_departures, read_departures};
 use super::history::NodeHistory;
-use super::{NodeCell, departures_file};
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::node::Node;
 use crate::shared::storage_error;
@@ -52,16 +53,13 @@ impl HistoryRecorder {
         mesh: &Mesh,
         key_file: Option<&Path>,
     ) -> Self {
-        let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_file::beside);
+        let path = key_file.filter(|_| !mesh.is_hidden()).map(departures_path);
         if let Some(path) = &path {
-            history
-                .table
-                .lock()
-                .merge(departures_file::read(path, SystemTime::now()), history.now());
+            history.table.lock().merge(read_departures(path, SystemTime::now()), history.now());
         }
         let (digest, changes) = watch::channel(history.table.lock().digest());
         if let Some(path) = path {
-            let keep = departures_file::keep(path, Arc::clone(&history), mesh.clone(), changes);
+            let keep = keep_departures(path, Arc::clone(&history), mesh.clone(), changes);
             tokio::spawn(keep.boxed());
         }
         let (vanished, newcomers) = (Vec::new(), Vec::new());

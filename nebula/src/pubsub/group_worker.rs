@@ -17,12 +17,11 @@ use tokio::time::sleep;
 use super::announce::announce_worker;
 use super::contract::{EventWorker, HandleReply};
 use super::event::Event;
-use super::runtime::in_runtime;
 use super::subscribe_error::SubscribeError;
 use super::subscribing_nodes::group_service;
 use super::subscription::Received;
 use super::worker_slots::WorkerSlots;
-use crate::builtin::StopHook;
+use crate::builtin::{StopHook, in_runtime};
 
 /// The key in the metadata of a worker for the number of events that it handles at once. Workers of the release
 /// `88b674cd` have none, and do not say at once that they are busy.

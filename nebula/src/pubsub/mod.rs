@@ -66,7 +66,6 @@ mod receipt;
 mod receiving;
 #[cfg(test)]
 mod restart_simulation;
-mod runtime;
 mod sequence;
 mod span;
 mod subscribe;

@@ -1,7 +1,7 @@
 //! When the newest event of each key was published, as far as this node knows. It tells which of the events that
 //! several nodes have kept is the last one.
 //!
-//! Limits: [`MAX_KEYS`]. Beyond it, the keys with the oldest events are forgotten.
+//! Limits: [`MAX_TIMED_KEYS`]. Beyond it, the keys with the oldest events are forgotten.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::publish::MAX_KEY;
 
 /// The maximum number of keys.
-const MAX_KEYS: usize = 16_384;
+const MAX_TIMED_KEYS: usize = 16_384;
 
 /// The times of the newest events, in nanoseconds since the Unix epoch.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl NewestEventTimes {
         let key = Bytes::copy_from_slice(key);
         self.keys.insert((time, key.clone()));
         self.times.insert(key, time);
-        if self.times.len() > MAX_KEYS
+        if self.times.len() > MAX_TIMED_KEYS
             && let Some((_, oldest)) = self.keys.pop_first()
         {
             self.times.remove(&oldest);
@@ -87,10 +87,10 @@ mod tests {
     #[test]
     fn oldest_keys_are_forgotten_when_there_are_too_many() {
         let mut newest = NewestEventTimes::default();
-        for time in 1..3 * MAX_KEYS as u64 {
+        for time in 1..3 * MAX_TIMED_KEYS as u64 {
             newest.add(&(time / 2).to_be_bytes(), time);
         }
-        assert_eq!((newest.times.len(), newest.keys.len()), (MAX_KEYS, MAX_KEYS));
-        assert!(!newest.add(&(3 * MAX_KEYS as u64 / 2 - 1).to_be_bytes(), 1));
+        assert_eq!((newest.times.len(), newest.keys.len()), (MAX_TIMED_KEYS, MAX_TIMED_KEYS));
+        assert!(!newest.add(&(3 * MAX_TIMED_KEYS as u64 / 2 - 1).to_be_bytes(), 1));
     }
 }

@@ -21,11 +21,10 @@ use super::key::{encode_key, key_bytes};
 use super::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
 use super::publish_error::{NotReceived, PublishError};
 use super::receipt::DeliveryOutcome;
-use super::runtime::in_runtime;
-use super::span;
+use super::span::{are_spans_shown, begin_span, end_span};
 use super::subscribers::SharedEvent;
 use super::topic::{NotPublished, Topic};
-use crate::builtin::run_in_task;
+use crate::builtin::{in_runtime, run_in_task};
 
 /// The maximum length of an encoded event, in bytes.
 pub(super) const MAX_EVENT: usize = 1 << 20;
@@ -174,7 +173,7 @@ fn publish_now<E: Event>(
         PendingPublish { topic, event, encode, options }
     };
     let needs_time = options.acknowledged || options.at_least > 0;
-    if needs_time || !topic.is_published() || span::is_shown() {
+    if needs_time || !topic.is_published() || are_spans_shown() {
         return Ok(Err(later(Arc::new(event))));
     }
     let trace = TraceContext::current();
@@ -223,9 +222,9 @@ struct PendingPublish {
 
 impl PendingPublish {
     async fn publish(self, node: &Node) -> Result<Published, PublishError> {
-        let (span, trace) = span::begin(self.topic.info.name);
+        let (span, trace) = begin_span(self.topic.info.name);
         let published = self.publish_in_span(node, trace).instrument(span.clone()).await;
-        span::end(&span, &published);
+        end_span(&span, &published);
         published
     }
 

@@ -131,5 +131,4 @@ impl ReceiveSession {
 }
 
 #[cfg(test)]
-#[path = "sequence_tests.rs"]
 mod tests;

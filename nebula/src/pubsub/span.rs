@@ -11,15 +11,15 @@ use super::publish_error::PublishError;
 const TARGET: &str = "nebula::events";
 
 /// Whether spans are shown.
-pub(super) fn is_shown() -> bool {
+pub(super) fn are_spans_shown() -> bool {
     span_enabled!(target: TARGET, Level::DEBUG)
 }
 
 /// Begins the span, if spans are shown. Returns the place in a trace that the event has: this span, or
 /// else the one around it.
-pub(super) fn begin(event: &'static str) -> (Span, Option<TraceContext>) {
+pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
     let outer = TraceContext::current();
-    if !is_shown() {
+    if !are_spans_shown() {
         return (Span::none(), outer);
     }
     let own = match &outer {
@@ -38,7 +38,7 @@ pub(super) fn begin(event: &'static str) -> (Span, Option<TraceContext>) {
 }
 
 /// Records how publishing ended.
-pub(super) fn end(span: &Span, published: &Result<Published, PublishError>) {
+pub(super) fn end_span(span: &Span, published: &Result<Published, PublishError>) {
     if span.is_disabled() {
         return;
     }

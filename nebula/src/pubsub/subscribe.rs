@@ -28,12 +28,11 @@ use super::missed::{Missed, MissedReason};
 use super::pattern::Pattern;
 use super::publish::MAX_KEY;
 use super::receiving::start_receiver;
-use super::runtime::in_runtime;
 use super::subscribe_error::SubscribeError;
 use super::subscribers::LocalSubscription;
 use super::subscription::Subscription;
 use super::topic::Topic;
-use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, run_in_task, spawn};
+use crate::builtin::{DIRECTORY_TIMEOUT, in_runtime, others_serving, run_in_task, spawn};
 
 /// The number of events that wait for a subscription by default.
 const BUFFER: usize = 1024;

@@ -129,7 +129,7 @@ macro_rules! impl_shared_object {
 
         impl<$($param),+> std::fmt::Debug for $name<$($param),+> {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                let name = $crate::shared::watch::WatchedObject::name(&*self.object);
+                let name = self.object.name();
                 f.debug_struct(stringify!($name)).field("name", &name).finish_non_exhaustive()
             }
         }

@@ -3,10 +3,9 @@
 //! | file | content |
 //! |---|---|
 //! | `mod.rs` | what users call |
-//! | `table.rs` | the entries of all nodes |
-//! | `own_entries.rs`, `received.rs` | the changes of this node, and those of others as they arrive |
-//! | `state.rs` | all of these together: the rules by which nodes exchange entries |
-//! | `hub.rs`, `contract.rs` | the service through which they do |
+//! | `state.rs` | the entries of all nodes, and the rules by which nodes exchange them |
+//! | `changes.rs` | the changes of this node, and those of others as they arrive |
+//! | `service.rs` | the service through which they are sent |
 
 mod contract;
 mod hub;
@@ -36,7 +35,7 @@ use super::handle::{ObjectHandle, impl_shared_object};
 use super::hub::ObjectHub;
 use super::key::private::OpenObject;
 use super::peers::ExchangeProtocol as _;
-use super::watch::KeyChange;
+use super::watch::{KeyChange, WatchedObject as _};
 use super::{Change, Key, SharedError, Watch};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 

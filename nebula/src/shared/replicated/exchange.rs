@@ -4,6 +4,8 @@
 //! crashed, it [fetches](super::fetch).
 //!
 //! A node that stops first gives all that it has to the others: see [`leaving`](super::leaving).
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::sync::Arc;
 

@@ -2,14 +2,11 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `counter.rs`, `register.rs`, `set.rs`, `map.rs` | what users call; `object.rs` has what they have in common |
-//! | `state.rs` | the values of a node, and how they are merged with those of others |
-//! | `versions.rs`, `store.rs`, `removals.rs`, `delta.rs` | its parts |
-//! | `counters.rs` | what was added to counters and is not written yet |
-//! | `exchange.rs`, `fetch.rs` | how nodes exchange their changes, and fetch what they lack |
-//! | `leaving.rs`, `hand_over.rs` | what a node still gives to the others before it stops |
-//! | `hub.rs`, `contract.rs` | the service through which they do |
-//! | `disk/` | a copy on disk |
+//! | `counter.rs`, `collections.rs` | what users call; `object.rs` has what they have in common |
+//! | `logic/` | the values of a node, and the rules by which nodes merge and exchange them |
+//! | `service.rs` | the service through which they do, and what a node gives to the others before it stops |
+//! | `fetch.rs` | how a node fetches what it lacks |
+//! | `disk.rs` | a copy on disk |
 
 mod contract;
 mod counter;
