@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use macula_selector::suggestion;
 use proc_macro2::{Ident, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::ext::IdentExt as _;
@@ -11,7 +12,6 @@ use syn::{Data, DeriveInput, Fields, Item, LitStr, Member, Path, Type};
 use crate::check::kind_of;
 use crate::options::{Opt, fault_of_name, options};
 use crate::recover::{self, Errors, at};
-use crate::topology::hint;
 
 const OPTIONS: &str = "key, keep_last, idempotent, name, version, crate";
 /// The maximum length of a name. It is less than for services, since nebula adds to it.
@@ -177,7 +177,6 @@ fn no_field(ident: &Ident, member: &Member, fields: &Fields) -> String {
         return format!("`{ident}` has no fields: leave `key` out");
     }
     let known: Vec<_> = fields.members().map(|member| text(&member)).collect();
-    let known = || known.iter().map(String::as_str);
     let member = text(member);
-    format!("`{ident}` has no field `{member}`{}", hint(&member, known(), "fields", known()))
+    format!("`{ident}` has no field `{member}`{}", suggestion(&member, "fields", &known))
 }

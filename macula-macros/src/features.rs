@@ -8,10 +8,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use macula_selector::suggestion;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
-
-use crate::topology::hint;
 
 /// The names of the features, or `None` if they are unknown.
 pub(crate) struct Features(Option<BTreeSet<String>>);
@@ -48,8 +47,8 @@ impl Features {
             );
         }
         let known = self.0.as_ref().filter(|known| !known.contains(name))?;
-        let all = || known.iter().map(String::as_str).filter(|name| *name != "default");
-        let hint = hint(name, all(), "features", all()).replace("none are configured", "none");
+        let known: Vec<_> = known.iter().filter(|name| *name != "default").cloned().collect();
+        let hint = suggestion(name, "features", &known).replace("none are configured", "none");
         Some(format!(
             "this crate has no feature `{name}`{hint}; a role is a feature: write `{name} = []` \
              under `[features]` of its `Cargo.toml`, and add it to `default`"

@@ -20,7 +20,6 @@
 
 mod args;
 mod check;
-mod clause;
 mod event;
 mod expand;
 mod features;

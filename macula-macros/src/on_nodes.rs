@@ -14,10 +14,9 @@ use quote::{ToTokens as _, quote, quote_spanned};
 use syn::parse::{Parse, ParseStream, Parser as _};
 use syn::{Error, Item};
 
-use crate::clause::{Clause, Name};
 use crate::features::Features;
 use crate::recover::Errors;
-use crate::selector;
+use crate::selector::{self, SpannedSelector};
 
 const FORM: &str = "write `on_nodes!(&db { .. } else { .. })` around items, and \
                     `on_nodes!(if &db { .. } else { .. })` in a body";
@@ -30,21 +29,21 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
 fn expand_for(tokens: TokenStream, features: &Features) -> TokenStream {
     let mut errors = Errors::default();
     let choice = Choice::read(selector::flat(tokens), &mut errors);
-    let roles = choice.arms.iter().flat_map(|arm| &arm.clause);
-    for role in roles.flat_map(|clause| [clause.tags(), clause.nodes()].concat()) {
-        if let Some(fault) = fault(role, features) {
-            errors.push(role.fault(fault));
+    let roles = choice.arms.iter().flat_map(|arm| &arm.selector);
+    for role in roles.flat_map(|selector| &selector.names) {
+        if let Some(fault) = fault(role.text(), features) {
+            errors.push(role.error(fault));
         }
     }
     if choice.body { choice.body(errors) } else { choice.items(errors) }
 }
 
-fn fault(role: &Name, features: &Features) -> Option<String> {
-    match role.text.split_once('@') {
+fn fault(role: &str, features: &Features) -> Option<String> {
+    match role.split_once('@') {
         Some((short, _)) => Some(format!(
             "a build is for roles, not for one machine: write `@{short}`, a feature of that name"
         )),
-        None => features.fault(&role.text),
+        None => features.fault(role),
     }
 }
 
@@ -59,7 +58,7 @@ struct Choice {
 
 struct Arm {
     /// `None` is `else`.
-    clause: Option<Clause>,
+    selector: Option<SpannedSelector>,
     braces: Group,
 }
 
@@ -99,7 +98,7 @@ impl Choice {
                     return Err(Error::new(at, "`{ .. }` or `if` expected after `else`"));
                 }
             };
-            self.arms.push(Arm { clause: None, braces });
+            self.arms.push(Arm { selector: None, braces });
             return match tokens.next() {
                 None => Ok(()),
                 Some(stray) => Err(Error::new(stray.span(), "nothing may follow the `else`")),
@@ -113,8 +112,8 @@ impl Choice {
         let mut predicates = Vec::new();
         for arm in &self.arms {
             let mut needs: Vec<_> = before.iter().map(|before| quote!(not(#before))).collect();
-            if let Some(clause) = &arm.clause {
-                let own = clause.predicate();
+            if let Some(selector) = &arm.selector {
+                let own = selector.predicate();
                 needs.push(own.clone());
                 before.push(own);
             }
@@ -132,7 +131,7 @@ impl Choice {
             let first = self.arms.first().map(|Arm { braces, .. }| quote!(#[cfg(all())] #braces));
             return quote!({ #errors #first });
         }
-        let whole = self.arms.last().is_some_and(|last| last.clause.is_none());
+        let whole = self.arms.last().is_some_and(|last| last.selector.is_none());
         let predicates = self.predicates();
         let arms = self.arms.iter().zip(predicates).map(|(Arm { braces, .. }, predicate)| {
             if whole {
@@ -180,8 +179,8 @@ fn arm(tokens: &mut std::iter::Peekable<impl Iterator<Item = TokenTree>>) -> syn
                     let fault = format!("a selector is missing before the `{{`: {FORM}");
                     return Err(Error::new(braces.span_open(), fault));
                 }
-                let clause = Some(selector::from_tokens(written.into_iter().collect())?.clause);
-                return Ok(Arm { clause, braces });
+                let selector = Some(selector::from_tokens(written.into_iter().collect())?);
+                return Ok(Arm { selector, braces });
             }
             other => written.push(other),
         }
@@ -259,7 +258,7 @@ mod tests {
             ("&db", "`{ .. }` is missing behind the selector"),
             ("{ fn f() {} }", "a selector is missing before the `{`"),
             ("if { 1 } else { 2 }", "a selector is missing before the `{`"),
-            ("db { fn f() {} }", "`db`: write `&db` for a tag or `@db` for a node"),
+            ("db { fn f() {} }", "a bare word: write `&db` for a tag or `@db` for a node"),
             ("&db { fn f() {} } otherwise {}", "`else` or the end expected"),
             ("&db { fn f() {} } else fn g() {}", "expected after `else`"),
             ("&db { fn f() {} } else", "expected after `else`"),

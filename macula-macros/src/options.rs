@@ -2,8 +2,7 @@
 
 use crate::args::{ProviderWait, Stragglers};
 use crate::recover::Errors;
-use crate::selector;
-use crate::topology::hidden::is_hidden;
+use macula_selector::is_hidden;
 use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::ToTokens as _;
 use syn::ext::IdentExt as _;
@@ -189,8 +188,8 @@ impl Opt {
 
     pub(crate) fn selector(&self, errors: &mut Errors) -> Option<LitStr> {
         let text = self.text(errors)?;
-        match selector::check_text(&text.value()) {
-            Ok(()) => Some(text),
+        match macula_selector::parse(&text.value()) {
+            Ok(_) => Some(text),
             Err(fault) => {
                 errors.at(text, fault);
                 None

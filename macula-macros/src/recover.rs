@@ -1,7 +1,7 @@
 //! Collects errors, and keeps the user's item despite them.
 
 use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
-use quote::{ToTokens, quote};
+use quote::{ToTokens, quote, quote_spanned};
 use syn::{Attribute, Error, ImplItem, Item, Path};
 
 /// All errors found so far, which are reported together.
@@ -36,10 +36,29 @@ impl Errors {
         self.count
     }
 
+    /// The errors, if there are any.
+    pub(crate) fn into_result(self) -> syn::Result<()> {
+        self.all.map_or(Ok(()), Err)
+    }
+
     /// The errors as items.
     pub(crate) fn into_tokens(self) -> TokenStream {
         self.all.map(|error| error.to_compile_error()).unwrap_or_default()
     }
+}
+
+/// Creates an error at everything from one token to another.
+pub(crate) fn between(from: Span, to: Span, message: impl std::fmt::Display) -> Error {
+    let mut tokens = quote_spanned!(from=> x);
+    tokens.extend(quote_spanned!(to=> x));
+    Error::new_spanned(tokens, message)
+}
+
+/// The spans of the first and the last token.
+pub(crate) fn ends(tokens: &impl ToTokens) -> (Span, Span) {
+    let mut spans = tokens.to_token_stream().into_iter().map(|token| token.span());
+    let first = spans.next().unwrap_or_else(Span::call_site);
+    (first, spans.last().unwrap_or(first))
 }
 
 /// Whether an attribute is `#[api]` or `#[api(..)]`, also with a path to nebula, which `crate =

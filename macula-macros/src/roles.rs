@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use macula_selector::is_bare;
 use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::quote;
 use syn::LitStr;
 
-use crate::clause::between;
 use crate::features::Features;
-use crate::recover::Errors;
+use crate::recover::{Errors, between};
+use crate::selector::SourceText;
 use crate::{krate, selector};
 
 /// `roles![tokens]`.
@@ -53,16 +54,12 @@ fn names(tokens: TokenStream, features: &Features, errors: &mut Errors) -> Vec<L
             }
             continue;
         };
-        let mut at = 0;
         let text = match entry {
             [one] => selector::string(one),
             _ => None,
         };
-        let text = text.unwrap_or_else(|| {
-            let mut text = String::new();
-            selector::glue(entry, &mut at, &mut text);
-            if at == entry.len() { text } else { String::new() }
-        });
+        let bare = || Some(SourceText::new(entry).ok()?.text).filter(|it| it.chars().all(is_bare));
+        let text = text.or_else(bare).unwrap_or_default();
         let fault = match text.as_str() {
             "" => Some("roles are names, parted by commas: `roles![db, \"web-1\"]`".to_owned()),
             text if !seen.insert(text.to_owned()) => Some(format!("`{text}` is named twice")),

@@ -5,7 +5,7 @@
 
 use macula::sorted::SortedSet;
 
-use crate::cluster::selector::short_name;
+use crate::cluster::short_name;
 
 /// The roles of a program, and which of them this build includes. Made by [`roles!`](crate::roles!)
 /// for [`NodeBuilder::roles`](crate::NodeBuilder::roles).

@@ -8,6 +8,7 @@ use syn::{Attribute, Type, Visibility};
 use super::info::{method_info, service_info};
 use crate::model::{Method, Service, bare, last_segment};
 use crate::names;
+use crate::recover::ends;
 
 pub(crate) fn expand(service: &Service, lints: &TokenStream) -> TokenStream {
     let (krate, ident, client) = (&service.krate, &service.item.ident, &service.client);
@@ -305,13 +306,6 @@ pub(super) fn shape(reply: &Type) -> TokenStream {
     let nebula = Ident::new("__nebula", first);
     let close = quote_spanned!(last=> >);
     quote!(#nebula::Shape<#result #close)
-}
-
-/// The spans of the first and the last token.
-fn ends(ty: &Type) -> (Span, Span) {
-    let mut tokens = ty.to_token_stream().into_iter().map(|token| token.span());
-    let first = tokens.next().unwrap_or_else(Span::call_site);
-    (first, tokens.last().unwrap_or(first))
 }
 
 /// Whether a type can always be sent; `()` is one of them.

@@ -8,12 +8,12 @@ mod info;
 #[cfg(test)]
 mod tests;
 
+use macula_selector::Selector;
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
 use syn::Item;
 
 use crate::recover::Errors;
-use crate::selector::Selector;
 use crate::{args, krate, model, recover, selector};
 
 /// `#[service(args)] item`.
@@ -67,13 +67,13 @@ pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
         Ok(parts) => parts,
         Err(error) => return selector(&TokenStream::new(), Err(error)),
     };
-    selector(&krate, selector::from_tokens(tokens))
+    selector(&krate, selector::from_tokens(tokens).map(|read| read.selector))
 }
 
 /// Generates the expression for a parsed selector.
 pub(crate) fn selector(krate: &TokenStream, read: syn::Result<Selector>) -> TokenStream {
-    match read {
-        Ok(Selector { text, .. }) => quote! {{
+    match read.map(|selector| selector.to_string()) {
+        Ok(text) => quote! {{
             static SELECTOR: ::std::sync::LazyLock<#krate::Selector> =
                 ::std::sync::LazyLock::new(|| #krate::__private::parse_selector(#text));
             ::core::clone::Clone::clone(&*SELECTOR)

@@ -1,8 +1,16 @@
+use macula_selector::short_name;
+
 use super::*;
+
+const CLAUSE: &str = "`&tag`, `@node` or `(` is expected here";
+
+fn check_text(text: &str) -> Result<(), String> {
+    parse(text).map(drop).map_err(|error| error.to_string())
+}
 
 fn tokens(source: &str) -> Result<String, String> {
     let read = from_tokens(source.parse().unwrap());
-    read.map(|selector| selector.text).map_err(|error| error.to_string())
+    read.map(|read| read.selector.to_string()).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -16,7 +24,7 @@ fn tokens_become_text() {
         ("(&db | &x) !@db-1.eu", "(&db | &x) !@db-1.eu"),
         ("&type &1db &r#fn", "&type &1db &fn"),
         ("*", "*"),
-        ("!*|&a/b:c", "!* | &a/b:c"),
+        ("!*|&a/b:c", "&a/b:c"),
         ("@\"with space\"", "@\"with space\""),
         ("@\"a\\\"b\\\\c\"", "@\"a\\\"b\\\\c\""),
     ] {
@@ -29,9 +37,9 @@ fn tokens_become_text() {
 fn both_readers_find_the_same_fault() {
     for (source, says) in [
         ("", "a selector is empty"),
-        ("&db !backup", "`backup`: write `&backup` for a tag or `@backup` for a node"),
-        ("&db\nbackup", "`backup`: write `&backup` for a tag"),
-        ("&db 1", "`1`: write `&1` for a tag"),
+        ("&db !backup", "a bare word: write `&backup` for a tag or `@backup` for a node"),
+        ("&db\nbackup", "a bare word: write `&backup` for a tag"),
+        ("&db 1", "a bare word: write `&1` for a tag"),
         ("&db |", CLAUSE),
         ("| &db", CLAUSE),
         ("()", CLAUSE),
@@ -68,4 +76,59 @@ fn size_and_depth_are_bounded() {
     assert!(check_text(&nested(50_000)).is_err());
     assert!(check_text(&"&a ".repeat(2000)).unwrap_err().contains("4096 bytes"));
     assert!(tokens(&"&a ".repeat(2000)).unwrap_err().contains("4096 bytes"));
+}
+
+fn clause(source: &str) -> SpannedSelector {
+    from_tokens(source.parse().unwrap()).unwrap()
+}
+
+#[test]
+fn clause_matches_the_same_nodes_as_the_library() {
+    let nodes = [
+        ("nebula@host1", "db"),
+        ("storage@host2", "storage"),
+        ("search@host3", "db search"),
+        ("full@host4", "db storage search"),
+    ];
+    for (source, expected) in [
+        ("*", "nebula storage search full"),
+        ("&db", "nebula search full"),
+        ("&db &search", "search full"),
+        ("!&db", "storage"),
+        ("!&db !&storage", ""),
+        ("@\"search@host3\"", "search"),
+        ("@search | @\"full@host4\"", "search full"),
+        ("(@search) @full", ""),
+        ("!(@nebula | &storage)", "search"),
+        ("!*", ""),
+        ("&db (@nebula | !&storage)", "nebula search"),
+    ] {
+        let clause = clause(source);
+        let meant = nodes.iter().filter(|(name, tags)| {
+            clause.selector.matches(name, &tags.split(' ').map(str::to_owned).collect())
+        });
+        let meant: Vec<_> = meant.map(|(name, _)| short_name(name)).collect();
+        assert_eq!(meant.join(" "), expected, "{source}");
+    }
+}
+
+#[test]
+fn names_come_in_the_order_of_the_source() {
+    let clause = clause("&b (@y | !&a) !(&c &b) @x");
+    let names: Vec<_> = clause.names.iter().map(|name| name.clause.to_string()).collect();
+    assert_eq!(names.join(" "), "&b @y &a &c &b @x");
+}
+
+#[test]
+fn features_take_the_place_of_names() {
+    for (source, predicate) in [
+        ("&db", "feature = \"db\""),
+        ("@web-1", "feature = \"web-1\""),
+        ("&db !@backup", "all (feature = \"db\" , not (feature = \"backup\"))"),
+        ("&a | &b &c", "any (feature = \"a\" , all (feature = \"b\" , feature = \"c\"))"),
+        ("*", "all ()"),
+        ("!(*)", "not (all ())"),
+    ] {
+        assert_eq!(clause(source).predicate().to_string(), predicate, "{source}");
+    }
 }

@@ -2,30 +2,26 @@
 //!
 //! The file is read during the expansion. The expansion refers to it with `include_bytes!`, so that
 //! a change recompiles the crate. It does not contain the file but its nodes, as one line of text
-//! each ([`Known::compact`]): `topology()` therefore cannot fail, and cannot differ from what was
+//! each ([`compact`]): `topology()` therefore cannot fail, and cannot differ from what was
 //! checked.
 
 mod constants;
-pub(crate) mod hidden;
-mod known;
-mod read;
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use macula_selector::topology::{MAX_FILE, NodeTags, check, from_toml};
+use macula_selector::{Selector, short_name};
 use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::{format_ident, quote};
 use syn::parse::{Parse, ParseStream};
 use syn::{Attribute, Error, LitStr, Token, Visibility};
 
 use self::constants::{constants, ident};
-use self::known::Known;
-use crate::clause::short_name;
-use crate::recover::Errors;
+use crate::recover::{Errors, between, ends};
 use crate::{expand, krate, selector};
-
-pub(crate) use self::known::hint;
 
 /// The maximum number of names in the doc of a constant.
 const LISTED: usize = 20;
@@ -36,7 +32,7 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
         Ok(parts) => parts,
         Err(error) => return error.to_compile_error(),
     };
-    let declared = match absolute(&krate).and_then(|()| syn::parse2::<Declared>(rest)) {
+    let declared = match absolute(&krate).and_then(|()| syn::parse2::<TopologyInput>(rest)) {
         Ok(declared) => declared,
         Err(error) => return error.to_compile_error(),
     };
@@ -46,7 +42,7 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
         Ok(known) => (known, true),
         Err(fault) => {
             errors.at(&declared.path, fault);
-            (Known::default(), false)
+            (NodeTags::default(), false)
         }
     };
     let module = module(&krate, &declared, &known, readable, &mut errors);
@@ -60,19 +56,52 @@ pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
     let (Some(TokenTree::Group(krate)), Some(known)) = (tokens.next(), tokens.next()) else {
         return TokenStream::new();
     };
-    let known = Known::from_compact(&selector::string(&known).unwrap_or_default());
-    expand::selector(&krate.stream(), known.select(tokens.collect()))
+    let known = from_compact(&selector::string(&known).unwrap_or_default());
+    expand::selector(&krate.stream(), select(&known, tokens.collect()))
+}
+
+/// Parses a selector. All its tags and nodes must be known, and at least one node must match.
+/// Every unknown name is reported.
+fn select(known: &NodeTags, tokens: TokenStream) -> syn::Result<Selector> {
+    let (first, last) = ends(&tokens);
+    let read = selector::from_tokens(tokens)?;
+    let mut errors = Errors::default();
+    for name in &read.names {
+        if let Err(unknown) = check(known, &name.clause) {
+            errors.push(name.error(unknown));
+        }
+    }
+    errors.into_result()?;
+    check(known, &read.selector).map_err(|no_match| between(first, last, no_match))?;
+    Ok(read.selector)
+}
+
+/// Encodes the nodes as `name tag tag`, one line each. Names contain no white space.
+fn compact(known: &NodeTags) -> String {
+    let line = |(name, tags): (&String, &BTreeSet<String>)| {
+        tags.iter().fold(name.clone(), |line, tag| line + " " + tag) + "\n"
+    };
+    known.iter().map(line).collect()
+}
+
+/// Decodes the output of [`compact`].
+fn from_compact(text: &str) -> NodeTags {
+    let node = |line: &str| {
+        let mut words = line.split(' ').map(str::to_owned);
+        Some((words.next()?, words.collect()))
+    };
+    text.lines().filter_map(node).collect()
 }
 
 /// `attributes visibility mod name = "path"`, or the path alone.
-struct Declared {
+struct TopologyInput {
     attrs: Vec<Attribute>,
     vis: Visibility,
     name: Ident,
     path: LitStr,
 }
 
-impl Parse for Declared {
+impl Parse for TopologyInput {
     fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
         const FORM: &str = "write `topology!(mod cluster = \"nebula.toml\")`, or the path alone";
         let attrs = input.call(Attribute::parse_outer)?;
@@ -107,7 +136,7 @@ fn absolute(krate: &TokenStream) -> syn::Result<()> {
     }
 }
 
-fn nodes(path: &str) -> Result<Known, String> {
+fn nodes(path: &str) -> Result<NodeTags, String> {
     if path.starts_with(['/', '\\']) || Path::new(path).is_absolute() {
         return Err(format!(
             "`{path}` begins at the root of one machine: write the path from the folder of the \
@@ -121,7 +150,7 @@ fn nodes(path: &str) -> Result<Known, String> {
         let mut text = String::new();
         // One byte more than the limit detects larger files.
         let file = File::open(Path::new(&base).join(path))?;
-        file.take(read::MAX_FILE + 1).read_to_string(&mut text)?;
+        file.take(MAX_FILE + 1).read_to_string(&mut text)?;
         Ok(text)
     };
     let text = read().map_err(|error| {
@@ -132,17 +161,17 @@ fn nodes(path: &str) -> Result<Known, String> {
         let package = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "this crate".into());
         format!("{what}; the path counts from the folder of the `Cargo.toml` of `{package}`")
     })?;
-    read::read(&text).map_err(|fault| format!("`{path}`, {fault}"))
+    from_toml(&text).map_err(|fault| format!("`{path}`, {fault}"))
 }
 
 fn module(
     krate: &TokenStream,
-    declared: &Declared,
-    known: &Known,
+    declared: &TopologyInput,
+    known: &NodeTags,
     readable: bool,
     errors: &mut Errors,
 ) -> TokenStream {
-    let Declared { attrs, vis, name, path } = declared;
+    let TopologyInput { attrs, vis, name, path } = declared;
     let text = path.value();
     let below = format!("/{text}");
     let included = quote!(::core::concat!(::core::env!("CARGO_MANIFEST_DIR"), #below));
@@ -153,12 +182,13 @@ fn module(
         )
     });
     let about = format!(" The nodes of `{text}`, known when this is compiled.");
-    let compact = known.compact();
+    let compact = compact(known);
 
-    let (tags, clashes) = constants(known.tags().into_iter());
+    let tags: BTreeSet<_> = known.values().flatten().map(String::as_str).collect();
+    let (tags, clashes) = constants(tags.into_iter());
     clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the tags {clash}")));
     let tags = tags.into_iter().map(|(constant, tag)| {
-        let carriers = known.nodes.iter().filter(|(_, tags)| tags.contains(tag));
+        let carriers = known.iter().filter(|(_, tags)| tags.contains(tag));
         let doc = format!(" The tag `{tag}`, of {}.", list(carriers.map(|(node, _)| node)));
         let constant = ident(&constant);
         quote! {
@@ -167,7 +197,7 @@ fn module(
         }
     });
 
-    let names = known.nodes.keys().flat_map(|name| [name.as_str(), short_name(name)]);
+    let names = known.keys().flat_map(|name| [name.as_str(), short_name(name)]);
     let (nodes, clashes) = constants(names);
     clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the nodes {clash}")));
     let nodes = nodes.into_iter().map(|(constant, name)| {
@@ -205,8 +235,8 @@ fn module(
     }
 }
 
-fn about_node(known: &Known, name: &str) -> String {
-    let meant = known.nodes.iter().filter(|(node, _)| *node == name || short_name(node) == name);
+fn about_node(known: &NodeTags, name: &str) -> String {
+    let meant = known.iter().filter(|(node, _)| *node == name || short_name(node) == name);
     let meant: Vec<_> = meant.collect();
     match meant.as_slice() {
         [(node, tags)] => match tags.len() {

@@ -1,3 +1,5 @@
+use macula_selector::{closest, suggestion};
+
 use super::*;
 
 const TWO: &str = "db-1@h1 db eu\nweb@h2 web\n";
@@ -5,7 +7,7 @@ const TWO: &str = "db-1@h1 db eu\nweb@h2 web\n";
 fn module_of(compact: &str) -> (String, String) {
     let declared = syn::parse_str("pub(super) mod cluster = \"n.toml\"").unwrap();
     let mut errors = Errors::default();
-    let known = Known::from_compact(compact);
+    let known = from_compact(compact);
     let module = module(&quote!(::nebula), &declared, &known, true, &mut errors);
     let file = syn::parse2(module.clone()).unwrap_or_else(|error| panic!("{error}: {module}"));
     (prettyplease::unparse(&file), errors.into_tokens().to_string())
@@ -53,7 +55,7 @@ fn a_name_of_several_nodes_lists_them() {
 }
 
 fn declared(source: &str) -> Result<(String, String), String> {
-    let read = syn::parse_str::<Declared>(source).map_err(|error| error.to_string())?;
+    let read = syn::parse_str::<TopologyInput>(source).map_err(|error| error.to_string())?;
     Ok((read.name.to_string(), read.path.value()))
 }
 
@@ -99,4 +101,111 @@ fn the_generated_sel_knows_the_nodes() {
     assert_eq!(of("&db !@web"), expand::sel("&db !@web".parse().unwrap()).to_string());
     assert!(of("&webb").contains("did you mean `web`?"));
     assert!(of("&db &web").contains("no configured node matches `&db &web`"));
+}
+
+fn four() -> NodeTags {
+    let text = "full@host4 db search storage\nnebula@host1 db\nsearch@host3 db search\n\
+                storage@host2 storage\n";
+    let known = from_compact(text);
+    assert_eq!(compact(&known), text);
+    known
+}
+
+fn faults(source: &str) -> Vec<String> {
+    match select(&four(), source.parse().unwrap()) {
+        Ok(_) => Vec::new(),
+        Err(faults) => faults.into_iter().map(|fault| fault.to_string()).collect(),
+    }
+}
+
+#[test]
+fn known_selectors_pass() {
+    for source in ["&db", "@nebula", "@\"nebula@host1\"", "*", "!&search", "!@nebula &db"] {
+        assert_eq!(faults(source), [""; 0], "{source}");
+    }
+}
+
+#[test]
+fn unknown_names_are_reported_with_suggestions() {
+    let tags = "(tags: `db`, `search`, `storage`)";
+    let nodes = "(nodes: `full@host4`, `nebula@host1`, `search@host3`, `storage@host2`)";
+    let serach = format!("no configured node has the tag `serach`, did you mean `search`? {tags}");
+    let cache = format!("no configured node has the tag `cache` {tags}");
+    let nebul = format!("no configured node is called `nebul`, did you mean `nebula`? {nodes}");
+    assert_eq!(faults("&db &serach"), [serach.as_str()]);
+    assert_eq!(faults("!&cache | (&serach !@nebul)"), [cache, serach, nebul]);
+    assert_eq!(
+        faults("@\"full@host9\""),
+        [format!("no configured node is called `full@host9`, did you mean `full@host4`? {nodes}")]
+    );
+}
+
+#[test]
+fn selectors_that_match_no_node_are_refused() {
+    for source in ["&db !&db", "@nebula &search", "!*"] {
+        assert_eq!(faults(source), [format!("no configured node matches `{source}`")]);
+    }
+    let none = select(&NodeTags::new(), "&db".parse().unwrap()).unwrap_err().to_string();
+    assert_eq!(none, "no configured node has the tag `db` (tags: none are configured)");
+}
+
+#[test]
+fn the_nearest_word_is_offered() {
+    let offered = |word| closest(word, ["cache", "cached", "db", "web"].into_iter());
+    assert_eq!(offered("cahce").as_deref(), Some("cache"));
+    assert_eq!(offered("caches").as_deref(), Some("cache"));
+    assert_eq!(offered("dc").as_deref(), Some("db"));
+    assert_eq!(offered("xy"), None);
+    assert_eq!(offered("storage"), None);
+}
+
+#[test]
+fn long_lists_are_cut() {
+    let known: Vec<_> = (10..40).map(|number| number.to_string()).collect();
+    let text = suggestion("x", "tags", &known);
+    assert!(text.starts_with(" (tags: `10`, `11`, ") && text.ends_with("`29`, 10 more)"));
+}
+
+fn read(text: &str) -> Result<NodeTags, String> {
+    from_toml(text).map_err(|error| error.to_string())
+}
+
+/// The expected result for a text of the corpus: the nodes with their tags, one line each, or
+/// the error message.
+enum Expected<'a> {
+    Nodes(&'a str),
+    Fault(&'a str),
+}
+
+fn corpus() -> Vec<(&'static str, Expected<'static>)> {
+    let all = include_str!("../../testdata/topologies.txt");
+    let cases = all.split("=====\n").skip(1).map(|case| {
+        let (text, outcome) = case.split_once("-----\n").expect(case);
+        let expected = match outcome.strip_prefix("refused: ") {
+            Some(words) => Expected::Fault(words.trim_end()),
+            None => Expected::Nodes(outcome),
+        };
+        (text, expected)
+    });
+    cases.collect()
+}
+
+#[test]
+fn reads_and_refuses_what_the_library_does() {
+    let corpus = corpus();
+    assert!(corpus.len() > 20);
+    for (text, expected) in corpus {
+        match (read(text), expected) {
+            (Ok(known), Expected::Nodes(nodes)) => assert_eq!(compact(&known), nodes, "{text}"),
+            (Err(fault), Expected::Fault(words)) => assert_eq!(fault, words, "{text}"),
+            (Ok(known), Expected::Fault(words)) => panic!("{words}\n{text}\n{known:?}"),
+            (Err(fault), Expected::Nodes(_)) => panic!("{fault}\n{text}"),
+        }
+    }
+}
+
+#[test]
+fn the_size_is_bounded() {
+    let large = format!("[nodes]\n#{}", "x".repeat(1 << 20));
+    assert_eq!(read(&large).unwrap_err(), "the configuration of the nodes may be 1 MiB at most");
 }

@@ -13,8 +13,8 @@ use macula::sync::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
+use super::Selector;
 use super::rendezvous::{StickyKey, mix};
-use super::selector::Selector;
 
 /// The maximum number of separate counters.
 const MAX_COUNTERS: usize = 4096;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use macula::identity::NodeId;
 
 use super::runtime::Runtime;
-use super::selector::{Selector, short_name};
+use super::{Selector, short_name};
 use crate::client::error::attempt::Path;
 
 /// The known state of a node in a [`Nodes`](super::Nodes) snapshot.

@@ -5,8 +5,8 @@
 use std::fmt;
 use std::ops::{BitAnd, BitOr, Not};
 
-use super::selector::{Selector, node, tag};
 use super::topology::Topology;
+use super::{Selector, node, tag};
 
 /// A tag that is known at compile time. It converts into a selector, and combines into larger ones
 /// with `&`, `|` and `!`.
@@ -56,13 +56,6 @@ impl From<Tag> for Selector {
     /// The nodes that have the tag.
     fn from(name: Tag) -> Self {
         tag(name.0)
-    }
-}
-
-impl From<&Selector> for Selector {
-    /// A clone, which is one reference count.
-    fn from(selector: &Selector) -> Self {
-        selector.clone()
     }
 }
 

@@ -16,34 +16,31 @@ pub(crate) mod live;
 pub(crate) mod node_ref;
 mod outlier;
 pub(crate) mod outliers;
-pub(crate) mod parse;
 pub(crate) mod policy;
 mod rendezvous;
 pub(crate) mod routes;
 pub(crate) mod runtime;
 pub(crate) mod sample;
-pub(crate) mod selector;
 pub(crate) mod served_calls;
 pub(crate) mod snapshot;
-mod text;
 pub(crate) mod topology;
-mod unknown;
 mod version;
 
 pub use conflict::TopologyConflict;
 pub use info::{NodeFacts, NodeInfo};
 pub use known::{IntoSelector, NodeName, Tag};
-pub use parse::{SelectorFault, SelectorParseError, parse};
+pub use macula_selector::topology::TopologyError;
+pub use macula_selector::{
+    Selector, SelectorFault, SelectorParseError, UnknownInSelector, node, parse, tag,
+};
+pub(crate) use macula_selector::{closest, short_name};
 pub use policy::{Policy, UnknownPolicy};
 pub use rendezvous::StickyKey;
 pub use routes::{
     Coloured, NodeState, Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch,
 };
 pub use runtime::Runtime;
-pub use selector::{Selector, node, tag};
 pub use snapshot::{Nodes, NodesIter};
-pub use topology::{Topology, TopologyError, TopologyHash};
-pub use unknown::UnknownInSelector;
-pub(crate) use unknown::closest;
+pub use topology::{Topology, TopologyHash};
 pub(crate) use version::is_version;
 pub use version::{BadVersion, VersionRequirement};

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use macula::identity::NodeId;
 
+use super::Selector;
 use super::info::NodeInfo;
-use super::selector::Selector;
 
 /// A snapshot of the known nodes, sorted by full name and then by id. A clone is one reference
 /// count.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use macula::identity::NodeId;
 use serde::{Serialize, Serializer};
 
-use crate::cluster::selector::short_name;
+use crate::cluster::short_name;
 
 /// A node of a [`Routes`](super::Routes) map. Nodes with the same full name share a column.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]

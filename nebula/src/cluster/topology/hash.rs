@@ -33,35 +33,6 @@ impl fmt::Debug for TopologyHash {
     }
 }
 
-/// FNV-1a, 64 bits.
-pub(super) struct TopologyHasher(u64);
-
-impl TopologyHasher {
-    pub(super) fn new() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-
-    /// Hashes a length before its content, so that different topologies never give the same input.
-    pub(super) fn length(&mut self, length: usize) {
-        self.add(&(length as u64).to_le_bytes());
-    }
-
-    pub(super) fn text(&mut self, text: &str) {
-        self.length(text.len());
-        self.add(text.as_bytes());
-    }
-
-    pub(super) fn finish(self) -> TopologyHash {
-        TopologyHash(self.0.to_be_bytes())
-    }
-
-    fn add(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

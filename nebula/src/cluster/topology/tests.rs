@@ -1,3 +1,6 @@
+use std::collections::BTreeMap;
+
+use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use proptest::prelude::*;
 
 use super::*;
@@ -166,23 +169,29 @@ fn invalid_topology_file_is_refused_with_its_line() {
 #[test]
 fn topology_limits_names_and_tags() {
     let name = |bytes: usize| Topology::new().node("n".repeat(bytes), ["db"]);
-    assert_eq!(name(255).unwrap().len(), 1);
-    let error = name(256).unwrap_err().to_string();
+    assert_eq!(name(MAX_NODE_NAME_BYTES).unwrap().len(), 1);
+    let error = name(MAX_NODE_NAME_BYTES + 1).unwrap_err().to_string();
     assert!(error.ends_with("`: it is longer than 255 bytes"), "{error}");
 
     let tag = |bytes: usize| Topology::new().node("db", ["é".repeat(bytes / 2)]);
-    assert_eq!(tag(64).unwrap().len(), 1);
-    let error = tag(66).unwrap_err().to_string();
+    assert_eq!(tag(MAX_TAG_BYTES).unwrap().len(), 1);
+    let error = tag(MAX_TAG_BYTES + 2).unwrap_err().to_string();
     assert!(error.ends_with("`: it is longer than 64 bytes"), "{error}");
     let error = refused(&format!("[nodes]\n\na = '{}'", "x".repeat(65)));
     assert!(error.starts_with("line 3: the node `a` cannot have the tag `xx"), "{error}");
 
     let tags = |count: usize| Topology::new().node("db", (0..count).map(|i| i.to_string()));
-    assert_eq!(tags(64).unwrap().tags_of("db").unwrap().len(), 64);
-    let error = tags(65).unwrap_err().to_string();
+    assert_eq!(tags(MAX_TAGS).unwrap().tags_of("db").unwrap().len(), 64);
+    let error = tags(MAX_TAGS + 1).unwrap_err().to_string();
     assert_eq!(error, "the node `db` has 65 tags, and a node has at most 64");
     // Duplicates are counted once.
     assert!(Topology::new().node("db", ["x"; 65]).is_ok());
+}
+
+#[test]
+fn topology_and_mesh_agree_on_hidden_characters() {
+    let differs = |c: &char| macula_selector::is_hidden(*c) != macula::text::is_hidden(*c);
+    assert_eq!((char::MIN..=char::MAX).find(differs), None);
 }
 
 #[test]

@@ -5,21 +5,18 @@
 //! that matches no node is never widened. The laws of Boolean algebra hold for `&`, `|` and `!`.
 //!
 //! Limits: none for selectors that are built in code. The text form has limits, see
-//! [`parse`](super::parse()).
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+//! [`parse`](crate::parse()).
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::{BitAnd, BitOr, Not};
 use std::sync::Arc;
 
-use macula::sorted::SortedSet;
-
 /// Chooses nodes by name and tag: `tag("db") & !node("backup")`, or `&db !@backup` in the short
 /// form.
 ///
 /// `!` binds tighter than `&`, and `&` tighter than `|`, as usual in Rust. A clone is one reference
-/// count. `Display` and `Debug` print the canonical short form, which [`parse`](super::parse())
+/// count. `Display` and `Debug` print the canonical short form, which [`parse`](crate::parse())
 /// reads. Two selectors are equal if their expressions are, not whenever they match the same nodes.
 #[derive(Clone, Eq, Hash, PartialEq)]
 pub struct Selector(Arc<SelectorExpr>);
@@ -59,7 +56,8 @@ impl Selector {
 
     /// The first clause that does not match the node, as text for an error (`lacks &db`, `excluded
     /// by !@backup`), or `None` if the selector matches.
-    pub(crate) fn rejecting_clause(&self, name: &str, tags: &BTreeSet<String>) -> Option<String> {
+    #[doc(hidden)]
+    pub fn rejecting_clause(&self, name: &str, tags: &BTreeSet<String>) -> Option<String> {
         // No clause of an `All` is an `All`, so one level is enough.
         let clauses = match &*self.0 {
             SelectorExpr::All(clauses) => clauses,
@@ -97,8 +95,8 @@ impl Selector {
     fn collect_leaves(
         &self,
         leaf: fn(&SelectorExpr) -> Option<&String>,
-    ) -> <SortedSet<&str> as IntoIterator>::IntoIter {
-        let mut found = SortedSet::new();
+    ) -> impl Iterator<Item = &str> {
+        let mut found = BTreeSet::new();
         let mut open = vec![self];
         while let Some(Self(expr)) = open.pop() {
             found.extend(leaf(expr).map(String::as_str));
@@ -113,6 +111,13 @@ impl Selector {
 
     fn matches_none(&self) -> bool {
         matches!(&*self.0, SelectorExpr::Not(inner) if *inner.0 == SelectorExpr::Any)
+    }
+}
+
+impl From<&Selector> for Selector {
+    /// A clone, which is one reference count.
+    fn from(selector: &Selector) -> Self {
+        selector.clone()
     }
 }
 
@@ -186,17 +191,30 @@ impl fmt::Debug for Selector {
     }
 }
 
+/// The outermost operator of a selector.
+///
 /// An `All` never contains an `All`, an `Either` never an `Either`, and a `Not` never a `Not`.
 /// `All` and `Either` have at least two clauses. So a long chain of one operator is not nested, and
 /// is printed without parentheses.
-#[derive(Eq, Hash, PartialEq)]
-enum SelectorExpr {
+#[derive(Debug, Eq, Hash, PartialEq)]
+pub enum SelectorExpr {
+    /// `*`
     Any,
+    /// `&tag`
     Tag(String),
+    /// `@node`
     Node(String),
+    /// `!clause`
     Not(Selector),
+    /// `clause clause`
     All(Vec<Selector>),
+    /// `clause | clause`
     Either(Vec<Selector>),
+}
+
+/// Looks into a selector. It is no method, so that nebula does not export it.
+pub fn expression(selector: &Selector) -> &SelectorExpr {
+    &selector.0
 }
 
 impl Selector {
@@ -231,27 +249,25 @@ fn has_name(name: &str, wanted: &str) -> bool {
 }
 
 /// The part of a node's name before the `@`, or all of it.
-pub(crate) fn short_name(name: &str) -> &str {
+pub fn short_name(name: &str) -> &str {
     name.split_once('@').map_or(name, |(short, _)| short)
 }
 
 /// Whether a name with this character can be written without quotes.
-pub(crate) fn is_bare(c: char) -> bool {
+pub fn is_bare(c: char) -> bool {
     !c.is_whitespace() && !matches!(c, '"' | '\'' | '&' | '|' | '!' | '@' | '(' | ')' | ',' | ';')
 }
 
+/// A name in quotes, as the parser reads it.
+pub fn quoted(name: &str) -> String {
+    format!("\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
 fn write_name(f: &mut fmt::Formatter<'_>, sigil: char, name: &str) -> fmt::Result {
-    if !name.is_empty() && name.chars().all(is_bare) {
-        return write!(f, "{sigil}{name}");
+    match !name.is_empty() && name.chars().all(is_bare) {
+        true => write!(f, "{sigil}{name}"),
+        false => write!(f, "{sigil}{}", quoted(name)),
     }
-    write!(f, "{sigil}\"")?;
-    for c in name.chars() {
-        match c {
-            '"' | '\\' => write!(f, "\\{c}")?,
-            _ => write!(f, "{c}")?,
-        }
-    }
-    f.write_str("\"")
 }
 
 fn write_joined(

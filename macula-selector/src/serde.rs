@@ -1,14 +1,12 @@
 //! The serde format of a selector: its short form, as a string.
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::fmt;
 
-use serde::de::{self, Deserialize, Deserializer, Visitor};
-use serde::ser::{self, Serialize, Serializer};
+use serde_core::de::{self, Deserialize, Deserializer, Visitor};
+use serde_core::ser::{self, Serialize, Serializer};
 
-use super::parse::parse;
-use super::selector::Selector;
+use crate::{Selector, parse};
 
 /// Serializes the short form, such as `"&db !@backup"`.
 ///
@@ -30,7 +28,7 @@ impl Serialize for Selector {
 ///
 /// # Errors
 ///
-/// Returns the errors of [`parse`](super::parse()), with the text and a caret under the position.
+/// Returns the errors of [`parse`](crate::parse()), with the text and a caret under the position.
 impl<'de> Deserialize<'de> for Selector {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         from.deserialize_str(SelectorVisitor)
@@ -53,12 +51,12 @@ impl Visitor<'_> for SelectorVisitor {
 
 #[cfg(test)]
 mod tests {
+    use ::serde::{Deserialize, Serialize};
     use proptest::prelude::*;
-    use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::cluster::selector::tests::selectors;
-    use crate::cluster::{node, tag};
+    use crate::selector::tests::selectors;
+    use crate::{node, tag};
 
     #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
     struct Config {

@@ -11,15 +11,13 @@
 //! A full node name contains an `@`, so it must be quoted: `@"db-1@host"`. `*` matches every node.
 //!
 //! Limits: 4 KiB of text and 32 nested parentheses. Any other text gives a selector or an error.
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::fmt;
+use std::ops::Range;
 use std::str::FromStr;
 
-use super::selector::{Selector, is_bare, node, tag};
-
-use crate::error::Error;
+use crate::selector::{Selector, is_bare, node, tag};
 
 /// The longest text of a selector, in bytes.
 const MAX_BYTES: usize = 4096;
@@ -39,7 +37,19 @@ const MAX_DEPTH: usize = 32;
 /// empty by mistake does not match every node. So are a text over 4 KiB and more than 32 nested
 /// parentheses.
 pub fn parse(text: &str) -> Result<Selector, SelectorParseError> {
-    let mut parser = SelectorParser { text, at: 0, depth: 0 };
+    parse_with_names(text, &mut |_, _| {})
+}
+
+/// Like [`parse`], and passes each `&tag` and `@node` with its bytes in the text to `on_name`.
+///
+/// # Errors
+///
+/// Those of [`parse`].
+pub fn parse_with_names(
+    text: &str,
+    on_name: &mut dyn FnMut(&Selector, Range<usize>),
+) -> Result<Selector, SelectorParseError> {
+    let mut parser = SelectorParser { text, at: 0, depth: 0, on_name };
     parser.selector_to_end().map_err(|(offset, fault)| SelectorParseError {
         text: text.chars().take(MAX_BYTES).collect(),
         offset,
@@ -158,12 +168,6 @@ impl fmt::Display for SelectorParseError {
 
 impl std::error::Error for SelectorParseError {}
 
-impl From<SelectorParseError> for Error {
-    fn from(error: SelectorParseError) -> Self {
-        Self::of(&error)
-    }
-}
-
 /// The width of a character in a terminal, for common scripts: wide East Asian characters and most
 /// pictographs take two columns, combining marks none.
 fn columns(c: &char) -> usize {
@@ -186,16 +190,18 @@ fn columns(c: &char) -> usize {
 /// The number of characters that `{:#}` shows on either side of the error.
 const SHOWN: usize = 40;
 
-type SelectorParseResult<T> = Result<T, (usize, SelectorFault)>;
+/// A fault has its offset in the text.
+type Parsed<T> = Result<T, (usize, SelectorFault)>;
 
 struct SelectorParser<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
+    on_name: &'a mut dyn FnMut(&Selector, Range<usize>),
 }
 
 impl<'a> SelectorParser<'a> {
-    fn selector_to_end(&mut self) -> SelectorParseResult<Selector> {
+    fn selector_to_end(&mut self) -> Parsed<Selector> {
         if self.text.len() > MAX_BYTES {
             return Err((0, SelectorFault::TooLong { bytes: self.text.len() }));
         }
@@ -209,7 +215,7 @@ impl<'a> SelectorParser<'a> {
         }
     }
 
-    fn selector(&mut self) -> SelectorParseResult<Selector> {
+    fn selector(&mut self) -> Parsed<Selector> {
         let mut selector = self.all()?;
         while self.peek_token() == Some('|') {
             self.at += 1;
@@ -218,7 +224,7 @@ impl<'a> SelectorParser<'a> {
         Ok(selector)
     }
 
-    fn all(&mut self) -> SelectorParseResult<Selector> {
+    fn all(&mut self) -> Parsed<Selector> {
         let mut selector = self.clause()?;
         while !matches!(self.peek_token(), None | Some('|' | ')')) {
             selector = selector & self.clause()?;
@@ -226,7 +232,7 @@ impl<'a> SelectorParser<'a> {
         Ok(selector)
     }
 
-    fn clause(&mut self) -> SelectorParseResult<Selector> {
+    fn clause(&mut self) -> Parsed<Selector> {
         match self.peek_token() {
             Some('!') => {
                 self.at += 1;
@@ -236,12 +242,16 @@ impl<'a> SelectorParser<'a> {
         }
     }
 
-    fn positive(&mut self) -> SelectorParseResult<Selector> {
+    fn positive(&mut self) -> Parsed<Selector> {
         let next = self.peek_token();
         let start = self.at;
         match next {
-            Some('&') => self.name('&').map(tag),
-            Some('@') => self.name('@').map(node),
+            Some(sigil @ ('&' | '@')) => {
+                let name = self.name(sigil)?;
+                let clause = if sigil == '&' { tag(name) } else { node(name) };
+                (self.on_name)(&clause, start..self.at);
+                Ok(clause)
+            }
             Some('(') => {
                 self.at += 1;
                 self.group(start)
@@ -256,7 +266,7 @@ impl<'a> SelectorParser<'a> {
         }
     }
 
-    fn group(&mut self, opened: usize) -> SelectorParseResult<Selector> {
+    fn group(&mut self, opened: usize) -> Parsed<Selector> {
         if self.depth == MAX_DEPTH {
             return Err((opened, SelectorFault::TooDeep));
         }
@@ -273,7 +283,7 @@ impl<'a> SelectorParser<'a> {
     }
 
     /// Parses a name after its sigil, which is the next character.
-    fn name(&mut self, sigil: char) -> SelectorParseResult<String> {
+    fn name(&mut self, sigil: char) -> Parsed<String> {
         let start = self.at;
         self.at += 1;
         let name = match self.rest().chars().next() {
@@ -302,7 +312,7 @@ impl<'a> SelectorParser<'a> {
         word
     }
 
-    fn quoted(&mut self) -> SelectorParseResult<String> {
+    fn quoted(&mut self) -> Parsed<String> {
         let opened = self.at;
         let mut name = String::new();
         let mut chars = self.rest().char_indices().skip(1).peekable();
@@ -343,7 +353,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::cluster::selector::tests::{chosen, selectors};
+    use crate::selector::tests::{chosen, selectors};
 
     fn refused(text: &str) -> (usize, String) {
         let error = parse(text).unwrap_err();

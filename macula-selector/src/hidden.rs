@@ -1,8 +1,8 @@
 //! Characters that names cannot contain: a copy of the list in `macula::text`, which a macro cannot
-//! use. `testdata/topologies.txt` has a case for each range.
+//! use. A test of nebula compares the two.
 
 /// The text with its hidden characters escaped.
-pub(super) fn safe(text: &str) -> String {
+pub(crate) fn safe(text: &str) -> String {
     let mut safe = String::new();
     for c in text.chars() {
         match is_hidden(c) {
@@ -14,7 +14,7 @@ pub(super) fn safe(text: &str) -> String {
 }
 
 /// Whether a character is a control character, changes the text direction, or is invisible.
-pub(crate) fn is_hidden(c: char) -> bool {
+pub fn is_hidden(c: char) -> bool {
     c.is_control()
         || matches!(
             c,

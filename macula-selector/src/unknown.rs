@@ -1,8 +1,5 @@
 //! Errors for selectors that do not fit the topology, with suggestions for misspelled names.
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
-
-use crate::error::Error;
 
 /// A selector contains an unknown name or tag, or matches no configured node.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -36,21 +33,21 @@ pub enum UnknownInSelector {
     },
 }
 
-impl From<UnknownInSelector> for Error {
-    fn from(error: UnknownInSelector) -> Self {
-        Self::of(&error)
-    }
-}
-
 /// Returns the most similar known word: at most two edits away, and fewer than the word has
 /// letters. Of equally similar ones it is the first in alphabetical order.
-pub(crate) fn closest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
+pub fn closest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<String> {
     let length = word.chars().count();
     let near = known.filter_map(|other| {
         let far = distance(word, other)?;
         (far < length).then_some((far, other))
     });
     near.min().map(|(_, other)| other.to_owned())
+}
+
+/// The end of a message about an unknown word: the most similar known one, and the list of all,
+/// which are called `kind`.
+pub fn suggestion(word: &str, kind: &str, known: &[String]) -> String {
+    hint(&closest(word, known.iter().map(String::as_str)), kind, known)
 }
 
 /// The maximum number of names in an error message.

@@ -1,0 +1,261 @@
+//! Reads and checks the configured nodes, for `nebula::Topology` and for `topology!`.
+//!
+//! Limits: names have 1 to 255 bytes and tags 1 to 64, and only characters that a selector accepts
+//! without quotes (a full name also has one `@`). A node has at most 64 tags, and a file 1 MiB. The
+//! same limits apply to the names and tags of running nodes, so that each node can be declared.
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::PathBuf;
+
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use crate::hidden::{is_hidden, safe};
+use crate::selector::{Selector, is_bare, short_name};
+use crate::unknown::{UnknownInSelector, closest};
+
+/// The largest file, in bytes.
+pub const MAX_FILE: u64 = 1 << 20;
+// The limits of `macula::directory`, which a macro cannot use. A test of nebula compares them.
+const MAX_NODE_NAME_BYTES: usize = 255;
+const MAX_TAG_BYTES: usize = 64;
+const MAX_TAGS: usize = 64;
+
+/// The tags of each configured node, by its full name.
+pub type NodeTags = BTreeMap<String, BTreeSet<String>>;
+
+/// Reads the table `[nodes]`.
+///
+/// # Errors
+///
+/// Returns the first error, with its line.
+pub fn from_toml(text: &str) -> Result<NodeTags, TopologyError> {
+    if text.len() as u64 > MAX_FILE {
+        return Err(TopologyError::TooLarge);
+    }
+    let at = |offset, error| {
+        let line = text.get(..offset).unwrap_or(text).matches('\n').count() + 1;
+        TopologyError::AtLine { line, error: Box::new(error) }
+    };
+    let document = DeTable::parse(text).map_err(|error| {
+        let span = error.span().unwrap_or_default();
+        let place = text.get(span.clone()).unwrap_or_default().trim();
+        let reason = match place.is_empty() {
+            true => error.message().to_owned(),
+            false => format!("{} at `{:.80}`", error.message(), place),
+        };
+        at(span.start, TopologyError::Syntax { reason })
+    })?;
+    let mut declared = NodeTags::new();
+    for (key, value) in document.get_ref() {
+        if key.get_ref() != "nodes" {
+            let key_text = key.get_ref().to_string();
+            return Err(at(key.span().start, TopologyError::UnknownKey { key: key_text }));
+        }
+        let DeValue::Table(nodes) = value.get_ref() else {
+            return Err(at(value.span().start, TopologyError::NotATable));
+        };
+        for (name, tags) in nodes {
+            let name_text = name.get_ref().as_ref();
+            read_tags(name_text, tags)
+                .and_then(|tags| declare(&mut declared, name_text.to_owned(), tags.into_iter()))
+                .map_err(|error| at(name.span().start, error))?;
+        }
+    }
+    Ok(declared)
+}
+
+/// Adds a node.
+///
+/// # Errors
+///
+/// If it is there already, or its name or its tags are invalid.
+pub fn declare(
+    nodes: &mut NodeTags,
+    name: String,
+    tags: impl Iterator<Item = String>,
+) -> Result<(), TopologyError> {
+    if let Some(why) = name_fault(&name) {
+        return Err(TopologyError::Name { name, why });
+    }
+    if nodes.contains_key(&name) {
+        return Err(TopologyError::Duplicate { name });
+    }
+    let mut all = BTreeSet::new();
+    for tag in tags {
+        if let Some(why) = tag_fault(&tag) {
+            return Err(TopologyError::Tag { node: name, tag, why });
+        }
+        all.insert(tag);
+    }
+    if all.len() > MAX_TAGS {
+        return Err(TopologyError::TooManyTags { node: name, count: all.len() });
+    }
+    nodes.insert(name, all);
+    Ok(())
+}
+
+/// Checks that each tag and each name of the selector is configured, and that a node matches it.
+///
+/// # Errors
+///
+/// Returns the first tag or name that is not configured, or else that no node matches.
+pub fn check(nodes: &NodeTags, selector: &Selector) -> Result<(), UnknownInSelector> {
+    let tags: BTreeSet<&str> = nodes.values().flatten().map(String::as_str).collect();
+    if let Some(tag) = selector.tags().find(|tag| !tags.contains(tag)) {
+        let close = closest(tag, tags.iter().copied());
+        let known = tags.into_iter().map(str::to_owned).collect();
+        return Err(UnknownInSelector::Tag { tag: tag.to_owned(), close, known });
+    }
+    let names = || nodes.keys().map(String::as_str);
+    let spellings = || names().chain(names().map(short_name));
+    if let Some(name) = selector.names().find(|name| spellings().all(|known| known != *name)) {
+        let close = closest(name, spellings());
+        let known = names().map(str::to_owned).collect();
+        return Err(UnknownInSelector::Node { name: name.to_owned(), close, known });
+    }
+    if !nodes.iter().any(|(name, tags)| selector.matches(name, tags)) {
+        return Err(UnknownInSelector::NoMatch { selector: selector.to_string() });
+    }
+    Ok(())
+}
+
+/// The configuration of the nodes is invalid. None of it applies.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TopologyError {
+    /// A name is declared twice.
+    #[error("the node `{name}` is declared twice")]
+    Duplicate {
+        /// The full name.
+        name: String,
+    },
+    /// The name of a node is invalid.
+    #[error("a node cannot be called `{}`: {why}", safe(name))]
+    Name {
+        /// The name.
+        name: String,
+        /// The reason.
+        why: &'static str,
+    },
+    /// A tag is invalid.
+    #[error("the node `{node}` cannot have the tag `{}`: {why}", safe(tag))]
+    Tag {
+        /// The full name of the node.
+        node: String,
+        /// The tag.
+        tag: String,
+        /// The reason.
+        why: &'static str,
+    },
+    /// A node has too many tags.
+    #[error("the node `{node}` has {count} tags, and a node has at most {MAX_TAGS}")]
+    TooManyTags {
+        /// The full name of the node.
+        node: String,
+        /// The number of its tags.
+        count: usize,
+    },
+    /// The tags have the wrong type.
+    #[error("the tags of `{node}` must be a string or a list of strings, not {found}")]
+    Tags {
+        /// The full name of the node.
+        node: String,
+        /// The type that was found, such as `integer`.
+        found: &'static str,
+    },
+    /// A key other than `nodes`.
+    #[error("the key `{key}` is not known: the nodes are in the table `[nodes]`")]
+    UnknownKey {
+        /// The key.
+        key: String,
+    },
+    /// `nodes` is not a table.
+    #[error("`nodes` must be a table with a line for each node, such as `\"db-1@h1\" = [\"db\"]`")]
+    NotATable,
+    /// The text is not valid TOML, or has a duplicate key.
+    #[error("{reason}")]
+    Syntax {
+        /// The message of the TOML parser.
+        reason: String,
+    },
+    /// The file is larger than 1 MiB.
+    #[error("the configuration of the nodes may be 1 MiB at most")]
+    TooLarge,
+    /// The file cannot be read.
+    #[error("`{}` cannot be read: {source}", path.display())]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// The I/O error.
+        source: io::Error,
+    },
+    /// An error with its line.
+    #[error("line {line}: {error}")]
+    AtLine {
+        /// The line, counted from 1.
+        line: usize,
+        /// The reason.
+        error: Box<TopologyError>,
+    },
+    /// An error with its file.
+    #[error("`{}`, {error}", path.display())]
+    InFile {
+        /// The file.
+        path: PathBuf,
+        /// The reason.
+        error: Box<TopologyError>,
+    },
+    /// The file declares no node.
+    #[error("it declares no node: write a line such as `\"db-1@h1\" = [\"db\"]` below `[nodes]`")]
+    Empty,
+}
+
+fn read_tags(node: &str, value: &Spanned<DeValue<'_>>) -> Result<Vec<String>, TopologyError> {
+    let refuse =
+        |found: &DeValue<'_>| TopologyError::Tags { node: node.into(), found: found.type_str() };
+    match value.get_ref() {
+        DeValue::String(tag) => Ok(vec![tag.to_string()]),
+        DeValue::Array(tags) => tags
+            .iter()
+            .map(|tag| match tag.get_ref() {
+                DeValue::String(tag) => Ok(tag.to_string()),
+                other => Err(refuse(other)),
+            })
+            .collect(),
+        other => Err(refuse(other)),
+    }
+}
+
+/// Returns why this is not a valid name of a node, or `None` if it is valid.
+pub fn name_fault(name: &str) -> Option<&'static str> {
+    if name.len() > MAX_NODE_NAME_BYTES {
+        return Some("it is longer than 255 bytes");
+    }
+    match name.split_once('@') {
+        None => word_fault(name),
+        Some((_, host)) if host.contains('@') => Some("it has more than one `@`"),
+        Some((short, host)) => word_fault(short).or_else(|| word_fault(host)),
+    }
+}
+
+/// Returns why this is not a valid tag, or `None` if it is valid.
+pub fn tag_fault(tag: &str) -> Option<&'static str> {
+    if tag.len() > MAX_TAG_BYTES {
+        return Some("it is longer than 64 bytes");
+    }
+    word_fault(tag)
+}
+
+/// Returns why the word cannot be written in a selector without quotes, or `None` if it can.
+fn word_fault(word: &str) -> Option<&'static str> {
+    if word.is_empty() {
+        return Some("a part of it is empty");
+    }
+    if !word.chars().all(|c| is_bare(c) && !is_hidden(c)) {
+        return Some("white space, quotes, hidden characters and any of `&|!@(),;` are kept out");
+    }
+    None
+}
