@@ -5,13 +5,14 @@ use proc_macro2::{Ident, TokenStream};
 use syn::ext::IdentExt as _;
 use syn::{LitStr, Path};
 
-use crate::options::{options, release};
+use crate::options::{Opt, fault_of_version, options};
 use crate::recover::Errors;
 
 const SERVICE: &str = "global, singleton, name, version, on, policy, timeout, max_extensions, max_concurrent, \
                        queue, stragglers, wait_for_provider, no_wait, transparent, crate";
 const API: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
                    wait_for_provider, no_wait, spawn, name, version";
+
 /// The options of `#[service(..)]`.
 #[derive(Default)]
 pub(crate) struct ServiceArgs {
@@ -19,14 +20,7 @@ pub(crate) struct ServiceArgs {
     pub(crate) singleton: bool,
     pub(crate) name: Option<LitStr>,
     pub(crate) version: Option<LitStr>,
-    pub(crate) on: Option<LitStr>,
-    pub(crate) policy: Option<Ident>,
-    pub(crate) timeout_ms: Option<u64>,
-    pub(crate) max_concurrent: Option<u32>,
-    pub(crate) queue: Option<u32>,
-    pub(crate) stragglers: Option<Stragglers>,
-    pub(crate) wait: Option<ProviderWait>,
-    pub(crate) max_extensions: Option<u32>,
+    pub(crate) calls: CallSettings,
     pub(crate) transparent: bool,
     pub(crate) krate: Option<Path>,
 }
@@ -35,34 +29,28 @@ pub(crate) struct ServiceArgs {
 #[derive(Default)]
 pub(crate) struct ApiArgs {
     pub(crate) idempotent: bool,
-    pub(crate) timeout_ms: Option<u64>,
     /// For methods with streams.
     pub(crate) idle_ms: Option<u64>,
+    pub(crate) calls: CallSettings,
+    pub(crate) spawn: bool,
+    pub(crate) name: Option<LitStr>,
+    pub(crate) version: Option<u32>,
+}
+
+/// The options that a service sets for all its methods, and a method for itself.
+#[derive(Default)]
+pub(crate) struct CallSettings {
+    pub(crate) timeout_ms: Option<u64>,
     pub(crate) max_extensions: Option<u32>,
     pub(crate) max_concurrent: Option<u32>,
     pub(crate) queue: Option<u32>,
     pub(crate) on: Option<LitStr>,
     /// The name of a variant of nebula's `Policy`.
     pub(crate) policy: Option<Ident>,
-    pub(crate) stragglers: Option<Stragglers>,
-    pub(crate) wait: Option<ProviderWait>,
-    pub(crate) spawn: bool,
-    pub(crate) name: Option<LitStr>,
-    pub(crate) version: Option<u32>,
-}
-
-/// The treatment of calls that are still running after a decision.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Stragglers {
-    Cancel,
-    Finish,
-}
-
-/// The time for which calls wait while no node is known to serve the method.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum ProviderWait {
-    ToDeadline,
-    No,
+    /// `stragglers_cancel` or `stragglers_finish`.
+    pub(crate) stragglers: Option<Ident>,
+    /// `wait_for_provider` or `no_wait`.
+    pub(crate) wait: Option<Ident>,
 }
 
 /// Reads the options of `#[service(..)]`.
@@ -73,18 +61,11 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut Errors) -> ServiceArgs {
             "global" => args.global = option.flag(errors),
             "singleton" => args.singleton = option.flag(errors),
             "name" => args.name = option.wire_name(errors),
-            "version" => args.version = option.text(errors).filter(|text| release(text, errors)),
-            "on" => args.on = option.selector(errors),
-            "policy" => args.policy = option.policy(errors),
-            "timeout" => args.timeout_ms = option.duration_ms(errors),
-            "max_concurrent" => args.max_concurrent = option.positive(errors),
-            "queue" => args.queue = option.number(errors).map(|(n, _)| n),
-            "stragglers" => args.stragglers = option.stragglers(errors),
-            "wait_for_provider" | "no_wait" => args.wait = option.wait(args.wait, errors),
-            "max_extensions" => args.max_extensions = option.extensions(errors),
+            "version" => args.version = option.text("1.2.0", fault_of_version, errors),
             "transparent" => args.transparent = option.flag(errors),
             "crate" => args.krate = option.path(errors),
-            _ => option.unknown("service", SERVICE, "api", API, errors),
+            _ if args.calls.take(&option, errors) => {}
+            _ => option.unknown("`#[service]`", SERVICE, &[(API, "in `#[api(..)]`")], errors),
         }
     }
     args
@@ -96,22 +77,33 @@ pub(crate) fn api(tokens: TokenStream, errors: &mut Errors) -> ApiArgs {
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
             "idempotent" => args.idempotent = option.flag(errors),
-            "timeout" => args.timeout_ms = option.duration_ms(errors),
-            "idle" => args.idle_ms = option.duration_ms(errors),
-            "max_extensions" => args.max_extensions = option.extensions(errors),
-            "max_concurrent" => args.max_concurrent = option.positive(errors),
-            "queue" => args.queue = option.number(errors).map(|(n, _)| n),
-            "on" => args.on = option.selector(errors),
-            "policy" => args.policy = option.policy(errors),
-            "stragglers" => args.stragglers = option.stragglers(errors),
-            "wait_for_provider" | "no_wait" => args.wait = option.wait(args.wait, errors),
+            "idle" => args.idle_ms = option.duration_ms("30s", errors),
             "spawn" => args.spawn = option.flag(errors),
             "name" => args.name = option.wire_name(errors),
-            "version" => args.version = option.number(errors).map(|(n, _)| n),
-            _ => option.unknown("api", API, "service", SERVICE, errors),
+            "version" => args.version = option.number(errors),
+            _ if args.calls.take(&option, errors) => {}
+            _ => option.unknown("`#[api]`", API, &[(SERVICE, "in `#[service(..)]`")], errors),
         }
     }
     args
+}
+
+impl CallSettings {
+    /// Reads the option if it is one of these. Returns whether it is.
+    fn take(&mut self, option: &Opt, errors: &mut Errors) -> bool {
+        match option.name.unraw().to_string().as_str() {
+            "timeout" => self.timeout_ms = option.duration_ms("2s", errors),
+            "max_extensions" => self.max_extensions = option.extensions(errors),
+            "max_concurrent" => self.max_concurrent = option.positive(errors),
+            "queue" => self.queue = option.number(errors),
+            "on" => self.on = option.selector(errors),
+            "policy" => self.policy = option.policy(errors),
+            "stragglers" => self.stragglers = option.stragglers(errors),
+            "wait_for_provider" | "no_wait" => self.wait = option.wait(self.wait.take(), errors),
+            _ => return false,
+        }
+        true
+    }
 }
 
 #[cfg(test)]
@@ -151,11 +143,11 @@ mod tests {
         );
         assert_eq!(errors.count(), 0, "{}", faults(errors));
         assert!(args.idempotent && args.spawn);
-        assert_eq!((args.timeout_ms, args.max_concurrent), (Some(2000), Some(64)));
-        assert_eq!((args.queue, args.version), (Some(256), Some(2)));
-        assert_eq!(args.stragglers, Some(Stragglers::Finish));
-        assert_eq!(args.wait, Some(ProviderWait::ToDeadline));
-        assert_eq!(args.on.map(|on| on.value()).as_deref(), Some("&db !@backup"));
+        assert_eq!((args.calls.timeout_ms, args.calls.max_concurrent), (Some(2000), Some(64)));
+        assert_eq!((args.calls.queue, args.version), (Some(256), Some(2)));
+        assert_eq!(args.calls.stragglers.unwrap(), "stragglers_finish");
+        assert_eq!(args.calls.wait.unwrap(), "wait_for_provider");
+        assert_eq!(args.calls.on.map(|on| on.value()).as_deref(), Some("&db !@backup"));
         assert_eq!(args.name.map(|name| name.value()).as_deref(), Some("store"));
 
         let mut errors = Errors::default();
@@ -173,7 +165,7 @@ mod tests {
         );
         assert_eq!(errors.count(), 0, "{}", faults(errors));
         assert!(args.global && args.transparent && args.krate.is_some());
-        assert_eq!(args.wait, Some(ProviderWait::No));
+        assert_eq!(args.calls.wait.unwrap(), "no_wait");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 mod owned;
 
 use proc_macro2::Ident;
-use quote::ToTokens;
+use quote::quote;
 use syn::ext::IdentExt as _;
 use syn::{
     FnArg, GenericParam, ItemTrait, Pat, Path, ReceiverKind, ReturnType, Safety, Signature,
@@ -12,10 +12,11 @@ use syn::{
 };
 
 use self::owned::owned;
-use crate::model::{Method, bare, is_context, last_segment};
+use crate::model::Method;
 use crate::names;
 use crate::recover::{Errors, is_api};
 use crate::streams;
+use crate::types::{bare, is_context, last_segment, parameters};
 
 const MAX_ARGS: usize = 8;
 const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
@@ -241,8 +242,7 @@ fn plain_parameters(sig: &Signature, errors: &mut Errors) {
                     errors.at(word, format!("arguments are owned: write `{}` here", pat.ident));
                 }
                 if let Some((at, sub)) = &pat.subpat {
-                    let both = [at.to_token_stream(), sub.to_token_stream()];
-                    errors.at(Tokens(&both), "an argument is a plain name, without a pattern");
+                    errors.at(quote!(#at #sub), "an argument is a plain name, without a pattern");
                 }
             }
             Some(Pat::Wild(pat)) => {
@@ -254,26 +254,13 @@ fn plain_parameters(sig: &Signature, errors: &mut Errors) {
     }
 }
 
-/// Several token streams under one error.
-struct Tokens<'t>(&'t [proc_macro2::TokenStream]);
-
-impl ToTokens for Tokens<'_> {
-    fn to_tokens(&self, tokens: &mut proc_macro2::TokenStream) {
-        tokens.extend(self.0.iter().cloned());
-    }
-}
-
-/// The types of the parameters after `self`, with their positions.
-fn parameter_types(sig: &Signature) -> impl Iterator<Item = (usize, &Type)> {
-    let typed = sig.inputs.iter().filter_map(|input| match input {
-        FnArg::Typed(typed) => Some(&*typed.ty),
-        FnArg::Receiver(_) => None,
-    });
-    typed.enumerate()
+/// The types of the parameters that are sent: all but `self` and the context.
+fn argument_types(sig: &Signature) -> Vec<&Type> {
+    parameters(sig).map(|typed| &*typed.ty).filter(|ty| !is_context(ty)).collect()
 }
 
 fn context_comes_first(sig: &Signature, errors: &mut Errors) {
-    for (place, ty) in parameter_types(sig) {
+    for (place, ty) in parameters(sig).map(|typed| &*typed.ty).enumerate() {
         let Type::Reference(reference) = bare(ty) else { continue };
         if !is_context(ty) {
             continue;
@@ -289,8 +276,7 @@ fn context_comes_first(sig: &Signature, errors: &mut Errors) {
 }
 
 fn owned_arguments(sig: &Signature, errors: &mut Errors) {
-    let types: Vec<_> =
-        parameter_types(sig).map(|(_, ty)| ty).filter(|ty| !is_context(ty)).collect();
+    let types = argument_types(sig);
     for ty in &types {
         match streams::input(ty) {
             Some(item) => owned(item, "an item", true, errors),
@@ -312,7 +298,7 @@ fn owned_reply(sig: &Signature, errors: &mut Errors) {
 }
 
 fn few_arguments(sig: &Signature, errors: &mut Errors) {
-    let args = parameter_types(sig).filter(|(_, ty)| !is_context(ty)).count();
+    let args = argument_types(sig).len();
     if args > MAX_ARGS {
         errors.at(
             &sig.ident,

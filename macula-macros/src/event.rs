@@ -10,6 +10,7 @@ use syn::ext::IdentExt as _;
 use syn::{Data, DeriveInput, Fields, Item, LitStr, Member, Path, Type};
 
 use crate::check::kind_of;
+use crate::names;
 use crate::options::{Opt, fault_of_name, options};
 use crate::recover::{self, Errors, at};
 
@@ -19,7 +20,7 @@ const NAME_BYTES: usize = 100;
 
 /// The options of `#[event(..)]`.
 #[derive(Default)]
-struct Args {
+struct EventArgs {
     name: Option<LitStr>,
     version: Option<u32>,
     /// Its value is read together with the fields.
@@ -51,24 +52,25 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     quote!(#item #generated #errors)
 }
 
-fn read(tokens: TokenStream, errors: &mut Errors) -> Args {
-    let mut args = Args::default();
+fn read(tokens: TokenStream, errors: &mut Errors) -> EventArgs {
+    let mut args = EventArgs::default();
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
-            "name" => args.name = option.text(errors),
+            // Its rules are checked together with those of the name of the type.
+            "name" => args.name = option.text("users", |_| None, errors),
             "version" => args.version = option.positive(errors),
             "key" => args.key = Some(option),
             "keep_last" => args.keep_last = option.flag(errors),
             "idempotent" => args.idempotent = option.flag(errors),
             "crate" => args.krate = option.path(errors),
-            _ => option.unknown("event", OPTIONS, "", "", errors),
+            _ => option.unknown("`#[event]`", OPTIONS, &[], errors),
         }
     }
     args
 }
 
 /// Generates the `impl`s, unless the type is generic.
-fn implement(args: Args, input: &DeriveInput, errors: &mut Errors) -> Option<TokenStream> {
+fn implement(args: EventArgs, input: &DeriveInput, errors: &mut Errors) -> Option<TokenStream> {
     let krate = args.krate.map_or_else(|| quote!(::nebula), |path| quote!(#path));
     let ident = &input.ident;
     let name = name(args.name.as_ref(), ident, errors);
@@ -124,7 +126,7 @@ fn implement(args: Args, input: &DeriveInput, errors: &mut Errors) -> Option<Tok
 
 /// The name on the wire: that of the option, or else that of the type.
 fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut Errors) -> String {
-    let name = option.map_or_else(|| ident.unraw().to_string(), LitStr::value);
+    let name = names::on_wire(option, ident);
     let fault = fault_of_name(&name, NAME_BYTES).or_else(|| {
         if name.contains('@') {
             Some("the name of an event may not hold `@`: it parts an event from a group".to_owned())

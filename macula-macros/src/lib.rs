@@ -29,12 +29,14 @@ mod names;
 mod on_nodes;
 mod options;
 mod plugin;
+mod read;
 mod recover;
 mod roles;
 mod selector;
 mod status;
 mod streams;
 mod topology;
+mod types;
 
 use proc_macro::TokenStream;
 

@@ -2,8 +2,13 @@
 
 use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
 use quote::{ToTokens, format_ident};
-use syn::Type;
 use syn::ext::IdentExt as _;
+use syn::{LitStr, Type};
+
+/// The name on the wire: that of the option `name`, or else that of the item.
+pub(crate) fn on_wire(option: Option<&LitStr>, item: &Ident) -> String {
+    option.map_or_else(|| item.unraw().to_string(), LitStr::value)
+}
 
 /// `Users` → `UsersClient`.
 pub(crate) fn client(service: &Ident) -> Ident {

@@ -28,7 +28,10 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
 
 fn expand_for(tokens: TokenStream, features: &Features) -> TokenStream {
     let mut errors = Errors::default();
-    let choice = Choice::read(selector::flat(tokens), &mut errors);
+    let mut choice = RoleChoice::default();
+    if let Err(error) = choice.read(&mut selector::flat(tokens).into_iter().peekable()) {
+        errors.push(error);
+    }
     let roles = choice.arms.iter().flat_map(|arm| &arm.selector);
     for role in roles.flat_map(|selector| &selector.names) {
         if let Some(fault) = fault(role.text(), features) {
@@ -49,29 +52,23 @@ fn fault(role: &str, features: &Features) -> Option<String> {
 
 /// The branches of `on_nodes!`.
 #[derive(Default)]
-struct Choice {
+struct RoleChoice {
     /// Whether it is used in a function body.
     body: bool,
     /// In order: a build contains the first branch that matches.
-    arms: Vec<Arm>,
+    arms: Vec<RoleBranch>,
 }
 
-struct Arm {
+/// The code for the builds that a selector matches.
+struct RoleBranch {
     /// `None` is `else`.
     selector: Option<SpannedSelector>,
     braces: Group,
 }
 
-impl Choice {
-    fn read(tokens: Vec<TokenTree>, errors: &mut Errors) -> Self {
-        let mut choice = Self::default();
-        if let Err(error) = choice.arms(&mut tokens.into_iter().peekable()) {
-            errors.push(error);
-        }
-        choice
-    }
-
-    fn arms(
+impl RoleChoice {
+    /// Reads the branches up to the first error.
+    fn read(
         &mut self,
         tokens: &mut std::iter::Peekable<impl Iterator<Item = TokenTree>>,
     ) -> syn::Result<()> {
@@ -98,7 +95,7 @@ impl Choice {
                     return Err(Error::new(at, "`{ .. }` or `if` expected after `else`"));
                 }
             };
-            self.arms.push(Arm { selector: None, braces });
+            self.arms.push(RoleBranch { selector: None, braces });
             return match tokens.next() {
                 None => Ok(()),
                 Some(stray) => Err(Error::new(stray.span(), "nothing may follow the `else`")),
@@ -128,26 +125,28 @@ impl Choice {
     fn body(self, errors: Errors) -> TokenStream {
         if errors.count() > 0 {
             let errors = errors.into_tokens();
-            let first = self.arms.first().map(|Arm { braces, .. }| quote!(#[cfg(all())] #braces));
+            let first =
+                self.arms.first().map(|RoleBranch { braces, .. }| quote!(#[cfg(all())] #braces));
             return quote!({ #errors #first });
         }
         let whole = self.arms.last().is_some_and(|last| last.selector.is_none());
         let predicates = self.predicates();
-        let arms = self.arms.iter().zip(predicates).map(|(Arm { braces, .. }, predicate)| {
-            if whole {
-                quote!(#[cfg(#predicate)] #braces)
-            } else {
-                // Like `if` without `else`: the value must be `()`.
-                let unit = quote_spanned!(braces.span()=> ());
-                quote!(#[cfg(#predicate)] #[allow(clippy::let_unit_value)] let #unit = #braces;)
-            }
-        });
+        let arms =
+            self.arms.iter().zip(predicates).map(|(RoleBranch { braces, .. }, predicate)| {
+                if whole {
+                    quote!(#[cfg(#predicate)] #braces)
+                } else {
+                    // Like `if` without `else`: the value must be `()`.
+                    let unit = quote_spanned!(braces.span()=> ());
+                    quote!(#[cfg(#predicate)] #[allow(clippy::let_unit_value)] let #unit = #braces;)
+                }
+            });
         quote!({ #(#arms)* })
     }
 
     fn items(self, mut errors: Errors) -> TokenStream {
         let mut arms = Vec::new();
-        for Arm { braces, .. } in &self.arms {
+        for RoleBranch { braces, .. } in &self.arms {
             match items.parse2(braces.to_token_stream()) {
                 Ok(items) => arms.push(items),
                 Err(error) => {
@@ -170,7 +169,9 @@ impl Choice {
     }
 }
 
-fn arm(tokens: &mut std::iter::Peekable<impl Iterator<Item = TokenTree>>) -> syn::Result<Arm> {
+fn arm(
+    tokens: &mut std::iter::Peekable<impl Iterator<Item = TokenTree>>,
+) -> syn::Result<RoleBranch> {
     let mut written = Vec::new();
     for token in tokens.by_ref() {
         match token {
@@ -180,7 +181,7 @@ fn arm(tokens: &mut std::iter::Peekable<impl Iterator<Item = TokenTree>>) -> syn
                     return Err(Error::new(braces.span_open(), fault));
                 }
                 let selector = Some(selector::from_tokens(written.into_iter().collect())?);
-                return Ok(Arm { selector, braces });
+                return Ok(RoleBranch { selector, braces });
             }
             other => written.push(other),
         }

@@ -1,13 +1,15 @@
 //! Parses the options in an attribute, `name` or `name = value`, and the types of their values.
 
-use crate::args::{ProviderWait, Stragglers};
-use crate::recover::Errors;
+use std::fmt::Display;
+
 use macula_selector::is_hidden;
 use proc_macro2::{Ident, TokenStream, TokenTree};
-use quote::ToTokens as _;
+use quote::{ToTokens as _, format_ident};
 use syn::ext::IdentExt as _;
 use syn::parse::{ParseStream, Parser as _};
-use syn::{Expr, ExprLit, Lit, LitInt, LitStr, Member, Path, Token};
+use syn::{Expr, ExprLit, Lit, LitStr, Member, Path, Token};
+
+use crate::recover::Errors;
 
 /// The policies without parameters, and the variants of nebula's `Policy`.
 const POLICIES: [(&str, &str); 5] = [
@@ -17,6 +19,8 @@ const POLICIES: [(&str, &str); 5] = [
     ("least_loaded", "LeastLoaded"),
     ("closest", "Closest"),
 ];
+const STICKY: &str = "`sticky` needs a key, which differs from call to call: write \
+                      `.policy(Policy::sticky(key))` on the call";
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The maximum number of extensions of a call; the same as in `macula::rpc`.
 const MAX_EXTENSIONS: u32 = 1000;
@@ -100,39 +104,43 @@ impl Opt {
         }
     }
 
-    pub(crate) fn text(&self, errors: &mut Errors) -> Option<LitStr> {
-        if let Some(Lit::Str(text)) = self.literal() {
-            return Some(text.clone());
-        }
-        let example = match self.name.unraw().to_string().as_str() {
-            "timeout" => "2s",
-            "idle" => "30s",
-            "on" => "&db !@backup",
-            "version" => "1.2.0",
-            "stragglers" => "finish",
-            "policy" => "round_robin",
-            "crate" => "my::nebula",
-            _ => "users",
+    /// The value of `name = "text"`, converted by `parse`. `example` is shown if it is no text.
+    fn parsed<T, E: Display>(
+        &self,
+        example: &str,
+        parse: impl FnOnce(&LitStr) -> Result<T, E>,
+        errors: &mut Errors,
+    ) -> Option<T> {
+        let Some(Lit::Str(text)) = self.literal() else {
+            self.lacks(&format!("a text: write `{} = \"{example}\"`", self.name), errors);
+            return None;
         };
-        self.lacks(&format!("a text: write `{} = \"{example}\"`", self.name), errors);
-        None
+        parse(text).map_err(|fault| errors.at(text, fault)).ok()
     }
 
-    pub(crate) fn number(&self, errors: &mut Errors) -> Option<(u32, LitInt)> {
-        match self.literal() {
-            Some(Lit::Int(number)) => match number.base10_parse() {
-                Ok(value) => Some((value, number.clone())),
-                Err(_) => {
-                    let most = u32::MAX;
-                    errors.at(number, format!("`{}` may be at most {most}", self.name));
-                    None
-                }
-            },
-            _ => {
-                self.lacks(&format!("a whole number: write `{} = 2`", self.name), errors);
-                None
-            }
-        }
+    /// The value of `name = "text"`, unless it has a `fault`.
+    pub(crate) fn text(
+        &self,
+        example: &str,
+        fault: fn(&str) -> Option<String>,
+        errors: &mut Errors,
+    ) -> Option<LitStr> {
+        self.parsed(example, |text| fault(&text.value()).map_or(Ok(text.clone()), Err), errors)
+    }
+
+    /// The value of `name = 2`, unless it breaks a `rule`, which the error names.
+    fn number_with(
+        &self,
+        rule: fn(u32) -> Result<u32, String>,
+        errors: &mut Errors,
+    ) -> Option<u32> {
+        let Some(Lit::Int(number)) = self.literal() else {
+            self.lacks(&format!("a whole number: write `{} = 2`", self.name), errors);
+            return None;
+        };
+        let value = number.base10_parse().map_err(|_| format!("may be at most {}", u32::MAX));
+        let value = value.and_then(rule);
+        value.map_err(|rule| errors.at(number, format!("`{}` {rule}", self.name))).ok()
     }
 
     pub(crate) fn lacks(&self, what: &str, errors: &mut Errors) {
@@ -143,38 +151,27 @@ impl Opt {
         }
     }
 
+    pub(crate) fn number(&self, errors: &mut Errors) -> Option<u32> {
+        self.number_with(Ok, errors)
+    }
+
     pub(crate) fn positive(&self, errors: &mut Errors) -> Option<u32> {
-        let (value, literal) = self.number(errors)?;
-        if value == 0 {
-            errors.at(literal, format!("`{}` must be more than zero", self.name));
-            return None;
-        }
-        Some(value)
+        let rule = |value| if value > 0 { Ok(value) } else { Err("must be more than zero".into()) };
+        self.number_with(rule, errors)
     }
 
     pub(crate) fn extensions(&self, errors: &mut Errors) -> Option<u32> {
-        let (value, literal) = self.number(errors)?;
-        if value > MAX_EXTENSIONS {
-            let message = format!(
-                "`{}` may be at most {MAX_EXTENSIONS}: for a call that takes longer, raise its \
-                 timeout",
-                self.name,
-            );
-            errors.at(literal, message);
-            return None;
-        }
-        Some(value)
+        let rule = |value| match value {
+            ..=MAX_EXTENSIONS => Ok(value),
+            _ => Err(format!(
+                "may be at most {MAX_EXTENSIONS}: for a call that takes longer, raise its timeout"
+            )),
+        };
+        self.number_with(rule, errors)
     }
 
     pub(crate) fn wire_name(&self, errors: &mut Errors) -> Option<LitStr> {
-        let text = self.text(errors)?;
-        match fault_of_name(&text.value(), NAME_BYTES) {
-            None => Some(text),
-            Some(fault) => {
-                errors.at(text, fault);
-                None
-            }
-        }
+        self.text("users", |name| fault_of_name(name, NAME_BYTES), errors)
     }
 
     /// The field that the value names: `room`, or `0` for a field without a name.
@@ -187,100 +184,58 @@ impl Opt {
     }
 
     pub(crate) fn selector(&self, errors: &mut Errors) -> Option<LitStr> {
-        let text = self.text(errors)?;
-        match macula_selector::parse(&text.value()) {
-            Ok(_) => Some(text),
-            Err(fault) => {
-                errors.at(text, fault);
-                None
-            }
-        }
+        let fault = |text: &str| macula_selector::parse(text).err().map(|error| error.to_string());
+        self.text("&db !@backup", fault, errors)
     }
 
     pub(crate) fn path(&self, errors: &mut Errors) -> Option<Path> {
-        let text = self.text(errors)?;
+        const FORM: &str = "`crate` takes a path: write `crate = \"my::nebula\"`";
         // The path has the span of the literal, so that errors about it are shown there.
-        match text.parse_with(Path::parse_mod_style) {
-            Ok(path) => Some(path),
-            Err(_) => {
-                errors.at(text, "`crate` takes a path: write `crate = \"my::nebula\"`");
-                None
-            }
-        }
+        let parse = |text: &LitStr| text.parse_with(Path::parse_mod_style).map_err(|_| FORM);
+        self.parsed("my::nebula", parse, errors)
     }
 
-    pub(crate) fn stragglers(&self, errors: &mut Errors) -> Option<Stragglers> {
-        let text = self.text(errors)?;
-        match text.value().as_str() {
-            "cancel" => Some(Stragglers::Cancel),
-            "finish" => Some(Stragglers::Finish),
-            _ => {
-                errors.at(text, "`stragglers` is `\"cancel\"` or `\"finish\"`");
-                None
-            }
-        }
+    /// The method of nebula's descriptions that sets this choice.
+    pub(crate) fn stragglers(&self, errors: &mut Errors) -> Option<Ident> {
+        let parse = |text: &LitStr| match text.value().as_str() {
+            choice @ ("cancel" | "finish") => Ok(format_ident!("stragglers_{choice}")),
+            _ => Err("`stragglers` is `\"cancel\"` or `\"finish\"`"),
+        };
+        self.parsed("finish", parse, errors)
     }
 
-    /// The wait behaviour of this flag. It is an error if the other one was set (`said`).
-    pub(crate) fn wait(
-        &self,
-        said: Option<ProviderWait>,
-        errors: &mut Errors,
-    ) -> Option<ProviderWait> {
+    /// The method of nebula's descriptions that sets this flag, which has its name. It is an error
+    /// if the other one was set (`said`).
+    pub(crate) fn wait(&self, said: Option<Ident>, errors: &mut Errors) -> Option<Ident> {
         self.flag(errors);
         if said.is_some() {
             errors.at(&self.name, "`wait_for_provider` and `no_wait` exclude each other");
-            return said;
         }
-        Some(if self.name == "no_wait" { ProviderWait::No } else { ProviderWait::ToDeadline })
+        said.or(Some(format_ident!("{}", self.name.unraw().to_string())))
     }
 
     pub(crate) fn policy(&self, errors: &mut Errors) -> Option<Ident> {
-        let text = self.text(errors)?;
-        let name = text.value();
-        if let Some((_, variant)) = POLICIES.iter().find(|(known, _)| *known == name) {
-            return Some(Ident::new(variant, text.span()));
-        }
-        let fault = if name == "sticky" {
-            "`sticky` needs a key, which differs from call to call: write \
-             `.policy(Policy::sticky(key))` on the call"
-                .to_owned()
-        } else {
-            let known = POLICIES.map(|(known, _)| format!("`\"{known}\"`")).join(", ");
-            format!("there is no policy `{name}`; known are {known}")
-        };
-        errors.at(text, fault);
-        None
+        self.parsed("round_robin", policy_variant, errors)
     }
 
-    pub(crate) fn duration_ms(&self, errors: &mut Errors) -> Option<u64> {
-        let text = self.text(errors)?;
-        match milliseconds(&text.value()) {
-            Ok(duration) => Some(duration),
-            Err(fault) => {
-                errors.at(text, fault);
-                None
-            }
-        }
+    pub(crate) fn duration_ms(&self, example: &str, errors: &mut Errors) -> Option<u64> {
+        self.parsed(example, |text| milliseconds(&text.value()), errors)
     }
 
+    /// Reports that the attribute `of` has only the options `known`. Each of `elsewhere` is a list
+    /// of options, and where they belong.
     pub(crate) fn unknown(
         &self,
-        at: &str,
+        of: &str,
         known: &str,
-        other: &str,
-        others: &str,
+        elsewhere: &[(&str, &str)],
         errors: &mut Errors,
     ) {
         let name = self.name.to_string();
-        let hint = match others.split(", ").any(|known| known == name) {
-            true => format!(" (`{name}` belongs in `#[{other}(..)]`)"),
-            false => String::new(),
-        };
-        errors.at(
-            &self.name,
-            format!("unknown option `{name}` of `#[{at}]`; supported are: {known}{hint}"),
-        );
+        let belongs = elsewhere.iter().find(|(list, _)| list.split(", ").any(|it| it == name));
+        let hint = belongs.map(|(_, place)| format!(" (`{name}` belongs {place})"));
+        let message = format!("unknown option `{name}` of {of}; supported are: {known}");
+        errors.at(&self.name, message + &hint.unwrap_or_default());
     }
 }
 
@@ -296,6 +251,18 @@ pub(crate) fn fault_of_name(name: &str, most: usize) -> Option<String> {
         Some("a name may not hold `/`: it parts service and method on the wire".to_owned())
     } else {
         None
+    }
+}
+
+fn policy_variant(text: &LitStr) -> Result<Ident, String> {
+    let name = text.value();
+    match POLICIES.iter().find(|(known, _)| *known == name) {
+        Some((_, variant)) => Ok(Ident::new(variant, text.span())),
+        None if name == "sticky" => Err(STICKY.to_owned()),
+        None => {
+            let known = POLICIES.map(|(known, _)| format!("`\"{known}\"`")).join(", ");
+            Err(format!("there is no policy `{name}`; known are {known}"))
+        }
     }
 }
 
@@ -320,16 +287,13 @@ fn milliseconds(text: &str) -> Result<u64, &'static str> {
     }
 }
 
-pub(crate) fn release(text: &LitStr, errors: &mut Errors) -> bool {
-    let value = text.value();
-    let numbers = value.split(['-', '+']).next().unwrap_or_default();
+/// Why a text is not the version of a service, if it is not.
+pub(crate) fn fault_of_version(text: &str) -> Option<String> {
+    let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let parts = numbers.split('.').collect::<Vec<_>>();
     let fine = parts.len() == 3
         && parts.iter().all(|part| part.parse::<u32>().is_ok_and(|n| n.to_string() == **part));
-    if !fine {
-        errors.at(text, "a version has three numbers, like `\"1.2.0\"`");
-    }
-    fine
+    (!fine).then(|| "a version has three numbers, like `\"1.2.0\"`".to_owned())
 }
 
 #[cfg(test)]

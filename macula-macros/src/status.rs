@@ -11,7 +11,10 @@ use syn::ext::IdentExt as _;
 use syn::spanned::Spanned as _;
 use syn::{Data, DeriveInput, Fields, LitStr, Member, Path, Type, WhereClause, WherePredicate};
 
-use self::options::{OfCase, OfField, Options};
+use self::options::{
+    CaseOptions, WITHHELD, fault_of_code, for_case, for_field, refuse_on_enum, status_options,
+    take_crate,
+};
 use crate::names;
 use crate::recover::{Errors, at};
 
@@ -29,7 +32,7 @@ pub(crate) fn derive(item: TokenStream) -> TokenStream {
 }
 
 /// A variant, or a whole struct.
-struct Case {
+struct StatusCase {
     /// `Self::NotFound`, `Self`.
     path: TokenStream,
     status: StatusSource,
@@ -38,37 +41,37 @@ struct Case {
 /// The source of the status of a variant.
 enum StatusSource {
     /// The variant itself.
-    Own { code: String, http: u16, public: bool, message: Option<LitStr>, data: Vec<Datum> },
+    Own { code: String, http: u16, public: bool, message: Option<LitStr>, data: Vec<DataField> },
     /// Its only field.
     Field(Member, Box<Type>),
 }
 
 /// A field that is added to the data.
-struct Datum {
+struct DataField {
     key: String,
     member: Member,
     ty: Type,
 }
 
 /// Parses the variants and the path of nebula; `None` if the status cannot be derived.
-fn read(input: &DeriveInput, errors: &mut Errors) -> Option<(Vec<Case>, Option<Path>)> {
-    let mut options = Options::of(&input.attrs, errors);
-    let krate = options.krate(errors);
+fn read(input: &DeriveInput, errors: &mut Errors) -> Option<(Vec<StatusCase>, Option<Path>)> {
+    let mut options = status_options(&input.attrs, errors);
+    let krate = take_crate(&mut options, errors);
     let cases = match &input.data {
         Data::Enum(data) => {
-            options.nothing_else(errors);
+            refuse_on_enum(&options, errors);
             let cases = data.variants.iter().map(|variant| {
                 let name = &variant.ident;
-                let options = Options::of(&variant.attrs, errors).of_case(errors);
+                let options = for_case(&status_options(&variant.attrs, errors), errors);
                 let status = status_source(name, options, &variant.fields, errors);
-                Case { path: quote!(Self::#name), status }
+                StatusCase { path: quote!(Self::#name), status }
             });
             cases.collect()
         }
         Data::Struct(data) => {
-            let options = options.of_case(errors);
+            let options = for_case(&options, errors);
             let status = status_source(&input.ident, options, &data.fields, errors);
-            vec![Case { path: quote!(Self), status }]
+            vec![StatusCase { path: quote!(Self), status }]
         }
         Data::Union(data) => {
             errors.at(data.union_token, "a union has no status: derive it for an enum or a struct");
@@ -80,7 +83,7 @@ fn read(input: &DeriveInput, errors: &mut Errors) -> Option<(Vec<Case>, Option<P
 
 fn status_source(
     name: &Ident,
-    options: OfCase,
+    options: CaseOptions,
     fields: &Fields,
     errors: &mut Errors,
 ) -> StatusSource {
@@ -98,13 +101,13 @@ fn status_source(
         Some(code) => code.value(),
         None => {
             let code = names::snake(name);
-            if let Some(fault) = options::fault_of_code(&code) {
+            if let Some(fault) = fault_of_code(&code) {
                 errors.at(name, format!("{fault}: write `#[status(name = \"..\")]`"));
             }
             code
         }
     };
-    if let (Some(word), options::WITHHELD) = (&options.public, code.as_str()) {
+    if let (Some(word), WITHHELD) = (&options.public, code.as_str()) {
         errors.at(
             word,
             "an `internal_error` is never public: it is what strangers get for all that is \
@@ -115,12 +118,10 @@ fn status_source(
     StatusSource::Own { code, http, public, message: options.message, data }
 }
 
-fn data(fields: &Fields, transparent: Option<&Ident>, errors: &mut Errors) -> Vec<Datum> {
-    let mut data: Vec<Datum> = Vec::new();
+fn data(fields: &Fields, transparent: Option<&Ident>, errors: &mut Errors) -> Vec<DataField> {
+    let mut data: Vec<DataField> = Vec::new();
     for (member, field) in fields.members().zip(fields) {
-        let OfField { data: Some((word, key)) } =
-            Options::of(&field.attrs, errors).of_field(errors)
-        else {
+        let Some((word, key)) = for_field(&status_options(&field.attrs, errors), errors) else {
             continue;
         };
         if transparent.is_some() {
@@ -139,12 +140,12 @@ fn data(fields: &Fields, transparent: Option<&Ident>, errors: &mut Errors) -> Ve
             errors.at(word, format!("another field is already called `{key}` in the data"));
             continue;
         }
-        data.push(Datum { key, member, ty: field.ty.clone() });
+        data.push(DataField { key, member, ty: field.ty.clone() });
     }
     data
 }
 
-fn expand(input: &DeriveInput, cases: &[Case], krate: Option<&Path>) -> TokenStream {
+fn expand(input: &DeriveInput, cases: &[StatusCase], krate: Option<&Path>) -> TokenStream {
     let krate = krate.map_or_else(|| quote!(::nebula), |path| quote!(#path));
     let name = &input.ident;
     let (with_params, params, _) = input.generics.split_for_impl();
@@ -174,14 +175,14 @@ fn expand(input: &DeriveInput, cases: &[Case], krate: Option<&Path>) -> TokenStr
 }
 
 /// A `match` with these arms, or without arms for a type without values.
-fn matched(cases: &[Case], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
+fn matched(cases: &[StatusCase], arms: impl Iterator<Item = TokenStream>) -> TokenStream {
     match cases {
         [] => quote!(match *self {}),
         _ => quote!(match self { #(#arms)* }),
     }
 }
 
-fn status(name: &Ident, Case { path, status }: &Case) -> TokenStream {
+fn status(name: &Ident, StatusCase { path, status }: &StatusCase) -> TokenStream {
     let (code, http, public, message, data) = match status {
         StatusSource::Own { code, http, public, message, data } => {
             (code, http, public, message, data)
@@ -197,8 +198,8 @@ fn status(name: &Ident, Case { path, status }: &Case) -> TokenStream {
         None => quote_spanned!(at(name.span())=> __nebula::__private::worded(self)),
     };
     let bound = (0..data.len()).map(|at| format_ident!("__data_{at}")).collect::<Vec<_>>();
-    let members = data.iter().map(|datum| &datum.member);
-    let with = data.iter().zip(&bound).map(|(Datum { key, ty, .. }, bound)| {
+    let members = data.iter().map(|field| &field.member);
+    let with = data.iter().zip(&bound).map(|(DataField { key, ty, .. }, bound)| {
         let bound = Ident::new(&bound.to_string(), at(ty.span()));
         let value = quote_spanned!(at(ty.span())=> __nebula::__private::worded(#bound));
         quote!(.with(#key, #value))
@@ -211,8 +212,8 @@ fn status(name: &Ident, Case { path, status }: &Case) -> TokenStream {
 }
 
 /// Generates `shown`, which is only needed for transparent variants.
-fn shown(cases: &[Case]) -> Option<TokenStream> {
-    let arms = cases.iter().filter_map(|Case { path, status }| match status {
+fn shown(cases: &[StatusCase]) -> Option<TokenStream> {
+    let arms = cases.iter().filter_map(|StatusCase { path, status }| match status {
         StatusSource::Own { .. } => None,
         StatusSource::Field(member, ty) => {
             let shown = quote_spanned!(at(ty.span())=> __nebula::IntoStatus::shown(__field));
@@ -233,13 +234,17 @@ fn shown(cases: &[Case]) -> Option<TokenStream> {
 
 /// The `where` clauses of the two `impl`s. With type parameters, they require what the variants
 /// use; otherwise the concrete types are checked.
-fn clauses(input: &DeriveInput, cases: &[Case]) -> (Option<WhereClause>, Option<WhereClause>) {
+fn clauses(
+    input: &DeriveInput,
+    cases: &[StatusCase],
+) -> (Option<WhereClause>, Option<WhereClause>) {
     let generics = &input.generics;
     let clause = || generics.where_clause.clone();
     if generics.type_params().next().is_none() {
         return (clause(), clause());
     }
-    let worded = |case: &Case| matches!(&case.status, StatusSource::Own { message: None, .. });
+    let worded =
+        |case: &StatusCase| matches!(&case.status, StatusSource::Own { message: None, .. });
     let mut needs: Vec<WherePredicate> = Vec::new();
     if cases.iter().any(worded) {
         needs.push(syn::parse_quote!(Self: ::core::fmt::Display));
@@ -247,7 +252,7 @@ fn clauses(input: &DeriveInput, cases: &[Case]) -> (Option<WhereClause>, Option<
     for case in cases {
         match &case.status {
             StatusSource::Own { data, .. } => {
-                let data = data.iter().map(|Datum { ty, .. }| ty);
+                let data = data.iter().map(|DataField { ty, .. }| ty);
                 needs.extend(data.map(|ty| syn::parse_quote!(#ty: ::core::fmt::Display)));
             }
             StatusSource::Field(_, ty) => needs.push(syn::parse_quote!(#ty: __nebula::IntoStatus)),

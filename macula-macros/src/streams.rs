@@ -10,9 +10,9 @@ use syn::{
     TypeParamBound, TypePath, TypeTraitObject,
 };
 
-use crate::model::{bare, last_segment};
 use crate::names;
 use crate::recover::Errors;
+use crate::types::{bare, last_segment, type_arguments};
 
 /// A reply that is a stream, or a `Result` with one.
 pub(crate) struct StreamReply {
@@ -47,7 +47,7 @@ pub(crate) fn input(ty: &Type) -> Option<&Type> {
 /// The type of the items of `impl Stream<Item = T>`.
 fn item_of(ty: &Type) -> Option<&Type> {
     let Type::ImplTrait(ty) = bare(ty) else { return None };
-    item_in(stream_bound(ty)?)
+    item_in(stream_bound(&ty.bounds)?)
 }
 
 fn item_in(stream: &PathSegment) -> Option<&Type> {
@@ -58,11 +58,7 @@ fn item_in(stream: &PathSegment) -> Option<&Type> {
     })
 }
 
-fn stream_bound(ty: &TypeImplTrait) -> Option<&PathSegment> {
-    bound_in(&ty.bounds)
-}
-
-fn bound_in(bounds: &Punctuated<TypeParamBound, Token![+]>) -> Option<&PathSegment> {
+fn stream_bound(bounds: &Punctuated<TypeParamBound, Token![+]>) -> Option<&PathSegment> {
     bounds.iter().find_map(|bound| match bound {
         TypeParamBound::Trait(bound) => {
             bound.path.segments.last().filter(|last| last.ident == "Stream")
@@ -71,22 +67,13 @@ fn bound_in(bounds: &Punctuated<TypeParamBound, Token![+]>) -> Option<&PathSegme
     })
 }
 
-pub(crate) fn type_arguments(segment: &PathSegment) -> Vec<&Type> {
-    let PathArguments::AngleBracketed(arguments) = &segment.arguments else { return Vec::new() };
-    let types = arguments.args.iter().filter_map(|argument| match argument {
-        GenericArgument::Type(ty) => Some(ty),
-        _ => None,
-    });
-    types.collect()
-}
-
 /// The reply as the trait declares it: its stream can be sent to another thread.
 pub(crate) fn with_send(mut ty: Type) -> Type {
     fn add(ty: &mut Type) {
         match ty {
             Type::Group(group) => add(&mut group.elem),
             Type::Paren(paren) => add(&mut paren.elem),
-            Type::ImplTrait(stream) if stream_bound(stream).is_some() => {
+            Type::ImplTrait(stream) if stream_bound(&stream.bounds).is_some() => {
                 stream.bounds.push(syn::parse_quote!(::core::marker::Send));
             }
             Type::Path(path) => {
@@ -113,14 +100,10 @@ pub(crate) fn with_send(mut ty: Type) -> Type {
 
 /// Reports an `impl Trait` that is no stream, or no stream in this place. Returns whether it did.
 pub(crate) fn misplaced(ty: &TypeImplTrait, what: &str, errors: &mut Errors) -> bool {
-    let Some(stream) = stream_bound(ty) else { return false };
-    let item = match item_of(&Type::ImplTrait(ty.clone())) {
-        Some(item) => names::readable(item),
-        None => {
-            errors
-                .at(stream, "a stream names the type of its items: write `impl Stream<Item = T>`");
-            return true;
-        }
+    let Some(stream) = stream_bound(&ty.bounds) else { return false };
+    let Some(item) = item_in(stream).map(names::readable) else {
+        errors.at(stream, "a stream names the type of its items: write `impl Stream<Item = T>`");
+        return true;
     };
     errors.at(
         ty,
@@ -137,8 +120,8 @@ pub(crate) fn misplaced(ty: &TypeImplTrait, what: &str, errors: &mut Errors) -> 
 
 /// Reports a `dyn Stream`. Returns whether it did.
 pub(crate) fn dynamic(ty: &TypeTraitObject, what: &str, errors: &mut Errors) -> bool {
-    let Some(stream) = bound_in(&ty.bounds) else { return false };
-    report_type(ty, type_name(item_in(stream)), what, errors);
+    let Some(stream) = stream_bound(&ty.bounds) else { return false };
+    report_type(ty, item_in(stream), what, errors);
     true
 }
 
@@ -150,19 +133,13 @@ pub(crate) fn misplaced_type(path: &TypePath, what: &str, errors: &mut Errors) -
         return false;
     };
     // Another type may have the same name.
-    let types = type_arguments(last);
-    if types.is_empty() {
-        return false;
-    }
-    report_type(path, type_name(types.first().copied()), what, errors);
+    let Some(item) = type_arguments(last).first().copied() else { return false };
+    report_type(path, Some(item), what, errors);
     true
 }
 
-fn type_name(item: Option<&Type>) -> String {
-    item.map_or_else(|| "T".to_owned(), names::readable)
-}
-
-fn report_type(at: &impl ToTokens, item: String, what: &str, errors: &mut Errors) {
+fn report_type(at: &impl ToTokens, item: Option<&Type>, what: &str, errors: &mut Errors) {
+    let item = item.map_or_else(|| "T".to_owned(), names::readable);
     errors.at(
         at,
         match what {

@@ -2,10 +2,10 @@
 
 use syn::{GenericArgument, PathArguments, Type, TypePath, TypeReference};
 
-use crate::model::bare;
 use crate::names;
 use crate::recover::Errors;
 use crate::streams;
+use crate::types::bare;
 
 /// Checks that a type and its arguments contain no borrowed or unnamed types, and no unsized ones
 /// outside pointers such as `Box<str>`.

@@ -6,17 +6,15 @@ use syn::spanned::Spanned as _;
 use syn::{Attribute, Type, Visibility};
 
 use super::info::{method_info, service_info};
-use crate::model::{Method, Service, bare, last_segment};
+use crate::model::{Method, Service};
 use crate::names;
 use crate::recover::ends;
+use crate::types::{bare, last_segment};
 
 pub(crate) fn expand(service: &Service, lints: &TokenStream) -> TokenStream {
     let (krate, ident, client) = (&service.krate, &service.item.ident, &service.client);
     let vis = &service.item.vis;
-    let hidden = service.item.attrs.iter().filter(|attr| {
-        let list = attr.meta.require_list();
-        attr.path().is_ident("doc") && list.is_ok_and(|list| list.tokens.to_string() == "hidden")
-    });
+    let hidden = service.item.attrs.iter().filter(|attr| is_doc_hidden(attr));
     let about = [
         format!(" Calls [`{ident}`], wherever it is provided: one method for each of its"),
         " `#[api]` methods, whose calls are set up before they are awaited. Cheap to clone.".into(),

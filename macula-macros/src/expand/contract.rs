@@ -2,10 +2,11 @@
 
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
-use syn::{AttrStyle, Attribute, FnArg, Pat, TraitItem, TraitItemFn, WherePredicate};
+use syn::{AttrStyle, Attribute, Pat, TraitItem, TraitItemFn, WherePredicate};
 
-use crate::model::{self, Service};
+use crate::model::Service;
 use crate::streams;
+use crate::types::{parameters, reply_type};
 
 pub(crate) fn expand(service: &Service) -> TokenStream {
     let item = &service.item;
@@ -56,7 +57,7 @@ fn desugared(function: &TraitItemFn, bound: Option<WherePredicate>) -> TokenStre
         sig.fn_token.span = word.span;
     }
     let name = sig.ident.span();
-    let reply = streams::with_send(model::reply(&sig.output, name));
+    let reply = streams::with_send(reply_type(&sig.output, name));
     // With the span of the name, "required by this bound" is shown at the method.
     let output = quote_spanned! {name=>
         -> impl ::core::future::Future<Output = #reply> + ::core::marker::Send
@@ -73,15 +74,12 @@ fn desugared(function: &TraitItemFn, bound: Option<WherePredicate>) -> TokenStre
         }
         Some(block) => {
             // An `async fn` keeps its arguments until it ends, even unused ones.
-            let kept = sig.inputs.iter().filter_map(|input| match input {
-                FnArg::Typed(typed) => match &*typed.pat {
-                    Pat::Ident(pat) if pat.mutability.is_none() && pat.by_ref.is_none() => {
-                        let ident = &pat.ident;
-                        Some(quote!(let #ident = #ident;))
-                    }
-                    _ => None,
-                },
-                FnArg::Receiver(_) => None,
+            let kept = parameters(&sig).filter_map(|typed| match &*typed.pat {
+                Pat::Ident(pat) if pat.mutability.is_none() && pat.by_ref.is_none() => {
+                    let ident = &pat.ident;
+                    Some(quote!(let #ident = #ident;))
+                }
+                _ => None,
             });
             let statements = &block.stmts;
             quote! {

@@ -1,20 +1,19 @@
 //! Generates the constants that describe a service and its methods to nebula.
 
 use proc_macro2::{Ident, Literal, TokenStream};
-use quote::quote;
+use quote::{ToTokens, format_ident, quote};
 use syn::ext::IdentExt as _;
 use syn::{Attribute, Expr, ExprLit, Lit, Type};
 
-use crate::args::{ProviderWait, Stragglers};
-use crate::model::{Method, Service, last_segment};
+use crate::model::{Method, Service};
 use crate::names;
-use crate::streams::type_arguments;
+use crate::types::{last_segment, type_arguments};
 
 pub(super) fn method_info(service: &Service, method: &Method) -> TokenStream {
     let (service_name, name, index) = (&service.wire_name, &method.wire_name, method.index);
     let index = Literal::u16_unsuffixed(index);
     let signature = names::signature(method.args.iter().map(|(_, ty)| ty), &method.reply);
-    let options = &method.options;
+    let (options, calls) = (&method.options, &method.options.calls);
     let mut chain = quote! {
         __nebula::MethodInfo::new(#service_name, #name, #signature).index(#index)
     };
@@ -26,26 +25,16 @@ pub(super) fn method_info(service: &Service, method: &Method) -> TokenStream {
     let shorter = shorter_signatures(method);
     chain.extend((!shorter.is_empty()).then(|| quote!(.shorter(&[#(#shorter),*]))));
     chain.extend(options.idempotent.then(|| quote!(.idempotent())));
-    chain.extend(
-        options.timeout_ms.map(Literal::u64_unsuffixed).map(|time| quote!(.timeout_ms(#time))),
-    );
-    chain.extend(options.idle_ms.map(Literal::u64_unsuffixed).map(|time| quote!(.idle_ms(#time))));
-    chain.extend(
-        options
-            .max_concurrent
-            .map(Literal::u32_unsuffixed)
-            .map(|bodies| quote!(.max_concurrent(#bodies))),
-    );
-    chain.extend(options.queue.map(Literal::u32_unsuffixed).map(|calls| quote!(.queue(#calls))));
-    chain.extend(options.on.as_ref().map(|selector| quote!(.on(#selector))));
-    chain.extend(policy(options.policy.as_ref()));
-    chain.extend(options.stragglers.map(stragglers));
-    chain.extend(options.wait.map(wait));
-    chain.extend(options.max_extensions.map(extensions));
+    chain.extend(number("timeout_ms", calls.timeout_ms));
+    chain.extend(number("idle_ms", options.idle_ms));
+    chain.extend(number("max_concurrent", calls.max_concurrent));
+    chain.extend(number("queue", calls.queue));
+    chain.extend(setter("on", calls.on.as_ref()));
+    chain.extend(policy(calls.policy.as_ref()));
+    chain.extend(calls.stragglers.iter().chain(&calls.wait).map(|choice| quote!(.#choice())));
+    chain.extend(number("max_extensions", calls.max_extensions));
     chain.extend(options.spawn.then(|| quote!(.spawn())));
-    chain.extend(
-        options.version.map(Literal::u32_unsuffixed).map(|version| quote!(.version(#version))),
-    );
+    chain.extend(number("version", options.version));
     chain
 }
 
@@ -59,14 +48,12 @@ fn source(method: &Method) -> TokenStream {
     let error = last_segment(&method.reply).filter(|last| last.ident == "Result");
     let error =
         error.and_then(|result| type_arguments(result).get(1).map(|ty| names::readable(ty)));
-    let error = error.map(|error| quote!(.fails_with(#error)));
-    let docs = Some(docs(&method.client_attrs)).filter(|docs| !docs.is_empty());
-    let docs = docs.map(|docs| quote!(.documented(#docs)));
+    let (error, docs) = (setter("fails_with", error), documented(&method.client_attrs));
     quote!(.written(&[#(#arguments),*], #returns) #error #docs)
 }
 
-/// The text of documentation comments.
-fn docs(attributes: &[Attribute]) -> String {
+/// Sets the text of the documentation comments, if there is one.
+fn documented(attributes: &[Attribute]) -> Option<TokenStream> {
     let lines = attributes.iter().filter(|attribute| attribute.path().is_ident("doc"));
     let lines = lines.filter_map(|line| match &line.meta.require_name_value().ok()?.value {
         Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => {
@@ -75,7 +62,8 @@ fn docs(attributes: &[Attribute]) -> String {
         }
         _ => None,
     });
-    lines.collect::<Vec<_>>().join("\n")
+    let text = lines.collect::<Vec<_>>().join("\n");
+    setter("documented", Some(text).filter(|text| !text.is_empty()))
 }
 
 /// The signatures without the last arguments, as long as these are `Option`s.
@@ -89,57 +77,41 @@ fn shorter_signatures(method: &Method) -> Vec<String> {
     (1..=options).map(signature).collect()
 }
 
-fn policy(variant: Option<&Ident>) -> Option<TokenStream> {
-    variant.map(|variant| quote!(.policy(__nebula::Policy::#variant)))
-}
-
 pub(super) fn service_info(service: &Service) -> TokenStream {
     let (module, name) = (&service.module, &service.wire_name);
     let methods = service.methods.iter().map(|Method { cfgs, marker, .. }| {
         quote!(#(#cfgs)* <#module::#marker as __nebula::Method>::INFO)
     });
-    let args = &service.args;
+    let (args, calls) = (&service.args, &service.args.calls);
     let mut chain = quote!(__nebula::ServiceInfo::new(#name, &[#(#methods),*]));
-    let docs = Some(docs(&service.item.attrs)).filter(|docs| !docs.is_empty());
-    chain.extend(docs.map(|docs| quote!(.documented(#docs))));
+    chain.extend(documented(&service.item.attrs));
     chain.extend(args.global.then(|| quote!(.global_in(::core::module_path!()))));
     chain.extend(args.singleton.then(|| quote!(.singleton())));
-    chain.extend(args.version.as_ref().map(|version| quote!(.version(#version))));
-    chain.extend(args.on.as_ref().map(|selector| quote!(.on(#selector))));
-    chain.extend(policy(args.policy.as_ref()));
+    chain.extend(setter("version", args.version.as_ref()));
+    chain.extend(setter("on", calls.on.as_ref()));
+    chain.extend(policy(calls.policy.as_ref()));
     // A singleton may take 8 s to run elsewhere after a crash.
-    let timeout_ms = args.timeout_ms.or(args.singleton.then_some(15_000));
-    chain.extend(timeout_ms.map(Literal::u64_unsuffixed).map(|ms| quote!(.timeout_ms(#ms))));
-    chain.extend(
-        args.max_concurrent
-            .map(Literal::u32_unsuffixed)
-            .map(|bodies| quote!(.max_concurrent(#bodies))),
-    );
-    chain.extend(args.queue.map(Literal::u32_unsuffixed).map(|calls| quote!(.queue(#calls))));
-    chain.extend(args.stragglers.map(stragglers));
+    chain.extend(number("timeout_ms", calls.timeout_ms.or(args.singleton.then_some(15_000))));
+    chain.extend(number("max_concurrent", calls.max_concurrent));
+    chain.extend(number("queue", calls.queue));
     // Nobody serves a singleton while it moves to another node.
-    let singleton_wait = args.singleton.then_some(ProviderWait::ToDeadline);
-    chain.extend(args.wait.or(singleton_wait).map(wait));
-    chain.extend(args.max_extensions.map(extensions));
+    let wait = calls.wait.clone().or(args.singleton.then(|| format_ident!("wait_for_provider")));
+    chain.extend(calls.stragglers.iter().chain(&wait).map(|choice| quote!(.#choice())));
+    chain.extend(number("max_extensions", calls.max_extensions));
     chain.extend(args.transparent.then(|| quote!(.transparent())));
     chain
 }
 
-fn stragglers(stragglers: Stragglers) -> TokenStream {
-    match stragglers {
-        Stragglers::Cancel => quote!(.stragglers_cancel()),
-        Stragglers::Finish => quote!(.stragglers_finish()),
-    }
+/// `.name(value)`, if there is a value.
+fn setter(name: &str, value: Option<impl ToTokens>) -> Option<TokenStream> {
+    let name = format_ident!("{name}");
+    value.map(|value| quote!(.#name(#value)))
 }
 
-fn wait(wait: ProviderWait) -> TokenStream {
-    match wait {
-        ProviderWait::ToDeadline => quote!(.wait_for_provider()),
-        ProviderWait::No => quote!(.no_wait()),
-    }
+fn number(name: &str, value: Option<impl Into<u64>>) -> Option<TokenStream> {
+    setter(name, value.map(|value| Literal::u64_unsuffixed(value.into())))
 }
 
-fn extensions(extensions: u32) -> TokenStream {
-    let extensions = Literal::u32_unsuffixed(extensions);
-    quote!(.max_extensions(#extensions))
+fn policy(variant: Option<&Ident>) -> Option<TokenStream> {
+    variant.map(|variant| quote!(.policy(__nebula::Policy::#variant)))
 }

@@ -13,8 +13,9 @@ use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
 use syn::Item;
 
+use crate::read::read_service;
 use crate::recover::Errors;
-use crate::{args, krate, model, recover, selector};
+use crate::{args, krate, recover, selector};
 
 /// `#[service(args)] item`.
 pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
@@ -25,7 +26,7 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
         Ok(other) => return recover::not_a_trait(other, args.krate.as_ref(), errors),
         Err(error) => return recover::unread(item, error, errors),
     };
-    let service = model::build(item_trait, args, &mut errors);
+    let service = read_service(item_trait, args, &mut errors);
     let contract = contract::expand(&service);
     // If a method was refused, the client would lack it, which would cause another error.
     let transparent = service.args.transparent && errors.count() == 0;

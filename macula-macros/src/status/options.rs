@@ -4,7 +4,7 @@ use proc_macro2::Ident;
 use syn::ext::IdentExt as _;
 use syn::{Attribute, Lit, LitStr, Meta, Path};
 
-use crate::options::{self, Opt};
+use crate::options::{Opt, options};
 use crate::recover::Errors;
 
 /// The code that external clients receive for a withheld status.
@@ -18,12 +18,9 @@ const CODE_BYTES: usize = 64;
 /// The longest key that nebula keeps when it truncates a status.
 const KEY_BYTES: usize = 64;
 
-/// The options in one `#[status(..)]`.
-pub(super) struct Options(Vec<Opt>);
-
 /// The options of a variant or a struct.
 #[derive(Default)]
-pub(super) struct OfCase {
+pub(super) struct CaseOptions {
     pub(super) http: Option<u16>,
     pub(super) public: Option<Ident>,
     pub(super) name: Option<LitStr>,
@@ -31,95 +28,82 @@ pub(super) struct OfCase {
     pub(super) transparent: Option<Ident>,
 }
 
-/// The options of a field: the word `data`, and its optional key.
-#[derive(Default)]
-pub(super) struct OfField {
-    pub(super) data: Option<(Ident, Option<LitStr>)>,
+/// Parses the options among these attributes.
+pub(super) fn status_options(attrs: &[Attribute], errors: &mut Errors) -> Vec<Opt> {
+    let mut found = None;
+    for attr in attrs.iter().filter(|attr| attr.path().is_ident("status")) {
+        if found.is_some() {
+            errors.at(attr, "`#[status]` is written twice: put all options into one");
+            continue;
+        }
+        found = Some(match &attr.meta {
+            Meta::List(list) => options(list.tokens.clone(), errors),
+            other => {
+                errors.at(other, "options go in parentheses: `#[status(code = 404, public)]`");
+                Vec::new()
+            }
+        });
+    }
+    found.unwrap_or_default()
 }
 
-impl Options {
-    /// Parses the options among these attributes.
-    pub(super) fn of(attrs: &[Attribute], errors: &mut Errors) -> Self {
-        let mut found = None;
-        for attr in attrs.iter().filter(|attr| attr.path().is_ident("status")) {
-            if found.is_some() {
-                errors.at(attr, "`#[status]` is written twice: put all options into one");
-                continue;
-            }
-            found = Some(match &attr.meta {
-                Meta::List(list) => options::options(list.tokens.clone(), errors),
-                other => {
-                    errors.at(other, "options go in parentheses: `#[status(code = 404, public)]`");
-                    Vec::new()
-                }
-            });
-        }
-        Self(found.unwrap_or_default())
-    }
+/// Removes and returns `crate = ".."`, which is allowed on types.
+pub(super) fn take_crate(options: &mut Vec<Opt>, errors: &mut Errors) -> Option<Path> {
+    let at = options.iter().position(|option| option.name == "crate")?;
+    options.remove(at).path(errors)
+}
 
-    /// Removes and returns `crate = ".."`, which is allowed on types.
-    pub(super) fn krate(&mut self, errors: &mut Errors) -> Option<Path> {
-        let at = self.0.iter().position(|option| option.name == "crate")?;
-        self.0.remove(at).path(errors)
+/// Reports all remaining options: an enum has none but `crate`.
+pub(super) fn refuse_on_enum(options: &[Opt], errors: &mut Errors) {
+    for option in options {
+        unknown(option, "an enum", OF_TYPE, errors);
     }
+}
 
-    /// Reports all remaining options: an enum has none but `crate`.
-    pub(super) fn nothing_else(self, errors: &mut Errors) {
-        for option in self.0 {
-            unknown(&option, "an enum", OF_TYPE, errors);
+/// Reads the options of a variant or a struct.
+pub(super) fn for_case(options: &[Opt], errors: &mut Errors) -> CaseOptions {
+    let mut case = CaseOptions::default();
+    let all = options.len();
+    let mut bad_code = false;
+    for option in options {
+        match option.name.unraw().to_string().as_str() {
+            "code" => {
+                case.http = http(option, errors);
+                bad_code = case.http.is_none();
+            }
+            "public" => case.public = word(option, errors),
+            "name" => case.name = option.text("not_found", fault_of_code, errors),
+            "message" => case.message = option.text("No such user", fault_of_message, errors),
+            "transparent" => case.transparent = word(option, errors),
+            _ => unknown(option, "a variant", OF_CASE, errors),
         }
     }
+    match (&case.transparent, &case.public) {
+        (Some(word), _) if all > 1 => errors.at(
+            word,
+            "`transparent` stands alone: code, number and sentence are those of the field",
+        ),
+        (None, Some(word)) if case.http.is_none() && !bad_code => {
+            errors.at(word, "what is public says its HTTP number: write `code = 404, public`")
+        }
+        _ => {}
+    }
+    case
+}
 
-    /// Converts them into the options of a variant or a struct.
-    pub(super) fn of_case(self, errors: &mut Errors) -> OfCase {
-        let mut case = OfCase::default();
-        let all = self.0.len();
-        let mut bad_code = false;
-        for option in &self.0 {
-            match option.name.unraw().to_string().as_str() {
-                "code" => {
-                    case.http = http(option, errors);
-                    bad_code = case.http.is_none();
-                }
-                "public" => case.public = word(option, errors),
-                "name" => case.name = text(option, "not_found", fault_of_code, errors),
-                "message" => case.message = text(option, "No such user", message, errors),
-                "transparent" => case.transparent = word(option, errors),
-                _ => unknown(option, "a variant", OF_CASE, errors),
-            }
+/// Reads the option of a field: the word `data`, and its optional key.
+pub(super) fn for_field(options: &[Opt], errors: &mut Errors) -> Option<(Ident, Option<LitStr>)> {
+    let mut data = None;
+    for option in options {
+        if option.name != "data" {
+            unknown(option, "a field", OF_FIELD, errors);
+        } else if option.value.is_none() {
+            data = Some((option.name.clone(), None));
+        } else if let Some(key) = option.text("id", fault_of_key, errors) {
+            data = Some((option.name.clone(), Some(key)));
         }
-        match (&case.transparent, &case.public) {
-            (Some(word), _) if all > 1 => errors.at(
-                word,
-                "`transparent` stands alone: code, number and sentence are those of the field",
-            ),
-            (None, Some(word)) if case.http.is_none() && !bad_code => {
-                errors.at(word, "what is public says its HTTP number: write `code = 404, public`")
-            }
-            _ => {}
-        }
-        case
     }
-
-    /// Converts them into the options of a field.
-    pub(super) fn of_field(self, errors: &mut Errors) -> OfField {
-        let mut field = OfField::default();
-        for option in &self.0 {
-            if option.name != "data" {
-                unknown(option, "a field", OF_FIELD, errors);
-                continue;
-            }
-            let key = match &option.value {
-                Some(_) => match text(option, "id", key, errors) {
-                    Some(key) => Some(key),
-                    None => continue,
-                },
-                None => None,
-            };
-            field.data = Some((option.name.clone(), key));
-        }
-        field
-    }
+    data
 }
 
 /// Why a text is not a valid code, if it is not.
@@ -134,7 +118,7 @@ pub(super) fn fault_of_code(text: &str) -> Option<String> {
     })
 }
 
-fn message(text: &str) -> Option<String> {
+fn fault_of_message(text: &str) -> Option<String> {
     if text.trim().is_empty() {
         return Some("a message may not be empty: leave it out, and `Display` says it".to_owned());
     }
@@ -145,7 +129,7 @@ fn message(text: &str) -> Option<String> {
     })
 }
 
-fn key(text: &str) -> Option<String> {
+fn fault_of_key(text: &str) -> Option<String> {
     let fine = (1..=KEY_BYTES).contains(&text.len()) && !text.contains(char::is_control);
     (!fine).then(|| format!("a key of the data has 1 to {KEY_BYTES} bytes that can be seen"))
 }
@@ -178,35 +162,7 @@ fn http(option: &Opt, errors: &mut Errors) -> Option<u16> {
     }
 }
 
-fn text(
-    option: &Opt,
-    example: &str,
-    fault: fn(&str) -> Option<String>,
-    errors: &mut Errors,
-) -> Option<LitStr> {
-    let Some(Lit::Str(text)) = option.literal() else {
-        option.lacks(&format!("a text: write `{} = \"{example}\"`", option.name), errors);
-        return None;
-    };
-    match fault(&text.value()) {
-        Some(fault) => {
-            errors.at(text, fault);
-            None
-        }
-        None => Some(text.clone()),
-    }
-}
-
 fn unknown(option: &Opt, place: &str, known: &str, errors: &mut Errors) {
-    let name = option.name.to_string();
-    let elsewhere = [(OF_CASE, "a variant"), (OF_TYPE, "the type"), (OF_FIELD, "a field")];
-    let belongs = elsewhere.iter().find(|(known, _)| known.split(", ").any(|known| known == name));
-    let hint = match belongs {
-        Some((_, place)) => format!(" (`{name}` belongs on {place})"),
-        None => String::new(),
-    };
-    errors.at(
-        &option.name,
-        format!("unknown option `{name}` of `#[status]` on {place}; supported are: {known}{hint}"),
-    );
+    let elsewhere = [(OF_CASE, "on a variant"), (OF_TYPE, "on the type"), (OF_FIELD, "on a field")];
+    option.unknown(&format!("`#[status]` on {place}"), known, &elsewhere, errors);
 }
