@@ -44,7 +44,7 @@ pub(crate) struct ClusterStateCache {
     #[cfg(feature = "testing")]
     pub(crate) refreshed: tokio::sync::watch::Sender<()>,
     /// Nodes on which calls of this node failed.
-    trouble: OutlierDetector,
+    outliers: OutlierDetector,
     seen: Mutex<BTreeMap<String, RememberedServingNode>>,
     /// Names of several live nodes for which a warning was logged.
     shared_names: Mutex<BTreeSet<String>>,
@@ -78,7 +78,7 @@ impl ClusterStateCache {
             last_refresh: Mutex::default(),
             #[cfg(feature = "testing")]
             refreshed: tokio::sync::watch::Sender::new(()),
-            trouble: OutlierDetector::default(),
+            outliers: OutlierDetector::default(),
             seen: Mutex::default(),
             shared_names: Mutex::default(),
             conflicts: Mutex::default(),
@@ -98,7 +98,7 @@ impl ClusterStateCache {
 
     /// The nodes on which calls of this node failed.
     pub(crate) fn outliers(&self) -> &OutlierDetector {
-        &self.trouble
+        &self.outliers
     }
 
     /// Counts the nodes, by name, that match the selector, have served the method, and have not
@@ -146,9 +146,9 @@ impl ClusterStateCache {
         let mut last_refresh = self.last_refresh.lock();
         if Arc::ptr_eq(&last_refresh.view, &view) {
             // Only samples and final records of departed nodes can be new.
-            return self.forget_departed(mesh, &view);
+            return forget_departed(&mut self.seen.lock(), &view, |node| mesh.record(node));
         }
-        self.trouble.retain(|node| view.node(node).is_some());
+        self.outliers.retain(|node| view.node(node).is_some());
         self.remember(mesh, &view);
         self.warn_of_shared_names(&view);
         self.warn_of_conflicts(&view, &mesh.id());
@@ -241,11 +241,6 @@ impl ClusterStateCache {
                 );
             }
         }
-        forget_departed(&mut seen, view, |node| mesh.record(node));
-    }
-
-    fn forget_departed(&self, mesh: &Mesh, view: &View) {
-        let mut seen = self.seen.lock();
         forget_departed(&mut seen, view, |node| mesh.record(node));
     }
 }

@@ -13,6 +13,8 @@ use std::hash::{Hash, Hasher};
 
 use macula::identity::NodeId;
 
+use crate::util::fnv::{FNV_OFFSET, fnv1a};
+
 /// The hash of a key for [`Policy::sticky`](super::Policy::sticky).
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct StickyKey(u64);
@@ -44,11 +46,8 @@ pub(crate) fn mix(number: u64) -> u64 {
     number ^ (number >> 31)
 }
 
-const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
-const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
-
 /// FNV-1a over the bytes of a key. Integers are hashed in little-endian order and with the same
-/// width on all platforms.
+/// width on all platforms. `Hasher` writes signed ones as the unsigned ones of their width.
 struct StableHasher(u64);
 
 impl Hasher for StableHasher {
@@ -57,9 +56,7 @@ impl Hasher for StableHasher {
     }
 
     fn write(&mut self, bytes: &[u8]) {
-        for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
-        }
+        self.0 = fnv1a(self.0, bytes);
     }
 
     fn write_u16(&mut self, number: u16) {
@@ -80,22 +77,6 @@ impl Hasher for StableHasher {
 
     fn write_usize(&mut self, number: usize) {
         self.write_u64(number as u64);
-    }
-
-    fn write_i16(&mut self, number: i16) {
-        self.write(&number.to_le_bytes());
-    }
-
-    fn write_i32(&mut self, number: i32) {
-        self.write(&number.to_le_bytes());
-    }
-
-    fn write_i64(&mut self, number: i64) {
-        self.write(&number.to_le_bytes());
-    }
-
-    fn write_i128(&mut self, number: i128) {
-        self.write(&number.to_le_bytes());
     }
 
     fn write_isize(&mut self, number: isize) {

@@ -71,13 +71,9 @@ pub struct Runtime {
 /// The fields in order, the permille and the uptime in milliseconds. Each integer is a postcard
 /// varint: at most 3 bytes for a `u16`, 5 for a `u32`, 10 for a `u64`, 64 in all.
 type ResourceUsageWire = (u16, u64, u64, u64, u32, u16, u16, u32, u32, u64);
-/// The fields that older versions do not send: at most 3 and 33 bytes.
-type ResourceUsageWireTail<'a> = (u16, &'a str);
-/// The fields that even more versions do not send: the calls and failed calls per second, and two
-/// durations in microseconds. At most 20 bytes.
+/// Fields that older versions do not send: the calls and failed calls per second, and two durations
+/// in microseconds. At most 20 bytes.
 type CallFiguresWire = (u32, u32, u32, u32);
-/// The fields that `88b674cd` does not send, before the name of the machine: at most 4 bytes.
-type OperatorWire = (bool, u16);
 
 impl Runtime {
     /// The memory in use, in thousandths of the machine's memory (0 to 1000), or `None` if the
@@ -102,7 +98,8 @@ impl Runtime {
             self.uptime.as_millis().try_into().unwrap_or(u64::MAX),
         );
         let version = if self.version.len() > MAX_VERSION { "" } else { &self.version };
-        let tail: ResourceUsageWireTail<'_> = (self.parallelism, version);
+        // Older versions end before these: at most 3 and 33 bytes.
+        let tail = (self.parallelism, version);
         let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         let calls: CallFiguresWire = (
             self.calls_per_second,
@@ -110,9 +107,10 @@ impl Runtime {
             micros(self.latency_p50),
             micros(self.latency_p99),
         );
-        // Writing integers and strings into a vector cannot fail.
-        let operator: OperatorWire = (self.is_drained, self.departures_digest);
+        // `88b674cd` ends before these: at most 4 bytes.
+        let operator = (self.is_drained, self.departures_digest);
         let fields = (wire, tail, calls, operator);
+        // Writing integers and strings into a vector cannot fail.
         let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
         // One byte is for the length.
         let room = (MAX_BYTES - 1).saturating_sub(bytes.len()).min(MAX_MACHINE);
@@ -128,11 +126,11 @@ impl Runtime {
             return None;
         }
         let (wire, rest) = postcard::take_from_bytes::<ResourceUsageWire>(bytes).ok()?;
-        let tail = postcard::take_from_bytes::<ResourceUsageWireTail<'_>>(rest);
+        let tail = postcard::take_from_bytes::<(u16, &str)>(rest);
         let ((parallelism, version), rest) = tail.unwrap_or_default();
         let calls = postcard::take_from_bytes::<CallFiguresWire>(rest);
         let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
-        let last = postcard::take_from_bytes::<(OperatorWire, &str)>(rest);
+        let last = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
         let (((is_drained, departures), machine), _) = last.unwrap_or_default();
         let is_sane = machine.len() <= MAX_MACHINE && !machine.chars().any(is_hidden);
         let micros = |micros: u32| Duration::from_micros(micros.into());

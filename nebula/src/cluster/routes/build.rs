@@ -107,25 +107,21 @@ struct NodeColumn<'a> {
     serving: BTreeMap<u64, SortedSet<[u8; 8]>>,
 }
 
-/// A row of the map.
-#[derive(Debug, Default)]
-struct MethodRow<'a> {
-    known: Option<&'a KnownMethod>,
-}
+/// The rows of the map by service and method, each with its attributes if they are known.
+type MethodRows<'a> = BTreeMap<(&'a str, &'a str), Option<&'a KnownMethod>>;
 
 /// Builds the map from the state of a node.
 pub(crate) fn live(input: &LiveRoutesInput<'_>) -> Routes {
     let (columns, nodes_left_out) = columns(input);
     let (rows, methods_left_out) = rows(input);
     let nodes = columns.iter().map(|(name, column)| input.node_of(name, column)).collect();
-    let methods = rows.into_iter().map(|((service, method), row)| {
+    let methods = rows.into_iter().map(|((service, method), known)| {
         let id = method_id(service, method);
-        let cell =
-            |(name, column): (&String, &NodeColumn<'_>)| input.cell(id, row.known, name, column);
+        let cell = |(name, column): (&String, &NodeColumn<'_>)| input.cell(id, known, name, column);
         Route {
             service: service.to_owned(),
             method: method.to_owned(),
-            selector: row.known.and_then(|k| k.selector.as_ref()).map(Selector::to_string),
+            selector: known.and_then(|k| k.selector.as_ref()).map(Selector::to_string),
             cells: columns.iter().map(cell).collect(),
         }
     });
@@ -185,15 +181,13 @@ fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (SortedMap<String, NodeColumn<
 }
 
 /// Returns the methods by service and name, and the number of those left out.
-fn rows<'a>(
-    input: &'a LiveRoutesInput<'_>,
-) -> (BTreeMap<(&'a str, &'a str), MethodRow<'a>>, usize) {
-    let mut rows: BTreeMap<(&'a str, &'a str), MethodRow<'a>> = BTreeMap::new();
+fn rows<'a>(input: &'a LiveRoutesInput<'_>) -> (MethodRows<'a>, usize) {
+    let mut rows = BTreeMap::new();
     let mut left_out = BTreeSet::new();
     for known in &input.methods {
         let names = (known.service.as_str(), known.method.as_str());
         if rows.len() < MAX_METHODS {
-            rows.insert(names, MethodRow { known: Some(known) });
+            rows.insert(names, Some(known));
         } else {
             left_out.insert(names);
         }
@@ -206,7 +200,7 @@ fn rows<'a>(
                 continue;
             }
             if rows.len() < MAX_METHODS {
-                rows.insert(names, MethodRow::default());
+                rows.insert(names, None);
             } else {
                 left_out.insert(names);
             }

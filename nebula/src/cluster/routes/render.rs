@@ -15,13 +15,13 @@ pub struct Coloured<'a>(pub(super) &'a Routes);
 
 impl fmt::Display for Routes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        draw(self, f, AnsiStyler { coloured: false })
+        RoutesPainter::new(self, false).draw(f)
     }
 }
 
 impl fmt::Display for Coloured<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        draw(self.0, f, AnsiStyler { coloured: true })
+        RoutesPainter::new(self.0, true).draw(f)
     }
 }
 
@@ -39,69 +39,155 @@ const CELLS: [(RouteCell, &str, AnsiStyle, &str); 7] = [
     (RouteCell::NotServed, RAIL, AnsiStyle::Dim, "not served"),
 ];
 
-#[derive(Clone, Copy)]
+/// Each has the number that selects it in a terminal.
+#[derive(Clone, Copy, Eq, PartialEq)]
 enum AnsiStyle {
-    Plain,
-    Bold,
-    Dim,
-    Red,
-    Green,
-    Yellow,
-    Cyan,
+    Plain = 0,
+    Bold = 1,
+    Dim = 2,
+    Red = 31,
+    Green = 32,
+    Yellow = 33,
+    Cyan = 36,
 }
 
-/// Writes text with or without styles.
-#[derive(Clone, Copy)]
-struct AnsiStyler {
+/// Draws one map, with or without styles.
+struct RoutesPainter<'a> {
+    map: &'a Routes,
     coloured: bool,
+    /// For each node, whether it serves no method and is not expected to.
+    idle: Vec<bool>,
 }
 
-impl AnsiStyler {
-    fn text(self, style: AnsiStyle, text: &str) -> String {
-        let code = match style {
-            AnsiStyle::Plain => return text.to_owned(),
-            AnsiStyle::Bold => "1",
-            AnsiStyle::Dim => "2",
-            AnsiStyle::Red => "31",
-            AnsiStyle::Green => "32",
-            AnsiStyle::Yellow => "33",
-            AnsiStyle::Cyan => "36",
-        };
-        match self.coloured && !text.is_empty() {
-            true => format!("\x1b[{code}m{text}\x1b[0m"),
+impl<'a> RoutesPainter<'a> {
+    fn new(map: &'a Routes, coloured: bool) -> Self {
+        let cells = |at: usize| map.methods.iter().filter_map(move |route| route.cells.get(at));
+        let is_idle = |at| cells(at).all(|cell| *cell == RouteCell::NotServed);
+        Self { map, coloured, idle: (0..map.nodes.len()).map(is_idle).collect() }
+    }
+
+    fn styled(&self, style: AnsiStyle, text: &str) -> String {
+        match self.coloured && style != AnsiStyle::Plain && !text.is_empty() {
+            true => format!("\x1b[{}m{text}\x1b[0m", style as u8),
             false => text.to_owned(),
         }
     }
+
+    fn draw(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let map = self.map;
+        let title = match map.view {
+            RoutesSource::Configured => "Routes, as configured",
+            RoutesSource::Live => "Routes, live",
+        };
+        writeln!(f, "{}", self.styled(AnsiStyle::Bold, title))?;
+        writeln!(f, "{}", scope(map))?;
+        if map.off_topology {
+            let text = "this node is not in the topology: no majority counts it";
+            writeln!(f, "{}", self.styled(AnsiStyle::Yellow, text))?;
+        }
+        if !map.joined {
+            let text = "this node has not joined its cluster: of the others nothing is known";
+            writeln!(f, "{}", self.styled(AnsiStyle::Yellow, text))?;
+        }
+        writeln!(f)?;
+        if map.methods.is_empty() {
+            return writeln!(
+                f,
+                "no methods found: nobody serves one, and there is no client of any"
+            );
+        }
+        self.headers(f)?;
+        self.rows(f)?;
+        for (count, what) in [(map.nodes_left_out, "nodes"), (map.methods_left_out, "methods")] {
+            if count > 0 {
+                writeln!(f, "and {count} more {what}, for which there is no room")?;
+            }
+        }
+        self.legend(f)
+    }
+
+    /// Writes a line for each node, at which its vertical line begins.
+    fn headers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { map, idle, .. } = self;
+        let mut once = SortedSet::new();
+        let shared: SortedSet<&str> = map
+            .nodes
+            .iter()
+            .map(RouteNode::short_name)
+            .filter(|name| !once.insert(*name))
+            .collect();
+        let rail = |idle: &bool| self.styled(rail_style(*idle), RAIL);
+        for (at, (node, is_idle)) in map.nodes.iter().zip(idle).enumerate() {
+            for rail in idle.iter().take(at).map(rail) {
+                write!(f, "{rail} ")?;
+            }
+            let name =
+                if shared.contains(node.short_name()) { &node.name } else { node.short_name() };
+            let style = match node.state {
+                NodeState::Down => AnsiStyle::Red,
+                NodeState::Draining | NodeState::Silent => AnsiStyle::Yellow,
+                NodeState::Itself => AnsiStyle::Bold,
+                _ => rail_style(*is_idle),
+            };
+            let (tags, notes) = (tags(node), notes(map, node, *is_idle));
+            let corner = self.styled(rail_style(*is_idle), "┌");
+            let name = self.styled(style, &safe(name));
+            writeln!(
+                f,
+                "{corner} {name}{}",
+                self.styled(AnsiStyle::Dim, &format!("{tags}{notes}"))
+            )?;
+        }
+        let rails: Vec<_> = idle.iter().map(rail).collect();
+        writeln!(f, "{}", rails.join(" "))
+    }
+
+    fn rows(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { map, idle, .. } = self;
+        let named = |route: &Route| format!("{}.{}", safe(&route.service), safe(&route.method));
+        let named: Vec<_> = map.methods.iter().map(|route| (route, named(route))).collect();
+        let selecting = named.iter().filter(|(route, _)| route.selector.is_some());
+        let width = selecting.map(|(_, name)| name.chars().count()).max().unwrap_or(0);
+        for (route, name) in &named {
+            for (cell, is_idle) in route.cells.iter().zip(idle) {
+                let (glyph, style) = match CELLS.iter().find(|(known, ..)| known == cell) {
+                    Some((RouteCell::NotServed, ..)) | None => (RAIL, rail_style(*is_idle)),
+                    Some((_, glyph, style, _)) => (*glyph, *style),
+                };
+                write!(f, "{} ", self.styled(style, glyph))?;
+            }
+            match &route.selector {
+                Some(selector) => {
+                    let selector = self.styled(AnsiStyle::Dim, &safe(selector));
+                    writeln!(f, " {name:width$}  {selector}")?;
+                }
+                None => writeln!(f, " {name}")?,
+            }
+        }
+        writeln!(f)
+    }
+
+    /// Explains the symbols that occur in the map.
+    fn legend(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let map = self.map;
+        let occurring: SortedSet<RouteCell> =
+            map.methods.iter().flat_map(|route| &route.cells).copied().collect();
+        let unknown = occurring.contains(&RouteCell::Unknown).then_some(match map.joined {
+            true => "unknown: a node has not said yet what it serves",
+            false => "unknown: this node has not joined",
+        });
+        let known = CELLS.iter().filter(|(cell, ..)| occurring.contains(cell));
+        let signs = known
+            .map(|(_, glyph, style, meaning)| format!("{} {meaning}", self.styled(*style, glyph)))
+            .chain(
+                unknown.map(|meaning| format!("{} {meaning}", self.styled(AnsiStyle::Dim, RAIL))),
+            );
+        writeln!(f, "{}", signs.collect::<Vec<_>>().join("  "))
+    }
 }
 
-fn draw(map: &Routes, f: &mut fmt::Formatter<'_>, styler: AnsiStyler) -> fmt::Result {
-    let title = match map.view {
-        RoutesSource::Configured => "Routes, as configured",
-        RoutesSource::Live => "Routes, live",
-    };
-    writeln!(f, "{}", styler.text(AnsiStyle::Bold, title))?;
-    writeln!(f, "{}", scope(map))?;
-    if map.off_topology {
-        let text = "this node is not in the topology: no majority counts it";
-        writeln!(f, "{}", styler.text(AnsiStyle::Yellow, text))?;
-    }
-    if !map.joined {
-        let text = "this node has not joined its cluster: of the others nothing is known";
-        writeln!(f, "{}", styler.text(AnsiStyle::Yellow, text))?;
-    }
-    writeln!(f)?;
-    if map.methods.is_empty() {
-        return writeln!(f, "no methods found: nobody serves one, and there is no client of any");
-    }
-    let idle: Vec<bool> = (0..map.nodes.len()).map(|at| is_idle(map, at)).collect();
-    headers(map, f, styler, &idle)?;
-    rows(map, f, styler, &idle)?;
-    for (count, what) in [(map.nodes_left_out, "nodes"), (map.methods_left_out, "methods")] {
-        if count > 0 {
-            writeln!(f, "and {count} more {what}, for which there is no room")?;
-        }
-    }
-    legend(map, f, styler)
+fn rail_style(is_idle: bool) -> AnsiStyle {
+    if is_idle { AnsiStyle::Dim } else { AnsiStyle::Plain }
 }
 
 fn scope(map: &Routes) -> String {
@@ -115,45 +201,6 @@ fn scope(map: &Routes) -> String {
         Some(node) => format!("{methods} on {nodes}, as {} knows them", safe(node)),
         None => format!("{methods} on {nodes}"),
     }
-}
-
-/// Whether the node serves no method and is not expected to.
-fn is_idle(map: &Routes, at: usize) -> bool {
-    let cells = map.methods.iter().filter_map(|route| route.cells.get(at));
-    cells.into_iter().all(|cell| *cell == RouteCell::NotServed)
-}
-
-/// Writes a line for each node, at which its vertical line begins.
-fn headers(
-    map: &Routes,
-    f: &mut fmt::Formatter<'_>,
-    styler: AnsiStyler,
-    idle: &[bool],
-) -> fmt::Result {
-    let mut once = SortedSet::new();
-    let shared: SortedSet<&str> =
-        map.nodes.iter().map(RouteNode::short_name).filter(|name| !once.insert(*name)).collect();
-    let rail =
-        |idle: &bool| styler.text(if *idle { AnsiStyle::Dim } else { AnsiStyle::Plain }, RAIL);
-    for (at, (node, is_idle)) in map.nodes.iter().zip(idle).enumerate() {
-        for rail in idle.iter().take(at).map(rail) {
-            write!(f, "{rail} ")?;
-        }
-        let name = if shared.contains(node.short_name()) { &node.name } else { node.short_name() };
-        let style = match node.state {
-            NodeState::Down => AnsiStyle::Red,
-            NodeState::Draining | NodeState::Silent => AnsiStyle::Yellow,
-            NodeState::Itself => AnsiStyle::Bold,
-            _ if *is_idle => AnsiStyle::Dim,
-            _ => AnsiStyle::Plain,
-        };
-        let (tags, notes) = (tags(node), notes(map, node, *is_idle));
-        let corner = styler.text(if *is_idle { AnsiStyle::Dim } else { AnsiStyle::Plain }, "┌");
-        let name = styler.text(style, &safe(name));
-        writeln!(f, "{corner} {name}{}", styler.text(AnsiStyle::Dim, &format!("{tags}{notes}")))?;
-    }
-    let rails: Vec<_> = idle.iter().map(rail).collect();
-    writeln!(f, "{}", rails.join(" "))
 }
 
 fn tags(node: &RouteNode) -> String {
@@ -177,52 +224,6 @@ fn notes(map: &Routes, node: &RouteNode, is_idle: bool) -> String {
     let notes: Vec<_> =
         notes.into_iter().filter(|(holds, _)| *holds).map(|(_, note)| note).collect();
     if notes.is_empty() { String::new() } else { format!("  ({})", notes.join(", ")) }
-}
-
-fn rows(
-    map: &Routes,
-    f: &mut fmt::Formatter<'_>,
-    styler: AnsiStyler,
-    idle: &[bool],
-) -> fmt::Result {
-    let named = |route: &Route| format!("{}.{}", safe(&route.service), safe(&route.method));
-    let named: Vec<_> = map.methods.iter().map(|route| (route, named(route))).collect();
-    let selecting = named.iter().filter(|(route, _)| route.selector.is_some());
-    let width = selecting.map(|(_, name)| name.chars().count()).max().unwrap_or(0);
-    for (route, name) in &named {
-        for (cell, is_idle) in route.cells.iter().zip(idle) {
-            let (glyph, style) = match CELLS.iter().find(|(known, ..)| known == cell) {
-                Some((RouteCell::NotServed, ..)) | None => {
-                    (RAIL, if *is_idle { AnsiStyle::Dim } else { AnsiStyle::Plain })
-                }
-                Some((_, glyph, style, _)) => (*glyph, *style),
-            };
-            write!(f, "{} ", styler.text(style, glyph))?;
-        }
-        match &route.selector {
-            Some(selector) => {
-                let selector = styler.text(AnsiStyle::Dim, &safe(selector));
-                writeln!(f, " {name:width$}  {selector}")?;
-            }
-            None => writeln!(f, " {name}")?,
-        }
-    }
-    writeln!(f)
-}
-
-/// Explains the symbols that occur in the map.
-fn legend(map: &Routes, f: &mut fmt::Formatter<'_>, styler: AnsiStyler) -> fmt::Result {
-    let occurring: SortedSet<RouteCell> =
-        map.methods.iter().flat_map(|route| &route.cells).copied().collect();
-    let unknown = occurring.contains(&RouteCell::Unknown).then_some(match map.joined {
-        true => "unknown: a node has not said yet what it serves",
-        false => "unknown: this node has not joined",
-    });
-    let known = CELLS.iter().filter(|(cell, ..)| occurring.contains(cell));
-    let signs = known
-        .map(|(_, glyph, style, meaning)| format!("{} {meaning}", styler.text(*style, glyph)))
-        .chain(unknown.map(|meaning| format!("{} {meaning}", styler.text(AnsiStyle::Dim, RAIL))));
-    writeln!(f, "{}", signs.collect::<Vec<_>>().join("  "))
 }
 
 /// Escapes control characters in a text from another node.
