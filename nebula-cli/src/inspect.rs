@@ -11,7 +11,7 @@ use crate::rows::{
     MemberState, NodeRow, incident_rows, node_rows, served_rows, service_rows, wait_for_figures,
 };
 use crate::survey::{ask_all, reports};
-use crate::words::{age, count_of, latency, some_of};
+use crate::words::{age, count_of, some_of};
 use crate::{CommandError, CommandResult};
 
 /// The number of lost nodes whose services are named below the table.
@@ -32,7 +32,8 @@ pub(crate) async fn nodes(node: &Node, all: bool, output: Output) -> CommandResu
     ];
     let optional =
         ["VERSION", "MEMORY", "P99", "QUEUED", "TAGS", "UP", "CPU", "CALLS/S", "FAILED/S"];
-    output::table(&headings, &optional, nodes.iter().map(node_cells))?;
+    let cells = |node: &NodeRow| headings.map(|heading| node.cell(heading)).to_vec();
+    output::table(&headings, &optional, nodes.iter().map(cells))?;
     let gone = nodes.iter().filter(|node| !node.is_living() && !node.services.is_empty());
     for node in gone.take(MAX_NOTES) {
         output::text(&format!("{} served {}", node.name, some_of(&node.services, 8)))?;
@@ -43,31 +44,6 @@ pub(crate) async fn nodes(node: &Node, all: bool, output: Output) -> CommandResu
     left.sort_by_key(|node| node.gone_seconds);
     let names = left.iter().map(|node| format!("{} {}", node.name, node.state_text()));
     output::text(&format!("{} (`--all` lists them)", some_of(&Vec::from_iter(names), 2)))
-}
-
-fn node_cells(node: &NodeRow) -> Vec<String> {
-    let machine = node.machine.clone().unwrap_or_else(|| "-".to_owned());
-    let mut row = vec![
-        node.name.clone(),
-        node.state_text(),
-        node.address_text(),
-        machine,
-        node.tags.join(" "),
-    ];
-    row.extend(match &node.figures {
-        Some(figures) => [
-            format!("{} %", figures.cpu_permille / 10),
-            format!("{} MiB", figures.process_memory >> 20),
-            figures.calls_per_second.to_string(),
-            figures.failed_per_second.to_string(),
-            figures.queued.to_string(),
-            latency(figures.p99_us),
-            age(figures.uptime_seconds),
-            figures.version.clone(),
-        ],
-        None => ["-"; 8].map(str::to_owned),
-    });
-    row
 }
 
 pub(crate) async fn services(node: &Node, all: bool, output: Output) -> CommandResult {
@@ -91,7 +67,8 @@ pub(crate) async fn services(node: &Node, all: bool, output: Output) -> CommandR
 /// Lists what has happened in this time, about one node or service or about all, the newest last.
 pub(crate) async fn history(
     node: &Node,
-    (about, since): (Option<&str>, Duration),
+    about: Option<&str>,
+    since: Duration,
     output: Output,
 ) -> CommandResult {
     let (answers, history) = tokio::join!(ask_all(node), node.cluster_history());

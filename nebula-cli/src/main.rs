@@ -156,7 +156,7 @@ async fn ask(node: &Node, target: &Target, command: &Command, output: Output) ->
         Command::Leaders => voters::leaders(node, output).await,
         Command::Voters { command } => voters::voters(node, command.as_ref(), output).await,
         Command::History { about, since } => {
-            inspect::history(node, (about.as_deref(), *since), output).await
+            inspect::history(node, about.as_deref(), *since, output).await
         }
         Command::Drain(options) => drain::drain(node, options, output).await,
         Command::Resume { node: name } => drain::resume(node, name, output).await,

@@ -36,7 +36,7 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::Relay) -> Comma
     });
     let node = node.await?;
     eprintln!("nebula: relaying at {}", node.local_addr());
-    run(&node).await
+    node.run_until_signal().await.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
 pub(crate) async fn gateway(options: &ClusterOptions, gateway: &cli::Gateway) -> CommandResult {
@@ -110,10 +110,6 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandErro
             "cannot listen on {address}: {error}; choose another one with `--listen`"
         ))
     })
-}
-
-async fn run(node: &Node) -> CommandResult {
-    node.run_until_signal().await.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
 /// `RUST_LOG` chooses what is logged.

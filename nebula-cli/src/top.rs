@@ -11,7 +11,7 @@ use ratatui::crossterm::event::KeyCode;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style, Stylize as _};
 use ratatui::text::Line;
-use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, TableState};
+use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table};
 
 use crate::output::cut;
 use crate::rows::{MemberState, NodeRow, failure_rows, method_rows, node_rows};
@@ -27,7 +27,7 @@ const TOTALS_WIDTH: u16 = 40;
 /// What a node has answered, or why it has not.
 type ReportResult = Result<NodeReport, String>;
 
-/// The columns, with the narrowest terminal that shows each.
+/// The columns: heading, width, and the narrowest terminal that shows it.
 const COLUMNS: [(&str, u16, u16); 11] = [
     ("NODE", 24, 0),
     ("STATE", 9, 70),
@@ -43,12 +43,14 @@ const COLUMNS: [(&str, u16, u16); 11] = [
 ];
 
 /// What the view remembers between two drawings.
+#[derive(Default)]
 struct Top {
     sort: usize,
     selected: usize,
     /// The id of the selected node, which stays selected when others overtake it.
     selected_id: Option<String>,
-    table: TableState,
+    /// The first node that is shown.
+    scroll: usize,
     /// Whether the details of the selected node are shown.
     has_details: bool,
     calls: VecDeque<u64>,
@@ -57,10 +59,8 @@ struct Top {
 
 impl Top {
     fn new() -> Self {
-        let (table, calls) = (TableState::default(), VecDeque::new());
         // The nodes with the most calls are first.
-        let (selected_id, has_details, second) = (None, false, None);
-        Self { sort: 4, selected: 0, selected_id, table, has_details, calls, second }
+        Self { sort: 4, ..Self::default() }
     }
 
     /// Sorts the nodes and handles a key.
@@ -73,7 +73,7 @@ impl Top {
             Some(KeyCode::Enter) => self.has_details = !self.has_details,
             _ => {}
         }
-        sort(nodes, self.sort);
+        sort(nodes, COLUMNS[self.sort].0);
         let id = self.selected_id.as_ref();
         let place = id.and_then(|id| nodes.iter().position(|node| node.id == *id));
         let place = screen::moved(place.unwrap_or(self.selected), key, page);
@@ -147,18 +147,11 @@ impl Top {
         });
         // Only the rows that are seen are made.
         let height = usize::from(area.height.saturating_sub(1)).max(1);
-        let first =
-            self.table.offset().clamp((self.selected + 1).saturating_sub(height), self.selected);
-        *self.table.offset_mut() = first;
-        let rows = nodes.iter().enumerate().skip(first).take(height).map(|(at, node)| {
-            let cells = cells(node);
-            let row = Row::new(shown.iter().map(|column| cells[*column].clone()));
+        self.scroll = self.scroll.clamp((self.selected + 1).saturating_sub(height), self.selected);
+        let rows = nodes.iter().enumerate().skip(self.scroll).take(height).map(|(at, node)| {
+            let row = Row::new(shown.iter().map(|column| cell(node, COLUMNS[*column].0)));
             let style = row_style(node);
-            row.style(if at == self.selected {
-                style.add_modifier(Modifier::REVERSED)
-            } else {
-                style
-            })
+            row.style(if at == self.selected { style.reversed() } else { style })
         });
         let widths = shown.iter().map(|at| match at {
             0 => Constraint::Min(COLUMNS[0].1.min(area.width / 3)),
@@ -179,60 +172,21 @@ fn row_style(node: &NodeRow) -> Style {
     }
 }
 
-fn cells(node: &NodeRow) -> [String; 11] {
-    let (name, state) = (cut(&node.name, 60), node.state.to_string());
-    let machine = cut(node.machine.as_deref().unwrap_or("-"), 60);
-    let Some(figures) = &node.figures else {
-        let none = || "-".to_owned();
-        return [
-            name,
-            state,
-            none(),
-            none(),
-            none(),
-            none(),
-            none(),
-            none(),
-            none(),
-            none(),
-            machine,
-        ];
-    };
-    [
-        name,
-        state,
-        format!("{} %", figures.cpu_permille / 10),
-        format!("{} MiB", figures.process_memory >> 20),
-        figures.calls_per_second.to_string(),
-        figures.failed_per_second.to_string(),
-        latency(figures.p50_us),
-        latency(figures.p99_us),
-        figures.running.to_string(),
-        age(figures.uptime_seconds),
-        machine,
-    ]
+fn cell(node: &NodeRow, heading: &str) -> String {
+    match heading {
+        // The column has no room for the time since it was lost.
+        "STATE" => node.state.to_string(),
+        _ => cut(&node.cell(heading), 60),
+    }
 }
 
 /// Sorts by a column: names rise, and figures fall.
-fn sort(nodes: &mut [NodeRow], column: usize) {
-    let figure = |node: &NodeRow| -> u64 {
-        let Some(figures) = &node.figures else { return 0 };
-        match column {
-            2 => figures.cpu_permille.into(),
-            3 => figures.process_memory,
-            4 => figures.calls_per_second.into(),
-            5 => figures.failed_per_second.into(),
-            6 => figures.p50_us,
-            7 => figures.p99_us,
-            8 => figures.running.into(),
-            9 => figures.uptime_seconds,
-            _ => 0,
-        }
-    };
+fn sort(nodes: &mut [NodeRow], heading: &str) {
+    let figure = |node: &NodeRow| node.figure(heading).unwrap_or(0);
     nodes.sort_by(|a, b| {
-        let by_column = match column {
-            1 => a.state.cmp(&b.state),
-            10 => a.machine.cmp(&b.machine),
+        let by_column = match heading {
+            "STATE" => a.state.cmp(&b.state),
+            "MACHINE" => a.machine.cmp(&b.machine),
             _ => figure(b).cmp(&figure(a)),
         };
         by_column.then_with(|| natural_order(&a.name, &b.name))

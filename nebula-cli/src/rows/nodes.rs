@@ -10,7 +10,7 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use super::micros;
-use crate::words::{age, natural_order};
+use crate::words::{age, latency, natural_order};
 
 /// The time in which the figures of all nodes have come.
 const FIGURES_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -177,6 +177,42 @@ impl NodeRow {
 
     pub(crate) fn is_relayed(&self) -> bool {
         self.reach == Reach::Relayed
+    }
+
+    /// The text in the column with this heading; `-` if it is not known.
+    pub(crate) fn cell(&self, heading: &str) -> String {
+        let figure = self.figure(heading);
+        let text = match heading {
+            "NODE" => Some(self.name.clone()),
+            "STATE" => Some(self.state_text()),
+            "ADDRESS" => Some(self.address_text()),
+            "MACHINE" => self.machine.clone(),
+            "TAGS" => Some(self.tags.join(" ")),
+            "VERSION" => self.figures.as_ref().map(|figures| figures.version.clone()),
+            "CPU" => figure.map(|permille| format!("{} %", permille / 10)),
+            "MEMORY" => figure.map(|bytes| format!("{} MiB", bytes >> 20)),
+            "P50" | "P99" => figure.map(latency),
+            "UP" => figure.map(age),
+            _ => figure.map(|count| count.to_string()),
+        };
+        text.unwrap_or_else(|| "-".to_owned())
+    }
+
+    /// The number in the column with this heading, if it has numbers and this one is known.
+    pub(crate) fn figure(&self, heading: &str) -> Option<u64> {
+        let figures = self.figures.as_ref()?;
+        Some(match heading {
+            "CPU" => figures.cpu_permille.into(),
+            "MEMORY" => figures.process_memory,
+            "CALLS/S" => figures.calls_per_second.into(),
+            "FAILED/S" => figures.failed_per_second.into(),
+            "P50" => figures.p50_us,
+            "P99" => figures.p99_us,
+            "RUNNING" => figures.running.into(),
+            "QUEUED" => figures.queued.into(),
+            "UP" => figures.uptime_seconds,
+            _ => return None,
+        })
     }
 
     /// `up`, or `lost 3 min ago`.
