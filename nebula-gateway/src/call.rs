@@ -46,10 +46,7 @@ pub(crate) struct ExposedMethod {
 }
 
 pub(crate) async fn handle(State(method): State<Arc<ExposedMethod>>, request: Request) -> Response {
-    match method.call(request).await {
-        Ok(response) => response,
-        Err(failure) => failure.into_response(),
-    }
+    method.call(request).await.into_response()
 }
 
 impl ExposedMethod {
@@ -236,17 +233,10 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
             }
             Ok(false)
         };
-        match timeout(PROGRESS, progress).await {
-            Ok(has_ended) => {
-                if has_ended? {
-                    break;
-                }
-            }
-            Err(_) => {
-                let text = "The body did not arrive in time";
-                return Err(Status::new("request_timeout", 408, text));
-            }
+        let late = |_| Status::new("request_timeout", 408, "The body did not arrive in time");
+        let has_ended = timeout(PROGRESS, progress).await.map_err(late)??;
+        if has_ended {
+            return Ok((read.len() <= limit).then_some(read));
         }
     }
-    Ok((read.len() <= limit).then_some(read))
 }

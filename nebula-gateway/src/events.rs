@@ -10,7 +10,7 @@ use axum::extract::{Query, Request, State};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
-use macula::sync::{Mutex, MutexGuard};
+use macula::sync::Mutex;
 use nebula::diagnostics::WatchedEvent;
 use nebula::pubsub::Pattern;
 use nebula::{Node, Status};
@@ -56,13 +56,9 @@ impl EventFeed {
         Self { node, name, caller, running: Mutex::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<RunningFeed>>> {
-        self.running.lock()
-    }
-
     /// Begins to collect events, unless that has begun.
     fn running(self: &Arc<Self>) -> Arc<RunningFeed> {
-        let mut running = self.lock();
+        let mut running = self.running.lock();
         let known = running.get_or_insert_with(|| {
             let (changed, changes) = watch::channel(());
             let run = RandomState::new().build_hasher().finish();
@@ -85,11 +81,11 @@ impl EventFeed {
                     // The text is sent, and the other form takes many times its space.
                     event.value = serde_json::Value::Null;
                     let (key, published) = (event.key.to_string(), event.published);
-                    running.log().push(&key, published, event.json.len(), event);
+                    running.log.lock().push(&key, published, event.json.len(), event);
                     changed.send_replace(());
                 }
                 _ = ticks.tick() => {
-                    let mut known = self.lock();
+                    let mut known = self.running.lock();
                     // This task and the feed have one each.
                     if Arc::strong_count(&running) > 2 {
                         wanted = Instant::now();
@@ -100,15 +96,11 @@ impl EventFeed {
                 }
             }
         }
-        *self.lock() = None;
+        *self.running.lock() = None;
     }
 }
 
 impl RunningFeed {
-    fn log(&self) -> MutexGuard<'_, EventLog<WatchedEvent>> {
-        self.log.lock()
-    }
-
     /// The id of a client that has got all events before this number.
     fn id(&self, next: u64) -> String {
         format!("{:016x}-{next}", self.run)
@@ -137,7 +129,7 @@ impl ClientProgress {
     /// A client that connects again goes on where it was. Others get the last event of each key, if the type keeps them.
     fn new(feed: Arc<RunningFeed>, key: Option<String>, last_id: Option<&str>) -> Self {
         let changes = feed.changes.clone();
-        let log = feed.log();
+        let log = feed.log.lock();
         let known = last_id.and_then(|id| feed.position(id)).filter(|next| *next <= log.next());
         let (next, last) = match known {
             Some(next) => (next, Vec::new()),
@@ -174,7 +166,7 @@ impl ClientProgress {
                 return Some(event);
             }
             self.changes.mark_unchanged();
-            let found = self.feed.log().get(self.next);
+            let found = self.feed.log.lock().get(self.next);
             let Some((event, gone)) = found else {
                 self.changes.changed().await.ok()?;
                 continue;

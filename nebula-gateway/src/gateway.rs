@@ -15,7 +15,7 @@ use nebula::{Headers, Node, Status};
 use crate::call::{self, ExposedMethod};
 use crate::descriptions::Descriptions;
 use crate::events::{self, EventFeed};
-use crate::openapi::{self, Document};
+use crate::openapi::{self, Document, path};
 use crate::{cors, gzip};
 
 /// The largest body of a request, unless another one is set: 1 MiB.
@@ -142,13 +142,13 @@ impl Gateway {
                     max_body,
                 };
                 let handler = post(call::handle).with_state(Arc::new(exposed));
-                router = router.route(&path([service, method]), handler);
+                router = router.route(&path(service, method), handler);
             }
         }
         for name in &events {
             let feed = Arc::new(EventFeed::new(node.clone(), name.clone(), caller.clone()));
             let handler = get(events::handle).with_state(feed);
-            router = router.route(&path(["events", name]), handler);
+            router = router.route(&path("events", name), handler);
         }
         let document = Arc::new(Document { title, methods, events, descriptions });
         let router = router
@@ -165,16 +165,6 @@ impl Gateway {
 async fn refuse_method() -> Status {
     let text = "Call methods with POST, and follow events with GET";
     Status::new("method_not_allowed", 405, text)
-}
-
-/// The path with these segments. Braces, which mean something in routes, are encoded.
-fn path<S: AsRef<str>>(segments: impl IntoIterator<Item = S>) -> String {
-    let mut path = String::new();
-    for segment in segments {
-        path.push('/');
-        path.push_str(&openapi::encode(segment.as_ref()));
-    }
-    path
 }
 
 impl fmt::Debug for Gateway {

@@ -9,7 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Version};
 use axum::response::Response;
 use futures_util::{StreamExt, stream};
-use nebula::{CallError, Streaming};
+use nebula::Streaming;
 use serde_json::value::RawValue;
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
@@ -28,20 +28,10 @@ const ARRIVAL: Duration = Duration::from_millis(200);
 /// The time for which a failed response to an HTTP/1.0 client stays open if the server cannot reset the connection.
 const STALL: Duration = Duration::from_secs(300);
 
-type JsonText = Box<RawValue>;
-type Item = Result<JsonText, CallError<JsonText>>;
-
-/// How far a response has sent the items of its stream.
-enum ResponseProgress {
-    /// The rest of the stream, and its next item if that is known.
-    Items(Streaming<JsonText, JsonText>, Option<Option<Item>>),
-    Ended,
-}
-
 /// Sends each item as a line of JSON. A client that has asked for it gets one more line, which says how the stream has
 /// ended. For all others, a response whose stream fails breaks off.
 pub(crate) async fn respond(
-    mut items: Streaming<JsonText, JsonText>,
+    mut items: Streaming<Box<RawValue>, Box<RawValue>>,
     request: &Parts,
 ) -> Result<Response, CallFailure> {
     let first = match timeout(FIRST_ITEM, items.next()).await {
@@ -57,41 +47,33 @@ pub(crate) async fn respond(
         (Version::HTTP_10, None) => STALL,
         _ => Duration::ZERO,
     };
-    let lines = stream::unfold(ResponseProgress::Items(items, first), move |progress| async move {
-        let ResponseProgress::Items(mut items, next) = progress else { return None };
+    // Until the response has ended: the rest of the stream, and its next item if that is known.
+    let lines = stream::unfold(Some((items, first)), move |rest| async move {
+        let (mut items, next) = rest?;
         let next = match next {
             Some(next) => next,
             None => match timeout(QUIET, items.next()).await {
                 Ok(next) => next,
                 // It belongs to the next line, where it has no meaning.
-                Err(_) => {
-                    return Some((
-                        Ok(Bytes::from_static(b" ")),
-                        ResponseProgress::Items(items, None),
-                    ));
-                }
+                Err(_) => return Some((Ok(Bytes::from_static(b" ")), Some((items, None)))),
             },
         };
         let failure = match next {
-            Some(Ok(item)) => {
-                return Some((Ok(line(item.get())), ResponseProgress::Items(items, None)));
-            }
+            Some(Ok(item)) => return Some((Ok(line(item.get())), Some((items, None)))),
             Some(Err(error)) => CallFailure::from(error),
-            None if tells_end => {
-                return Some((Ok(line(r#"{"complete":true}"#)), ResponseProgress::Ended));
-            }
+            None if tells_end => return Some((Ok(line(r#"{"complete":true}"#)), None)),
             None => return None,
         };
         tracing::warn!(error = %failure, "a stream to an HTTP client has failed");
         if tells_end {
             let (executed, error) = (failure.executed(), failure.to_json());
             let end = format!(r#"{{"complete":false,"executed":"{executed}","error":{error}}}"#);
-            return Some((Ok(line(&end)), ResponseProgress::Ended));
+            return Some((Ok(line(&end)), None));
         }
         // The items before are sent first.
         yield_now().await;
         sleep(before_cut).await;
-        Some((Err(io::Error::other(failure.to_string())), ResponseProgress::Ended))
+        Some((Err(io::Error::other(failure.to_string())), None))
     });
     let mut response = Response::new(Body::from_stream(lines.boxed()));
     let kind = HeaderValue::from_static("application/x-ndjson");

@@ -34,12 +34,11 @@ pub(crate) async fn handle(
         for name in methods {
             let known = description.iter().flat_map(|description| &description.methods);
             let method = known.into_iter().find(|method| method.name == *name);
-            let path = format!("/{}/{}", encode(service), encode(name));
-            paths.insert(path, json!({ "post": operation(service, name, method) }));
+            paths.insert(path(service, name), json!({ "post": operation(service, name, method) }));
         }
     }
     for name in &document.events {
-        paths.insert(format!("/events/{}", encode(name)), json!({ "get": events(name) }));
+        paths.insert(path("events", name), json!({ "get": events(name) }));
     }
     let value = json!({
         "openapi": "3.1.0",
@@ -128,8 +127,13 @@ fn status_schema() -> Value {
     })
 }
 
+/// The path of a method or of events. Braces, which mean something in routes, are encoded.
+pub(crate) fn path(group: &str, name: &str) -> String {
+    format!("/{}/{}", encode(group), encode(name))
+}
+
 /// Encodes a name as a segment of a path.
-pub(crate) fn encode(name: &str) -> String {
+fn encode(name: &str) -> String {
     let mut encoded = String::new();
     for byte in name.bytes() {
         match byte {

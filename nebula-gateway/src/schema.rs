@@ -60,9 +60,8 @@ fn schema(ty: &str, depth: usize) -> Value {
         }
         ("Bytes", []) => schema("Vec<u8>", depth),
         ("f32" | "f64", []) => json!({ "type": "number" }),
-        ("String" | "char", []) => json!({ "type": "string" }),
+        ("String" | "str" | "char", []) => json!({ "type": "string" }),
         ("Box" | "Arc" | "Rc" | "Cow", [inner]) => schema(inner, depth),
-        ("str", []) => json!({ "type": "string" }),
         ("Option", [inner]) => json!({ "anyOf": [schema(inner, depth), { "type": "null" }] }),
         ("Vec" | "VecDeque" | "HashSet" | "BTreeSet", [item]) => {
             json!({ "type": "array", "items": schema(item, depth) })
