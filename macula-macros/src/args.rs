@@ -5,8 +5,8 @@ use proc_macro2::{Ident, TokenStream};
 use syn::ext::IdentExt as _;
 use syn::{LitStr, Path};
 
-use crate::options::{Opt, fault_of_version, options};
-use crate::recover::Errors;
+use crate::options::{AttrOption, fault_of_version, options};
+use crate::recover::CompileErrors;
 
 const SERVICE: &str = "global, singleton, name, version, on, policy, timeout, max_extensions, max_concurrent, \
                        queue, stragglers, wait_for_provider, no_wait, transparent, crate";
@@ -54,7 +54,7 @@ pub(crate) struct CallSettings {
 }
 
 /// Reads the options of `#[service(..)]`.
-pub(crate) fn service(tokens: TokenStream, errors: &mut Errors) -> ServiceArgs {
+pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> ServiceArgs {
     let mut args = ServiceArgs::default();
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
@@ -72,7 +72,7 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut Errors) -> ServiceArgs {
 }
 
 /// Reads the options of `#[api(..)]`.
-pub(crate) fn api(tokens: TokenStream, errors: &mut Errors) -> ApiArgs {
+pub(crate) fn api(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
     let mut args = ApiArgs::default();
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
@@ -90,7 +90,7 @@ pub(crate) fn api(tokens: TokenStream, errors: &mut Errors) -> ApiArgs {
 
 impl CallSettings {
     /// Reads the option if it is one of these. Returns whether it is.
-    fn take(&mut self, option: &Opt, errors: &mut Errors) -> bool {
+    fn take(&mut self, option: &AttrOption, errors: &mut CompileErrors) -> bool {
         match option.name.unraw().to_string().as_str() {
             "timeout" => self.timeout_ms = option.duration_ms("2s", errors),
             "max_extensions" => self.max_extensions = option.extensions(errors),
@@ -112,12 +112,12 @@ mod tests {
 
     use super::*;
 
-    fn faults(errors: Errors) -> String {
+    fn faults(errors: CompileErrors) -> String {
         errors.into_tokens().to_string()
     }
 
     fn api_fault(tokens: TokenStream) -> String {
-        let mut errors = Errors::default();
+        let mut errors = CompileErrors::default();
         api(tokens, &mut errors);
         assert_eq!(errors.count(), 1, "{}", faults(errors));
         faults(errors)
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn every_option_is_read() {
-        let mut errors = Errors::default();
+        let mut errors = CompileErrors::default();
         let args = api(
             quote!(
                 idempotent,
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(args.calls.on.map(|on| on.value()).as_deref(), Some("&db !@backup"));
         assert_eq!(args.name.map(|name| name.value()).as_deref(), Some("store"));
 
-        let mut errors = Errors::default();
+        let mut errors = CompileErrors::default();
         let args = service(
             quote!(
                 global,
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn one_bad_option_does_not_take_the_others_with_it() {
-        let mut errors = Errors::default();
+        let mut errors = CompileErrors::default();
         let args = api(quote!(max_concurrent = 0, "x", timeout(2), bogus, idempotent), &mut errors);
         assert!(args.idempotent);
         assert_eq!(errors.count(), 4, "{}", faults(errors));
@@ -224,7 +224,7 @@ mod tests {
             ("01.2.0", false),
             ("", false),
         ] {
-            let mut errors = Errors::default();
+            let mut errors = CompileErrors::default();
             let args = service(quote!(version = #version), &mut errors);
             assert_eq!((args.version.is_some(), errors.count() == 0), (fine, fine), "{version}");
         }

@@ -12,9 +12,9 @@ use syn::{
 };
 
 use self::owned::owned;
-use crate::model::Method;
+use crate::model::ApiMethod;
 use crate::names;
-use crate::recover::{Errors, is_api};
+use crate::recover::{CompileErrors, is_api};
 use crate::streams;
 use crate::types::{bare, is_context, last_segment, parameters};
 
@@ -22,7 +22,11 @@ const MAX_ARGS: usize = 8;
 const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
 
 /// Checks the rules of the trait itself. Returns `false` if no client can be generated for it.
-pub(crate) fn the_trait(item: &ItemTrait, krate: Option<&Path>, errors: &mut Errors) -> bool {
+pub(crate) fn the_trait(
+    item: &ItemTrait,
+    krate: Option<&Path>,
+    errors: &mut CompileErrors,
+) -> bool {
     let before = errors.count();
     no_generics(item, errors);
     neither_unsafe_nor_auto(item, errors);
@@ -33,7 +37,7 @@ pub(crate) fn the_trait(item: &ItemTrait, krate: Option<&Path>, errors: &mut Err
 }
 
 /// Checks the rules of one `#[api]` method.
-pub(crate) fn the_method(function: &TraitItemFn, errors: &mut Errors) {
+pub(crate) fn the_method(function: &TraitItemFn, errors: &mut CompileErrors) {
     let sig = &function.sig;
     name_is_free(sig, errors);
     is_async(sig, errors);
@@ -47,7 +51,7 @@ pub(crate) fn the_method(function: &TraitItemFn, errors: &mut Errors) {
     owned_reply(sig, errors);
 }
 
-fn no_generics(item: &ItemTrait, errors: &mut Errors) {
+fn no_generics(item: &ItemTrait, errors: &mut CompileErrors) {
     let generics = &item.generics;
     if let Some(first) = generics.params.first() {
         let what = kind_of(first);
@@ -70,7 +74,7 @@ pub(crate) fn kind_of(param: &GenericParam) -> &'static str {
     }
 }
 
-fn neither_unsafe_nor_auto(item: &ItemTrait, errors: &mut Errors) {
+fn neither_unsafe_nor_auto(item: &ItemTrait, errors: &mut CompileErrors) {
     if let Some(word) = item.unsafety {
         errors.at(word, "a service is not `unsafe`: any node may call it");
     }
@@ -79,7 +83,7 @@ fn neither_unsafe_nor_auto(item: &ItemTrait, errors: &mut Errors) {
     }
 }
 
-fn only_auto_supertraits(item: &ItemTrait, errors: &mut Errors) {
+fn only_auto_supertraits(item: &ItemTrait, errors: &mut CompileErrors) {
     for bound in &item.supertraits {
         let allowed = match bound {
             TypeParamBound::Trait(bound) => {
@@ -99,7 +103,7 @@ fn only_auto_supertraits(item: &ItemTrait, errors: &mut Errors) {
     }
 }
 
-fn only_methods(item: &ItemTrait, krate: Option<&Path>, errors: &mut Errors) {
+fn only_methods(item: &ItemTrait, krate: Option<&Path>, errors: &mut CompileErrors) {
     for member in &item.items {
         match member {
             TraitItem::Type(member) => errors.at(
@@ -122,7 +126,7 @@ fn only_methods(item: &ItemTrait, krate: Option<&Path>, errors: &mut Errors) {
 }
 
 /// Checks that there is a marked method, and not more than a `u16` index can number.
-pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut Errors) {
+pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut CompileErrors) {
     if marked == 0 {
         errors.at(
             &item.ident,
@@ -134,7 +138,7 @@ pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut Erro
     }
 }
 
-fn name_is_free(sig: &Signature, errors: &mut Errors) {
+fn name_is_free(sig: &Signature, errors: &mut CompileErrors) {
     let name = sig.ident.unraw().to_string();
     if RESERVED.contains(&name.as_str()) {
         errors.at(
@@ -148,7 +152,11 @@ fn name_is_free(sig: &Signature, errors: &mut Errors) {
 }
 
 /// Checks that no two methods share a wire name, unless `#[cfg]` may choose between them.
-pub(crate) fn distinct_wire_name(method: &Method, others: &[Method], errors: &mut Errors) -> bool {
+pub(crate) fn distinct_wire_name(
+    method: &ApiMethod,
+    others: &[ApiMethod],
+    errors: &mut CompileErrors,
+) -> bool {
     let duplicate = others.iter().find(|other| other.wire_name == method.wire_name);
     let taken =
         duplicate.is_some_and(|duplicate| duplicate.cfgs.is_empty() || method.cfgs.is_empty());
@@ -165,14 +173,14 @@ pub(crate) fn distinct_wire_name(method: &Method, others: &[Method], errors: &mu
     !taken
 }
 
-fn is_async(sig: &Signature, errors: &mut Errors) {
+fn is_async(sig: &Signature, errors: &mut CompileErrors) {
     if sig.asyncness.is_none() {
         let name = &sig.ident;
         errors.at(sig.fn_token, format!("a call may cross the network: write `async fn {name}`"));
     }
 }
 
-fn no_qualifiers(sig: &Signature, errors: &mut Errors) {
+fn no_qualifiers(sig: &Signature, errors: &mut CompileErrors) {
     if let Some(word) = sig.constness {
         errors.at(word, "an `#[api]` method is not `const`");
     }
@@ -187,7 +195,7 @@ fn no_qualifiers(sig: &Signature, errors: &mut Errors) {
     }
 }
 
-fn no_method_generics(sig: &Signature, errors: &mut Errors) {
+fn no_method_generics(sig: &Signature, errors: &mut CompileErrors) {
     if let Some(first) = sig.generics.params.first() {
         let what = kind_of(first);
         errors.at(
@@ -203,7 +211,7 @@ fn no_method_generics(sig: &Signature, errors: &mut Errors) {
     }
 }
 
-fn takes_shared_self(sig: &Signature, errors: &mut Errors) {
+fn takes_shared_self(sig: &Signature, errors: &mut CompileErrors) {
     const WHY: &str = "many calls run at once, so an `#[api]` method takes `&self`";
     match sig.inputs.first() {
         Some(FnArg::Receiver(receiver)) => match &receiver.kind {
@@ -220,7 +228,7 @@ fn takes_shared_self(sig: &Signature, errors: &mut Errors) {
     }
 }
 
-fn plain_parameters(sig: &Signature, errors: &mut Errors) {
+fn plain_parameters(sig: &Signature, errors: &mut CompileErrors) {
     for input in &sig.inputs {
         let (attrs, pat) = match input {
             FnArg::Receiver(receiver) => (&receiver.attrs, None),
@@ -259,7 +267,7 @@ fn argument_types(sig: &Signature) -> Vec<&Type> {
     parameters(sig).map(|typed| &*typed.ty).filter(|ty| !is_context(ty)).collect()
 }
 
-fn context_comes_first(sig: &Signature, errors: &mut Errors) {
+fn context_comes_first(sig: &Signature, errors: &mut CompileErrors) {
     for (place, ty) in parameters(sig).map(|typed| &*typed.ty).enumerate() {
         let Type::Reference(reference) = bare(ty) else { continue };
         if !is_context(ty) {
@@ -275,7 +283,7 @@ fn context_comes_first(sig: &Signature, errors: &mut Errors) {
     }
 }
 
-fn owned_arguments(sig: &Signature, errors: &mut Errors) {
+fn owned_arguments(sig: &Signature, errors: &mut CompileErrors) {
     let types = argument_types(sig);
     for ty in &types {
         match streams::input(ty) {
@@ -286,7 +294,7 @@ fn owned_arguments(sig: &Signature, errors: &mut Errors) {
     streams::one_input(sig, &types, errors);
 }
 
-fn owned_reply(sig: &Signature, errors: &mut Errors) {
+fn owned_reply(sig: &Signature, errors: &mut CompileErrors) {
     let ReturnType::Type(_, ty) = &sig.output else { return };
     match streams::reply(ty) {
         Some(stream) => {
@@ -297,7 +305,7 @@ fn owned_reply(sig: &Signature, errors: &mut Errors) {
     }
 }
 
-fn few_arguments(sig: &Signature, errors: &mut Errors) {
+fn few_arguments(sig: &Signature, errors: &mut CompileErrors) {
     let args = argument_types(sig).len();
     if args > MAX_ARGS {
         errors.at(
@@ -308,7 +316,7 @@ fn few_arguments(sig: &Signature, errors: &mut Errors) {
 }
 
 /// Checks that only a method with a stream has a limit for its silence.
-pub(crate) fn idle_stream(method: &Method, errors: &mut Errors) {
+pub(crate) fn idle_stream(method: &ApiMethod, errors: &mut CompileErrors) {
     if method.options.idle_ms.is_some() && !method.has_streams() {
         errors.at(
             &method.ident,
@@ -320,9 +328,9 @@ pub(crate) fn idle_stream(method: &Method, errors: &mut Errors) {
 /// Checks that the client of a transparent service can implement the trait.
 pub(crate) fn transparent(
     item: &ItemTrait,
-    methods: &[Method],
+    methods: &[ApiMethod],
     marked: &[Ident],
-    errors: &mut Errors,
+    errors: &mut CompileErrors,
 ) {
     for method in methods {
         if method.has_streams() {
@@ -343,7 +351,7 @@ pub(crate) fn transparent(
     }
 }
 
-fn transparent_result(method: &Method, errors: &mut Errors) {
+fn transparent_result(method: &ApiMethod, errors: &mut CompileErrors) {
     if last_segment(&method.reply).is_none_or(|last| last.ident != "Result") {
         let reply = names::readable(&method.reply);
         errors.at(
@@ -356,7 +364,7 @@ fn transparent_result(method: &Method, errors: &mut Errors) {
     }
 }
 
-fn transparent_context(method: &Method, errors: &mut Errors) {
+fn transparent_context(method: &ApiMethod, errors: &mut CompileErrors) {
     if method.takes_context {
         errors.at(
             &method.ident,
@@ -368,7 +376,7 @@ fn transparent_context(method: &Method, errors: &mut Errors) {
     }
 }
 
-fn transparent_complete(function: &TraitItemFn, marked: &[Ident], errors: &mut Errors) {
+fn transparent_complete(function: &TraitItemFn, marked: &[Ident], errors: &mut CompileErrors) {
     let name = &function.sig.ident;
     if function.default.is_none() && !marked.contains(name) {
         errors.at(

@@ -11,8 +11,8 @@ use syn::{Data, DeriveInput, Fields, Item, LitStr, Member, Path, Type};
 
 use crate::check::kind_of;
 use crate::names;
-use crate::options::{Opt, fault_of_name, options};
-use crate::recover::{self, Errors, at};
+use crate::options::{AttrOption, fault_of_name, options};
+use crate::recover::{self, CompileErrors, at};
 
 const OPTIONS: &str = "key, keep_last, idempotent, name, version, crate";
 /// The maximum length of a name. It is less than for services, since nebula adds to it.
@@ -24,7 +24,7 @@ struct EventArgs {
     name: Option<LitStr>,
     version: Option<u32>,
     /// Its value is read together with the fields.
-    key: Option<Opt>,
+    key: Option<AttrOption>,
     keep_last: bool,
     idempotent: bool,
     krate: Option<Path>,
@@ -32,7 +32,7 @@ struct EventArgs {
 
 /// `#[event(args)] item`.
 pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
-    let mut errors = Errors::default();
+    let mut errors = CompileErrors::default();
     let args = read(args, &mut errors);
     let input: Option<DeriveInput> = match syn::parse2(item.clone()) {
         Ok(Item::Struct(item)) => Some(item.into()),
@@ -52,7 +52,7 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
     quote!(#item #generated #errors)
 }
 
-fn read(tokens: TokenStream, errors: &mut Errors) -> EventArgs {
+fn read(tokens: TokenStream, errors: &mut CompileErrors) -> EventArgs {
     let mut args = EventArgs::default();
     for option in options(tokens, errors) {
         match option.name.unraw().to_string().as_str() {
@@ -70,7 +70,11 @@ fn read(tokens: TokenStream, errors: &mut Errors) -> EventArgs {
 }
 
 /// Generates the `impl`s, unless the type is generic.
-fn implement(args: EventArgs, input: &DeriveInput, errors: &mut Errors) -> Option<TokenStream> {
+fn implement(
+    args: EventArgs,
+    input: &DeriveInput,
+    errors: &mut CompileErrors,
+) -> Option<TokenStream> {
     let krate = args.krate.map_or_else(|| quote!(::nebula), |path| quote!(#path));
     let ident = &input.ident;
     let name = name(args.name.as_ref(), ident, errors);
@@ -125,7 +129,7 @@ fn implement(args: EventArgs, input: &DeriveInput, errors: &mut Errors) -> Optio
 }
 
 /// The name on the wire: that of the option, or else that of the type.
-fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut Errors) -> String {
+fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> String {
     let name = names::on_wire(option, ident);
     let fault = fault_of_name(&name, NAME_BYTES).or_else(|| {
         if name.contains('@') {
@@ -148,9 +152,9 @@ fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut Errors) -> String {
 
 /// The field that is the key, and its type.
 fn key<'i>(
-    option: &Opt,
+    option: &AttrOption,
     input: &'i DeriveInput,
-    errors: &mut Errors,
+    errors: &mut CompileErrors,
 ) -> Option<(Member, &'i Type)> {
     let Data::Struct(data) = &input.data else {
         errors.at(

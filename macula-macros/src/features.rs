@@ -13,9 +13,9 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// The names of the features, or `None` if they are unknown.
-pub(crate) struct Features(Option<BTreeSet<String>>);
+pub(crate) struct CargoFeatures(Option<BTreeSet<String>>);
 
-impl Features {
+impl CargoFeatures {
     /// The features of the crate that is being compiled.
     pub(crate) fn here() -> Self {
         let read = || {
@@ -27,7 +27,7 @@ impl Features {
 
     /// Creates a list of features.
     #[cfg(test)]
-    pub(crate) fn of<const N: usize>(names: [&str; N]) -> Self {
+    pub(crate) fn named<const N: usize>(names: [&str; N]) -> Self {
         Self(Some(names.map(str::to_owned).into()))
     }
 
@@ -119,18 +119,18 @@ mod tests {
         tokio = { version = "1", optional = false }
     "#;
 
-    fn features() -> Features {
-        Features(Features::declared(MANIFEST))
+    fn features() -> CargoFeatures {
+        CargoFeatures(CargoFeatures::declared(MANIFEST))
     }
 
     #[test]
     fn features_and_optional_dependencies_are_known() {
         let known: Vec<_> = features().0.unwrap().into_iter().collect();
         assert_eq!(known, ["db", "default", "http", "nix", "web-1"]);
-        assert!(Features::declared("[package").is_none());
+        assert!(CargoFeatures::declared("[package").is_none());
         assert_eq!(features().fault("db"), None);
-        assert_eq!(Features(None).fault("anything"), None);
-        for features in [features(), Features(None)] {
+        assert_eq!(CargoFeatures(None).fault("anything"), None);
+        for features in [features(), CargoFeatures(None)] {
             assert!(features.fault("default").unwrap().starts_with("`default` is no role"));
         }
     }
@@ -142,15 +142,18 @@ mod tests {
             "this crate has no feature `dbb`, did you mean `db`? (features: `db`, `http`, "
         ));
         assert!(fault.contains("write `dbb = []` under `[features]`"), "{fault}");
-        let none = Features(Features::declared("")).fault("db").unwrap();
+        let none = CargoFeatures(CargoFeatures::declared("")).fault("db").unwrap();
         assert!(none.starts_with("this crate has no feature `db` (features: none); "), "{none}");
         for name in ["a b", "", "-a", "a/b", "a@h"] {
-            assert!(Features(None).fault(name).unwrap().contains("none can be called"), "{name}");
+            assert!(
+                CargoFeatures(None).fault(name).unwrap().contains("none can be called"),
+                "{name}"
+            );
         }
     }
 
     #[test]
     fn this_crate_has_no_features() {
-        assert!(Features::here().fault("db").is_some());
+        assert!(CargoFeatures::here().fault("db").is_some());
     }
 }

@@ -8,11 +8,11 @@ use crate::args::{ApiArgs, ServiceArgs};
 use crate::streams::StreamReply;
 
 /// One annotated trait.
-pub(crate) struct Service {
+pub(crate) struct ServiceTrait {
     /// The trait without `#[api]`, with its members in the original order.
     pub(crate) item: ItemTrait,
     /// Its valid `#[api]` methods.
-    pub(crate) methods: Vec<Method>,
+    pub(crate) methods: Vec<ApiMethod>,
     /// Its invalid `#[api]` methods.
     pub(crate) refused: Vec<Ident>,
     pub(crate) args: ServiceArgs,
@@ -28,7 +28,7 @@ pub(crate) struct Service {
 }
 
 /// One `#[api]` method.
-pub(crate) struct Method {
+pub(crate) struct ApiMethod {
     pub(crate) ident: Ident,
     pub(crate) marker: Ident,
     pub(crate) wire_name: String,
@@ -50,7 +50,7 @@ pub(crate) struct Method {
     pub(crate) options: ApiArgs,
 }
 
-impl Method {
+impl ApiMethod {
     /// The names of its arguments with a comma behind each, to call it.
     pub(crate) fn arg_names(&self) -> TokenStream {
         let names = self.args.iter().map(|(name, _)| name);

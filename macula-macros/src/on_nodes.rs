@@ -14,8 +14,8 @@ use quote::{ToTokens as _, quote, quote_spanned};
 use syn::parse::{Parse, ParseStream, Parser as _};
 use syn::{Error, Item};
 
-use crate::features::Features;
-use crate::recover::Errors;
+use crate::features::CargoFeatures;
+use crate::recover::CompileErrors;
 use crate::selector::{self, SpannedSelector};
 
 const FORM: &str = "write `on_nodes!(&db { .. } else { .. })` around items, and \
@@ -23,11 +23,11 @@ const FORM: &str = "write `on_nodes!(&db { .. } else { .. })` around items, and 
 
 /// `on_nodes!(tokens)`.
 pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
-    expand_for(tokens, &Features::here())
+    expand_for(tokens, &CargoFeatures::here())
 }
 
-fn expand_for(tokens: TokenStream, features: &Features) -> TokenStream {
-    let mut errors = Errors::default();
+fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
+    let mut errors = CompileErrors::default();
     let mut choice = RoleChoice::default();
     if let Err(error) = choice.read(&mut selector::flat(tokens).into_iter().peekable()) {
         errors.push(error);
@@ -41,7 +41,7 @@ fn expand_for(tokens: TokenStream, features: &Features) -> TokenStream {
     if choice.body { choice.body(errors) } else { choice.items(errors) }
 }
 
-fn fault(role: &str, features: &Features) -> Option<String> {
+fn fault(role: &str, features: &CargoFeatures) -> Option<String> {
     match role.split_once('@') {
         Some((short, _)) => Some(format!(
             "a build is for roles, not for one machine: write `@{short}`, a feature of that name"
@@ -122,7 +122,7 @@ impl RoleChoice {
         predicates
     }
 
-    fn body(self, errors: Errors) -> TokenStream {
+    fn body(self, errors: CompileErrors) -> TokenStream {
         if errors.count() > 0 {
             let errors = errors.into_tokens();
             let first =
@@ -144,7 +144,7 @@ impl RoleChoice {
         quote!({ #(#arms)* })
     }
 
-    fn items(self, mut errors: Errors) -> TokenStream {
+    fn items(self, mut errors: CompileErrors) -> TokenStream {
         let mut arms = Vec::new();
         for RoleBranch { braces, .. } in &self.arms {
             match items.parse2(braces.to_token_stream()) {
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     fn expanded(source: &str) -> String {
-        let features = Features::of(["db", "web", "web-1", "eu", "default"]);
+        let features = CargoFeatures::named(["db", "web", "web-1", "eu", "default"]);
         let tokens = expand_for(source.parse().unwrap(), &features).to_string();
         // Parsed again, so that the expected text can have any formatting.
         tokens.parse::<TokenStream>().unwrap().to_string()

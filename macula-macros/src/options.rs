@@ -9,7 +9,7 @@ use syn::ext::IdentExt as _;
 use syn::parse::{ParseStream, Parser as _};
 use syn::{Expr, ExprLit, Lit, LitStr, Member, Path, Token};
 
-use crate::recover::Errors;
+use crate::recover::CompileErrors;
 
 /// The policies without parameters, and the variants of nebula's `Policy`.
 const POLICIES: [(&str, &str); 5] = [
@@ -27,14 +27,14 @@ const MAX_EXTENSIONS: u32 = 1000;
 const NAME_BYTES: usize = 128;
 
 /// One option: a name, or a name and a value.
-pub(crate) struct Opt {
+pub(crate) struct AttrOption {
     pub(crate) name: Ident,
     pub(crate) value: Option<Expr>,
 }
 
 /// Parses the options in an attribute. Invalid and duplicate options are reported and ignored.
-pub(crate) fn options(tokens: TokenStream, errors: &mut Errors) -> Vec<Opt> {
-    let mut found: Vec<Opt> = Vec::new();
+pub(crate) fn options(tokens: TokenStream, errors: &mut CompileErrors) -> Vec<AttrOption> {
+    let mut found: Vec<AttrOption> = Vec::new();
     let read = |input: ParseStream<'_>| {
         while !input.is_empty() {
             let mut reported = false;
@@ -66,7 +66,7 @@ pub(crate) fn options(tokens: TokenStream, errors: &mut Errors) -> Vec<Opt> {
     found
 }
 
-fn option(input: ParseStream<'_>) -> syn::Result<Opt> {
+fn option(input: ParseStream<'_>) -> syn::Result<AttrOption> {
     if !input.peek(syn::Ident::peek_any) {
         return Err(input.error("an option is expected here, like `name = \"..\"`"));
     }
@@ -82,11 +82,11 @@ fn option(input: ParseStream<'_>) -> syn::Result<Opt> {
         Some(_) => Some(input.parse()?),
         None => None,
     };
-    Ok(Opt { name, value })
+    Ok(AttrOption { name, value })
 }
 
-impl Opt {
-    pub(crate) fn flag(&self, errors: &mut Errors) -> bool {
+impl AttrOption {
+    pub(crate) fn flag(&self, errors: &mut CompileErrors) -> bool {
         if let Some(value) = &self.value {
             errors.at(value, format!("`{0}` takes no value: write just `{0}`", self.name));
         }
@@ -109,7 +109,7 @@ impl Opt {
         &self,
         example: &str,
         parse: impl FnOnce(&LitStr) -> Result<T, E>,
-        errors: &mut Errors,
+        errors: &mut CompileErrors,
     ) -> Option<T> {
         let Some(Lit::Str(text)) = self.literal() else {
             self.lacks(&format!("a text: write `{} = \"{example}\"`", self.name), errors);
@@ -123,7 +123,7 @@ impl Opt {
         &self,
         example: &str,
         fault: fn(&str) -> Option<String>,
-        errors: &mut Errors,
+        errors: &mut CompileErrors,
     ) -> Option<LitStr> {
         self.parsed(example, |text| fault(&text.value()).map_or(Ok(text.clone()), Err), errors)
     }
@@ -132,7 +132,7 @@ impl Opt {
     fn number_with(
         &self,
         rule: fn(u32) -> Result<u32, String>,
-        errors: &mut Errors,
+        errors: &mut CompileErrors,
     ) -> Option<u32> {
         let Some(Lit::Int(number)) = self.literal() else {
             self.lacks(&format!("a whole number: write `{} = 2`", self.name), errors);
@@ -143,7 +143,7 @@ impl Opt {
         value.map_err(|rule| errors.at(number, format!("`{}` {rule}", self.name))).ok()
     }
 
-    pub(crate) fn lacks(&self, what: &str, errors: &mut Errors) {
+    pub(crate) fn lacks(&self, what: &str, errors: &mut CompileErrors) {
         let message = format!("`{}` takes {what}", self.name);
         match &self.value {
             Some(value) => errors.at(value, message),
@@ -151,16 +151,16 @@ impl Opt {
         }
     }
 
-    pub(crate) fn number(&self, errors: &mut Errors) -> Option<u32> {
+    pub(crate) fn number(&self, errors: &mut CompileErrors) -> Option<u32> {
         self.number_with(Ok, errors)
     }
 
-    pub(crate) fn positive(&self, errors: &mut Errors) -> Option<u32> {
+    pub(crate) fn positive(&self, errors: &mut CompileErrors) -> Option<u32> {
         let rule = |value| if value > 0 { Ok(value) } else { Err("must be more than zero".into()) };
         self.number_with(rule, errors)
     }
 
-    pub(crate) fn extensions(&self, errors: &mut Errors) -> Option<u32> {
+    pub(crate) fn extensions(&self, errors: &mut CompileErrors) -> Option<u32> {
         let rule = |value| match value {
             ..=MAX_EXTENSIONS => Ok(value),
             _ => Err(format!(
@@ -170,12 +170,12 @@ impl Opt {
         self.number_with(rule, errors)
     }
 
-    pub(crate) fn wire_name(&self, errors: &mut Errors) -> Option<LitStr> {
+    pub(crate) fn wire_name(&self, errors: &mut CompileErrors) -> Option<LitStr> {
         self.text("users", |name| fault_of_name(name, NAME_BYTES), errors)
     }
 
     /// The field that the value names: `room`, or `0` for a field without a name.
-    pub(crate) fn field(&self, errors: &mut Errors) -> Option<Member> {
+    pub(crate) fn field(&self, errors: &mut CompileErrors) -> Option<Member> {
         let field = syn::parse2(self.value.to_token_stream()).ok();
         if field.is_none() {
             self.lacks(&format!("the name of a field: write `{} = room`", self.name), errors);
@@ -183,12 +183,12 @@ impl Opt {
         field
     }
 
-    pub(crate) fn selector(&self, errors: &mut Errors) -> Option<LitStr> {
+    pub(crate) fn selector(&self, errors: &mut CompileErrors) -> Option<LitStr> {
         let fault = |text: &str| macula_selector::parse(text).err().map(|error| error.to_string());
         self.text("&db !@backup", fault, errors)
     }
 
-    pub(crate) fn path(&self, errors: &mut Errors) -> Option<Path> {
+    pub(crate) fn path(&self, errors: &mut CompileErrors) -> Option<Path> {
         const FORM: &str = "`crate` takes a path: write `crate = \"my::nebula\"`";
         // The path has the span of the literal, so that errors about it are shown there.
         let parse = |text: &LitStr| text.parse_with(Path::parse_mod_style).map_err(|_| FORM);
@@ -196,7 +196,7 @@ impl Opt {
     }
 
     /// The method of nebula's descriptions that sets this choice.
-    pub(crate) fn stragglers(&self, errors: &mut Errors) -> Option<Ident> {
+    pub(crate) fn stragglers(&self, errors: &mut CompileErrors) -> Option<Ident> {
         let parse = |text: &LitStr| match text.value().as_str() {
             choice @ ("cancel" | "finish") => Ok(format_ident!("stragglers_{choice}")),
             _ => Err("`stragglers` is `\"cancel\"` or `\"finish\"`"),
@@ -206,7 +206,7 @@ impl Opt {
 
     /// The method of nebula's descriptions that sets this flag, which has its name. It is an error
     /// if the other one was set (`said`).
-    pub(crate) fn wait(&self, said: Option<Ident>, errors: &mut Errors) -> Option<Ident> {
+    pub(crate) fn wait(&self, said: Option<Ident>, errors: &mut CompileErrors) -> Option<Ident> {
         self.flag(errors);
         if said.is_some() {
             errors.at(&self.name, "`wait_for_provider` and `no_wait` exclude each other");
@@ -214,11 +214,11 @@ impl Opt {
         said.or(Some(format_ident!("{}", self.name.unraw().to_string())))
     }
 
-    pub(crate) fn policy(&self, errors: &mut Errors) -> Option<Ident> {
+    pub(crate) fn policy(&self, errors: &mut CompileErrors) -> Option<Ident> {
         self.parsed("round_robin", policy_variant, errors)
     }
 
-    pub(crate) fn duration_ms(&self, example: &str, errors: &mut Errors) -> Option<u64> {
+    pub(crate) fn duration_ms(&self, example: &str, errors: &mut CompileErrors) -> Option<u64> {
         self.parsed(example, |text| milliseconds(&text.value()), errors)
     }
 
@@ -229,7 +229,7 @@ impl Opt {
         of: &str,
         known: &str,
         elsewhere: &[(&str, &str)],
-        errors: &mut Errors,
+        errors: &mut CompileErrors,
     ) {
         let name = self.name.to_string();
         let belongs = elsewhere.iter().find(|(list, _)| list.split(", ").any(|it| it == name));

@@ -5,7 +5,7 @@ use quote::{ToTokens as _, format_ident, quote};
 use syn::ext::IdentExt as _;
 use syn::{Attribute, ImplItem, Item, ItemImpl, parse_quote};
 
-use crate::recover::Errors;
+use crate::recover::CompileErrors;
 use crate::{options, recover};
 
 /// The methods of `Plugin` that are hooks, and the constants of `Hooks` that name them.
@@ -23,7 +23,7 @@ const HOOKS: [(&str, &str); 9] = [
 
 /// `#[plugin(args)] item`.
 pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
-    let mut errors = Errors::default();
+    let mut errors = CompileErrors::default();
     let krate = krate(args, &mut errors);
     let item = match syn::parse2(item.clone()) {
         Ok(Item::Impl(mut item)) => {
@@ -46,7 +46,7 @@ pub(crate) fn expand(args: TokenStream, item: TokenStream) -> TokenStream {
 const NOT_AN_IMPL: &str = "`#[plugin]` goes on `impl Plugin for ..`";
 
 /// The path of nebula.
-fn krate(args: TokenStream, errors: &mut Errors) -> TokenStream {
+fn krate(args: TokenStream, errors: &mut CompileErrors) -> TokenStream {
     let mut krate = None;
     for option in options::options(args, errors) {
         match option.name.unraw().to_string().as_str() {
@@ -61,7 +61,7 @@ fn krate(args: TokenStream, errors: &mut Errors) -> TokenStream {
 }
 
 /// Adds the constant, unless the hooks are unknown.
-fn fill_in(item: &mut ItemImpl, krate: &TokenStream, errors: &mut Errors) {
+fn fill_in(item: &mut ItemImpl, krate: &TokenStream, errors: &mut CompileErrors) {
     let names_plugin = item.trait_.as_ref().is_some_and(|(path, _)| {
         path.segments.last().is_some_and(|segment| segment.ident == "Plugin")
     });

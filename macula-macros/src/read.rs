@@ -5,16 +5,20 @@ use quote::ToTokens as _;
 use syn::{ItemTrait, Meta, Pat, PatIdent, Path, TraitItem, TraitItemFn};
 
 use crate::args::{self, ApiArgs, ServiceArgs};
-use crate::model::{Method, Service};
-use crate::recover::{Errors, is_api};
+use crate::model::{ApiMethod, ServiceTrait};
+use crate::recover::{CompileErrors, is_api};
 use crate::types::{is_context, parameters, reply_type};
 use crate::{check, names, streams};
 
 /// Converts the trait and checks every rule.
-pub(crate) fn read_service(mut item: ItemTrait, args: ServiceArgs, errors: &mut Errors) -> Service {
+pub(crate) fn read_service(
+    mut item: ItemTrait,
+    args: ServiceArgs,
+    errors: &mut CompileErrors,
+) -> ServiceTrait {
     let krate = args.krate.as_ref();
     let usable = check::the_trait(&item, krate, errors);
-    let mut methods: Vec<Method> = Vec::new();
+    let mut methods: Vec<ApiMethod> = Vec::new();
     let mut marked: Vec<Ident> = Vec::new();
     let mut refused = Vec::new();
     let mut api_paths = Vec::new();
@@ -42,7 +46,7 @@ pub(crate) fn read_service(mut item: ItemTrait, args: ServiceArgs, errors: &mut 
     if args.transparent {
         check::transparent(&item, &methods, &marked, errors);
     }
-    Service {
+    ServiceTrait {
         wire_name: names::on_wire(args.name.as_ref(), &item.ident),
         client: names::client(&item.ident),
         module: names::module(&item.ident),
@@ -61,7 +65,7 @@ fn take_api(
     member: &mut TraitItem,
     krate: Option<&Path>,
     paths: &mut Vec<Path>,
-    errors: &mut Errors,
+    errors: &mut CompileErrors,
 ) -> Option<ApiArgs> {
     let attrs = match member {
         TraitItem::Fn(member) => &mut member.attrs,
@@ -93,7 +97,7 @@ fn take_api(
     options
 }
 
-fn method(function: &TraitItemFn, options: ApiArgs, index: u16, marker: Ident) -> Method {
+fn method(function: &TraitItemFn, options: ApiArgs, index: u16, marker: Ident) -> ApiMethod {
     let sig = &function.sig;
     let mut typed = parameters(sig).peekable();
     let takes_context = typed.next_if(|first| is_context(&first.ty)).is_some();
@@ -109,7 +113,7 @@ fn method(function: &TraitItemFn, options: ApiArgs, index: u16, marker: Ident) -
     };
     let (cfgs, docs) = (only("cfg"), only("doc"));
     let client_attrs = [&docs[..], &cfgs, &only("deprecated")].concat();
-    Method {
+    ApiMethod {
         ident: sig.ident.clone(),
         marker,
         wire_name: names::on_wire(options.name.as_ref(), &sig.ident),

@@ -6,12 +6,12 @@ use syn::{Attribute, Error, ImplItem, Item, Path};
 
 /// All errors found so far, which are reported together.
 #[derive(Debug, Default)]
-pub(crate) struct Errors {
+pub(crate) struct CompileErrors {
     all: Option<Error>,
     count: usize,
 }
 
-impl Errors {
+impl CompileErrors {
     /// Adds an error at `tokens`.
     pub(crate) fn at(&mut self, tokens: impl ToTokens, message: impl std::fmt::Display) {
         self.push(Error::new_spanned(tokens, message));
@@ -78,7 +78,11 @@ pub(crate) fn is_api(attr: &Attribute, krate: Option<&Path>) -> bool {
 }
 
 /// Expands `#[service]` on an item that is not a trait: the unchanged item and an error.
-pub(crate) fn not_a_trait(mut item: Item, krate: Option<&Path>, mut errors: Errors) -> TokenStream {
+pub(crate) fn not_a_trait(
+    mut item: Item,
+    krate: Option<&Path>,
+    mut errors: CompileErrors,
+) -> TokenStream {
     match &mut item {
         Item::Impl(item) => {
             // Otherwise each `#[api]` would cause an error of its own.
@@ -120,7 +124,7 @@ pub(crate) fn at(place: Span) -> Span {
 }
 
 /// Expands an item that cannot be parsed: the unchanged item and the error.
-pub(crate) fn unread(item: TokenStream, error: Error, mut errors: Errors) -> TokenStream {
+pub(crate) fn unread(item: TokenStream, error: Error, mut errors: CompileErrors) -> TokenStream {
     errors.push(error);
     let errors = errors.into_tokens();
     quote!(#item #errors)
@@ -157,7 +161,7 @@ mod tests {
                 async fn find(&self) {}
             }
         );
-        let text = not_a_trait(item, None, Errors::default()).to_string();
+        let text = not_a_trait(item, None, CompileErrors::default()).to_string();
         assert!(text.contains("async fn find") && text.contains("goes on the trait"), "{text}");
         assert!(!text.contains("# [api]"), "{text}");
 
@@ -166,7 +170,7 @@ mod tests {
             #[repr(C)]
             struct S;
         );
-        let text = not_a_trait(item, None, Errors::default()).to_string();
+        let text = not_a_trait(item, None, CompileErrors::default()).to_string();
         assert!(text.contains("struct S") && text.contains("goes on a trait"), "{text}");
 
         let text = api_alone(TokenStream::new(), "async fn f() {}".parse().unwrap()).to_string();

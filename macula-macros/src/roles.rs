@@ -7,18 +7,18 @@ use proc_macro2::{Span, TokenStream, TokenTree};
 use quote::quote;
 use syn::LitStr;
 
-use crate::features::Features;
-use crate::recover::{Errors, between};
+use crate::features::CargoFeatures;
+use crate::recover::{CompileErrors, between};
 use crate::selector::SourceText;
 use crate::{krate, selector};
 
 /// `roles![tokens]`.
 pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
-    expand_for(tokens, &Features::here())
+    expand_for(tokens, &CargoFeatures::here())
 }
 
-fn expand_for(tokens: TokenStream, features: &Features) -> TokenStream {
-    let mut errors = Errors::default();
+fn expand_for(tokens: TokenStream, features: &CargoFeatures) -> TokenStream {
+    let mut errors = CompileErrors::default();
     let (krate, tokens) = match krate::split(tokens) {
         Ok(parts) => parts,
         Err(error) => {
@@ -41,7 +41,7 @@ fn expand_for(tokens: TokenStream, features: &Features) -> TokenStream {
     }
 }
 
-fn names(tokens: TokenStream, features: &Features, errors: &mut Errors) -> Vec<LitStr> {
+fn names(tokens: TokenStream, features: &CargoFeatures, errors: &mut CompileErrors) -> Vec<LitStr> {
     let tokens = selector::flat(tokens);
     let comma = |token: &TokenTree| matches!(token, TokenTree::Punct(p) if p.as_char() == ',');
     let mut named = Vec::new();
@@ -78,7 +78,8 @@ mod tests {
     use super::*;
 
     fn expanded(source: &str) -> String {
-        expand_for(source.parse().unwrap(), &Features::of(["db", "web-1", "default"])).to_string()
+        expand_for(source.parse().unwrap(), &CargoFeatures::named(["db", "web-1", "default"]))
+            .to_string()
     }
 
     #[test]

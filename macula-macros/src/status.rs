@@ -16,11 +16,11 @@ use self::options::{
     take_crate,
 };
 use crate::names;
-use crate::recover::{Errors, at};
+use crate::recover::{CompileErrors, at};
 
 /// `#[derive(IntoStatus)] item`.
 pub(crate) fn derive(item: TokenStream) -> TokenStream {
-    let mut errors = Errors::default();
+    let mut errors = CompileErrors::default();
     let input: DeriveInput = match syn::parse2(item) {
         Ok(input) => input,
         Err(error) => return error.to_compile_error(),
@@ -54,7 +54,10 @@ struct DataField {
 }
 
 /// Parses the variants and the path of nebula; `None` if the status cannot be derived.
-fn read(input: &DeriveInput, errors: &mut Errors) -> Option<(Vec<StatusCase>, Option<Path>)> {
+fn read(
+    input: &DeriveInput,
+    errors: &mut CompileErrors,
+) -> Option<(Vec<StatusCase>, Option<Path>)> {
     let mut options = status_options(&input.attrs, errors);
     let krate = take_crate(&mut options, errors);
     let cases = match &input.data {
@@ -85,7 +88,7 @@ fn status_source(
     name: &Ident,
     options: CaseOptions,
     fields: &Fields,
-    errors: &mut Errors,
+    errors: &mut CompileErrors,
 ) -> StatusSource {
     let data = data(fields, options.transparent.as_ref(), errors);
     if let Some(word) = &options.transparent {
@@ -118,7 +121,11 @@ fn status_source(
     StatusSource::Own { code, http, public, message: options.message, data }
 }
 
-fn data(fields: &Fields, transparent: Option<&Ident>, errors: &mut Errors) -> Vec<DataField> {
+fn data(
+    fields: &Fields,
+    transparent: Option<&Ident>,
+    errors: &mut CompileErrors,
+) -> Vec<DataField> {
     let mut data: Vec<DataField> = Vec::new();
     for (member, field) in fields.members().zip(fields) {
         let Some((word, key)) = for_field(&status_options(&field.attrs, errors), errors) else {

@@ -11,7 +11,7 @@ use syn::{
 };
 
 use crate::names;
-use crate::recover::Errors;
+use crate::recover::CompileErrors;
 use crate::types::{bare, last_segment, type_arguments};
 
 /// A reply that is a stream, or a `Result` with one.
@@ -99,7 +99,7 @@ pub(crate) fn with_send(mut ty: Type) -> Type {
 }
 
 /// Reports an `impl Trait` that is no stream, or no stream in this place. Returns whether it did.
-pub(crate) fn misplaced(ty: &TypeImplTrait, what: &str, errors: &mut Errors) -> bool {
+pub(crate) fn misplaced(ty: &TypeImplTrait, what: &str, errors: &mut CompileErrors) -> bool {
     let Some(stream) = stream_bound(&ty.bounds) else { return false };
     let Some(item) = item_in(stream).map(names::readable) else {
         errors.at(stream, "a stream names the type of its items: write `impl Stream<Item = T>`");
@@ -119,14 +119,14 @@ pub(crate) fn misplaced(ty: &TypeImplTrait, what: &str, errors: &mut Errors) -> 
 }
 
 /// Reports a `dyn Stream`. Returns whether it did.
-pub(crate) fn dynamic(ty: &TypeTraitObject, what: &str, errors: &mut Errors) -> bool {
+pub(crate) fn dynamic(ty: &TypeTraitObject, what: &str, errors: &mut CompileErrors) -> bool {
     let Some(stream) = stream_bound(&ty.bounds) else { return false };
     report_type(ty, item_in(stream), what, errors);
     true
 }
 
 /// Reports `Streaming<T>` and `Incoming<T>` where they cannot be. Returns whether it did.
-pub(crate) fn misplaced_type(path: &TypePath, what: &str, errors: &mut Errors) -> bool {
+pub(crate) fn misplaced_type(path: &TypePath, what: &str, errors: &mut CompileErrors) -> bool {
     let last = path.path.segments.last();
     let Some(last) = last.filter(|last| last.ident == "Streaming" || last.ident == "Incoming")
     else {
@@ -138,7 +138,7 @@ pub(crate) fn misplaced_type(path: &TypePath, what: &str, errors: &mut Errors) -
     true
 }
 
-fn report_type(at: &impl ToTokens, item: Option<&Type>, what: &str, errors: &mut Errors) {
+fn report_type(at: &impl ToTokens, item: Option<&Type>, what: &str, errors: &mut CompileErrors) {
     let item = item.map_or_else(|| "T".to_owned(), names::readable);
     errors.at(
         at,
@@ -150,7 +150,7 @@ fn report_type(at: &impl ToTokens, item: Option<&Type>, what: &str, errors: &mut
 }
 
 /// Checks that a method takes one stream at most.
-pub(crate) fn one_input(sig: &Signature, types: &[&Type], errors: &mut Errors) {
+pub(crate) fn one_input(sig: &Signature, types: &[&Type], errors: &mut CompileErrors) {
     if let Some(second) = types.iter().filter(|ty| input(ty).is_some()).nth(1) {
         errors.at(
             second,

@@ -191,7 +191,7 @@ fn columns(c: &char) -> usize {
 const SHOWN: usize = 40;
 
 /// A fault has its offset in the text.
-type Parsed<T> = Result<T, (usize, SelectorFault)>;
+type ParseResult<T> = Result<T, (usize, SelectorFault)>;
 
 struct SelectorParser<'a> {
     text: &'a str,
@@ -201,7 +201,7 @@ struct SelectorParser<'a> {
 }
 
 impl<'a> SelectorParser<'a> {
-    fn selector_to_end(&mut self) -> Parsed<Selector> {
+    fn selector_to_end(&mut self) -> ParseResult<Selector> {
         if self.text.len() > MAX_BYTES {
             return Err((0, SelectorFault::TooLong { bytes: self.text.len() }));
         }
@@ -215,7 +215,7 @@ impl<'a> SelectorParser<'a> {
         }
     }
 
-    fn selector(&mut self) -> Parsed<Selector> {
+    fn selector(&mut self) -> ParseResult<Selector> {
         let mut selector = self.all()?;
         while self.peek_token() == Some('|') {
             self.at += 1;
@@ -224,7 +224,7 @@ impl<'a> SelectorParser<'a> {
         Ok(selector)
     }
 
-    fn all(&mut self) -> Parsed<Selector> {
+    fn all(&mut self) -> ParseResult<Selector> {
         let mut selector = self.clause()?;
         while !matches!(self.peek_token(), None | Some('|' | ')')) {
             selector = selector & self.clause()?;
@@ -232,7 +232,7 @@ impl<'a> SelectorParser<'a> {
         Ok(selector)
     }
 
-    fn clause(&mut self) -> Parsed<Selector> {
+    fn clause(&mut self) -> ParseResult<Selector> {
         match self.peek_token() {
             Some('!') => {
                 self.at += 1;
@@ -242,7 +242,7 @@ impl<'a> SelectorParser<'a> {
         }
     }
 
-    fn positive(&mut self) -> Parsed<Selector> {
+    fn positive(&mut self) -> ParseResult<Selector> {
         let next = self.peek_token();
         let start = self.at;
         match next {
@@ -266,7 +266,7 @@ impl<'a> SelectorParser<'a> {
         }
     }
 
-    fn group(&mut self, opened: usize) -> Parsed<Selector> {
+    fn group(&mut self, opened: usize) -> ParseResult<Selector> {
         if self.depth == MAX_DEPTH {
             return Err((opened, SelectorFault::TooDeep));
         }
@@ -283,7 +283,7 @@ impl<'a> SelectorParser<'a> {
     }
 
     /// Parses a name after its sigil, which is the next character.
-    fn name(&mut self, sigil: char) -> Parsed<String> {
+    fn name(&mut self, sigil: char) -> ParseResult<String> {
         let start = self.at;
         self.at += 1;
         let name = match self.rest().chars().next() {
@@ -312,7 +312,7 @@ impl<'a> SelectorParser<'a> {
         word
     }
 
-    fn quoted(&mut self) -> Parsed<String> {
+    fn quoted(&mut self) -> ParseResult<String> {
         let opened = self.at;
         let mut name = String::new();
         let mut chars = self.rest().char_indices().skip(1).peekable();

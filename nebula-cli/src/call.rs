@@ -5,12 +5,12 @@ use std::time::Duration;
 use nebula::{CallError, Executed, Node};
 use serde_json::Value;
 
-use crate::cli::Call;
+use crate::cli::CallCommand;
 use crate::inspect::not_served;
 use crate::output::{self, Output};
 use crate::{CommandError, CommandResult, arguments};
 
-pub(crate) async fn call(node: &Node, call: &Call, output: Output) -> CommandResult {
+pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> CommandResult {
     let name = &call.method;
     let service = match node.describe(&name.service).await {
         Err(nobody @ CallError::NoProvider(_)) => {

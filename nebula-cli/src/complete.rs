@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::cli::Cli;
 use crate::connect::connect;
 use crate::events::event_rows;
-use crate::locate::Target;
+use crate::locate::TargetCluster;
 use crate::locate::context::ContextDir;
 use crate::rows::{others, served_rows, voter_rows};
 use crate::survey::{ask_all, reports};
@@ -82,7 +82,7 @@ pub(crate) fn contexts() -> Vec<CompletionCandidate> {
 fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<CompletionCandidate> {
     let ask = async {
         let cli = Cli::try_parse_from(cluster_options(std::env::args())).ok()?;
-        let node = connect(&Target::find(&cli.cluster).ok()?, "nebula-cli").await.ok()?;
+        let node = connect(&TargetCluster::find(&cli.cluster).ok()?, "nebula-cli").await.ok()?;
         let names = names(&node).await;
         let _ = node.shutdown().await;
         Some(names)

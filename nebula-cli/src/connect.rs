@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::CommandError;
 use crate::cli::NodeOptions;
-use crate::locate::Target;
+use crate::locate::TargetCluster;
 use crate::rows::others;
 use crate::words::some_of;
 
@@ -18,7 +18,7 @@ const RECORDS_TIME: Duration = Duration::from_secs(2);
 const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// Connects as a hidden node, of which the cluster learns nothing.
-pub(crate) async fn connect(target: &Target, name: &str) -> Result<Node, CommandError> {
+pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
     let until = Instant::now().checked_add(target.wait);
     let node = builder(target, name).hidden(true).start().await;
     let node = node.map_err(|error| no_node(target, &error.to_string()))?;
@@ -38,7 +38,7 @@ pub(crate) async fn connect(target: &Target, name: &str) -> Result<Node, Command
     Err(no_node(target, &text))
 }
 
-fn no_node(target: &Target, reason: &str) -> CommandError {
+fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
     let seeds = some_of(&target.seeds, 3);
     CommandError::Alone(match (&target.context, target.is_named, target.has_seeds()) {
         (Some(name), _, true) => {
@@ -75,7 +75,7 @@ async fn wait_for_snapshot(node: &Node) {
 /// Starts a node that stays in the cluster, and that others see.
 pub(crate) async fn join(
     default_name: &str,
-    target: &Target,
+    target: &TargetCluster,
     own: &NodeOptions,
     change: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> Result<Node, CommandError> {
@@ -88,8 +88,8 @@ pub(crate) async fn join(
 
 /// The address on which a node must listen to reach all others, if the cluster has nodes beyond the loopback interface.
 /// By itself, a node looks only at its seeds for that.
-pub(crate) async fn address_for_cluster(target: &Target) -> Option<SocketAddr> {
-    let target = Target { wait: target.wait.min(LOOK_TIME), ..target.clone() };
+pub(crate) async fn address_for_cluster(target: &TargetCluster) -> Option<SocketAddr> {
+    let target = TargetCluster { wait: target.wait.min(LOOK_TIME), ..target.clone() };
     if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {
         return None;
     }
@@ -100,7 +100,7 @@ pub(crate) async fn address_for_cluster(target: &Target) -> Option<SocketAddr> {
     has_far_nodes.then_some((Ipv6Addr::UNSPECIFIED, 0).into())
 }
 
-fn builder(target: &Target, name: &str) -> NodeBuilder {
+fn builder(target: &TargetCluster, name: &str) -> NodeBuilder {
     let mut builder = Node::builder(name).realm(&target.realm).join_timeout(target.wait);
     if let Some(cookie) = &target.cookie {
         builder = builder.cookie(cookie);

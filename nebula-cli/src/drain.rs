@@ -14,7 +14,11 @@ use crate::survey::{ask_all, reports};
 use crate::words::some_of;
 use crate::{CommandError, CommandResult, cli};
 
-pub(crate) async fn drain(node: &Node, options: &cli::Drain, output: Output) -> CommandResult {
+pub(crate) async fn drain(
+    node: &Node,
+    options: &cli::DrainCommand,
+    output: Output,
+) -> CommandResult {
     let other = find(node, &options.node)?;
     if !options.force {
         let only_here = only_served_by(node, &other).await;

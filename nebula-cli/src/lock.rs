@@ -30,7 +30,7 @@ pub(crate) fn node_name() -> String {
     format!("nebula-lock-{}@{host}", std::process::id()).trim_end_matches('@').to_owned()
 }
 
-pub(crate) async fn run(node: &Node, options: &cli::Lock) -> CommandResult {
+pub(crate) async fn run(node: &Node, options: &cli::LockCommand) -> CommandResult {
     let not_run = |text: String| CommandError::NotRun(text);
     let mut signals = SignalListener::watch().map_err(|error| not_run(error.to_string()))?;
     let lock = tokio::select! {
@@ -38,7 +38,7 @@ pub(crate) async fn run(node: &Node, options: &cli::Lock) -> CommandResult {
         _ = signals.next() => return Err(not_run("a signal has ended the wait for the lock".into())),
     };
     let began = Instant::now();
-    let mut job = Job::start(&options.command, &lock)?;
+    let mut job = GuardedProcess::start(&options.command, &lock)?;
     let mut is_interrupted = false;
     let status = loop {
         tokio::select! {
@@ -70,7 +70,7 @@ pub(crate) async fn run(node: &Node, options: &cli::Lock) -> CommandResult {
     }
 }
 
-async fn acquire(node: &Node, options: &cli::Lock) -> Result<Lock, CommandError> {
+async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, CommandError> {
     let name = &options.name;
     let mut request = node.lock(name);
     if let Some(limit) = options.timeout {
@@ -105,13 +105,13 @@ fn exit_code(status: ExitStatus) -> u8 {
 }
 
 /// The command, with the processes that it starts.
-struct Job {
+struct GuardedProcess {
     child: Child,
     /// The id of their own process group. On a terminal they stay in that of the tool, so that they can read from it.
     group: Option<u32>,
 }
 
-impl Job {
+impl GuardedProcess {
     fn start(words: &[std::ffi::OsString], lock: &Lock) -> Result<Self, CommandError> {
         let (program, arguments) =
             words.split_first().ok_or_else(|| CommandError::Usage("name a command".to_owned()))?;

@@ -33,9 +33,9 @@ use std::process::ExitCode;
 use clap::Parser;
 use nebula::Node;
 
-use self::cli::{Cli, Command, CookieCommand};
+use self::cli::{Cli, CliCommand, CookieCommand};
 use self::connect::connect;
-use self::locate::Target;
+use self::locate::TargetCluster;
 use self::output::Output;
 
 /// Why a command has no result.
@@ -101,17 +101,17 @@ fn main() -> ExitCode {
 async fn run(cli: &Cli) -> CommandResult {
     let output = Output::new(cli.json, cli.table);
     match &cli.command {
-        Command::Cookie { command: CookieCommand::New } => return new_cookie(),
-        Command::Completions { shell } => return complete::print_script(*shell),
-        Command::Context { command } => {
+        CliCommand::Cookie { command: CookieCommand::New } => return new_cookie(),
+        CliCommand::Completions { shell } => return complete::print_script(*shell),
+        CliCommand::Context { command } => {
             return locate::context::run(command.as_ref(), &cli.cluster, output);
         }
-        Command::Doctor => return doctor::doctor(&cli.cluster, output).await,
-        Command::Relay(relay) => return serve::relay(&cli.cluster, relay).await,
-        Command::Gateway(gateway) => return serve::gateway(&cli.cluster, gateway).await,
+        CliCommand::Doctor => return doctor::doctor(&cli.cluster, output).await,
+        CliCommand::Relay(relay) => return serve::relay(&cli.cluster, relay).await,
+        CliCommand::Gateway(gateway) => return serve::gateway(&cli.cluster, gateway).await,
         _ => {}
     }
-    let target = Target::find(&cli.cluster)?;
+    let target = TargetCluster::find(&cli.cluster)?;
     if let Some(name) = target.context.as_ref().filter(|_| cli.cluster.context.is_none())
         && std::io::stderr().is_terminal()
     {
@@ -119,7 +119,7 @@ async fn run(cli: &Cli) -> CommandResult {
     }
     let (node, result) = match &cli.command {
         // It passes signals on to its command.
-        Command::Lock(options) => {
+        CliCommand::Lock(options) => {
             let node = connect(&target, &lock::node_name()).await?;
             let result = lock::run(&node, options).await;
             (node, result)
@@ -140,55 +140,62 @@ async fn run(cli: &Cli) -> CommandResult {
 }
 
 /// Runs a command that looks at the cluster, changes it, or calls a method.
-async fn ask(node: &Node, target: &Target, command: &Command, output: Output) -> CommandResult {
+async fn ask(
+    node: &Node,
+    target: &TargetCluster,
+    command: &CliCommand,
+    output: Output,
+) -> CommandResult {
     match command {
-        Command::Nodes { all } => inspect::nodes(node, *all, output).await,
-        Command::Services { all } => inspect::services(node, *all, output).await,
-        Command::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
-        Command::Routes { .. } => routes::routes(node, output),
-        Command::Describe { service } => inspect::describe(node, service, output).await,
-        Command::Why { method } => why::why(node, method, output).await,
-        Command::Call(call) => call::call(node, call, output).await,
-        Command::Events { name: Some(name), key } => {
+        CliCommand::Nodes { all } => inspect::nodes(node, *all, output).await,
+        CliCommand::Services { all } => inspect::services(node, *all, output).await,
+        CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
+        CliCommand::Routes { .. } => routes::routes(node, output),
+        CliCommand::Describe { service } => inspect::describe(node, service, output).await,
+        CliCommand::Why { method } => why::why(node, method, output).await,
+        CliCommand::Call(call) => call::call(node, call, output).await,
+        CliCommand::Events { name: Some(name), key } => {
             events::follow(node, name, key.as_deref(), output).await
         }
-        Command::Events { name: None, .. } => events::list(node, output).await,
-        Command::Leaders => voters::leaders(node, output).await,
-        Command::Voters { command } => voters::voters(node, command.as_ref(), output).await,
-        Command::History { about, since } => {
+        CliCommand::Events { name: None, .. } => events::list(node, output).await,
+        CliCommand::Leaders => voters::leaders(node, output).await,
+        CliCommand::Voters { command } => voters::voters(node, command.as_ref(), output).await,
+        CliCommand::History { about, since } => {
             inspect::history(node, about.as_deref(), *since, output).await
         }
-        Command::Drain(options) => drain::drain(node, options, output).await,
-        Command::Resume { node: name } => drain::resume(node, name, output).await,
-        Command::Forget { nodes } => drain::forget(node, nodes, output).await,
-        Command::Top if output == Output::Table => top::top(node).await,
+        CliCommand::Drain(options) => drain::drain(node, options, output).await,
+        CliCommand::Resume { node: name } => drain::resume(node, name, output).await,
+        CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
+        CliCommand::Top if output == Output::Table => top::top(node).await,
         // Once, for scripts.
-        Command::Top => inspect::nodes(node, false, output).await,
-        Command::Dashboard(dashboard) => dashboard::dashboard(node, &target.realm, dashboard).await,
+        CliCommand::Top => inspect::nodes(node, false, output).await,
+        CliCommand::Dashboard(dashboard) => {
+            dashboard::dashboard(node, &target.realm, dashboard).await
+        }
         // These were handled before.
-        Command::Doctor
-        | Command::Lock(_)
-        | Command::Context { .. }
-        | Command::Relay(_)
-        | Command::Gateway(_)
-        | Command::Cookie { .. }
-        | Command::Completions { .. } => Ok(()),
+        CliCommand::Doctor
+        | CliCommand::Lock(_)
+        | CliCommand::Context { .. }
+        | CliCommand::Relay(_)
+        | CliCommand::Gateway(_)
+        | CliCommand::Cookie { .. }
+        | CliCommand::Completions { .. } => Ok(()),
     }
 }
 
 /// The result of a command that ctrl-c has ended.
-fn interrupted(command: &Command, output: Output) -> CommandResult {
+fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
     match command {
         // That is how these end.
-        Command::Events { name: Some(_), .. } | Command::Dashboard(_) => Ok(()),
-        Command::Routes { watch: true } | Command::Top if output == Output::Table => Ok(()),
-        Command::Call(_) => Err(CommandError::MayHaveRun(
+        CliCommand::Events { name: Some(_), .. } | CliCommand::Dashboard(_) => Ok(()),
+        CliCommand::Routes { watch: true } | CliCommand::Top if output == Output::Table => Ok(()),
+        CliCommand::Call(_) => Err(CommandError::MayHaveRun(
             "ctrl-c has cut the call off, and the method may have run".to_owned(),
         )),
-        Command::Voters { command: Some(_) }
-        | Command::Drain(_)
-        | Command::Resume { .. }
-        | Command::Forget { .. } => Err(CommandError::MayHaveRun(
+        CliCommand::Voters { command: Some(_) }
+        | CliCommand::Drain(_)
+        | CliCommand::Resume { .. }
+        | CliCommand::Forget { .. } => Err(CommandError::MayHaveRun(
             "ctrl-c has cut the command off, and the change may go on".to_owned(),
         )),
         _ => Err(CommandError::NotRun("ctrl-c has cut the command off".to_owned())),

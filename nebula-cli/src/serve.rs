@@ -13,20 +13,20 @@ use tracing_subscriber::EnvFilter;
 use crate::cli::{self, ClusterOptions, MethodName};
 use crate::connect::{address_for_cluster, join};
 use crate::events::is_published;
-use crate::locate::Target;
+use crate::locate::TargetCluster;
 use crate::output::escaped;
 use crate::own_host::check_host;
 use crate::rows::others;
 use crate::why::unknown_method;
 use crate::{CommandError, CommandResult};
 
-pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::Relay) -> CommandResult {
+pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -> CommandResult {
     log_to_stderr();
     let mut limits = RelayLimits::default();
     if let Some(limit) = relay.limit {
         limits.bytes_per_second = limit;
     }
-    let target = Target::find(options)?;
+    let target = TargetCluster::find(options)?;
     let node = join("relay", &target, &relay.node, |builder| {
         let builder = builder.listen(relay.listen).relay(limits);
         match relay.advertise {
@@ -39,7 +39,10 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::Relay) -> Comma
     node.run_until_signal().await.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
-pub(crate) async fn gateway(options: &ClusterOptions, gateway: &cli::Gateway) -> CommandResult {
+pub(crate) async fn gateway(
+    options: &ClusterOptions,
+    gateway: &cli::GatewayCommand,
+) -> CommandResult {
     if gateway.expose.is_empty() && gateway.events.is_empty() {
         let text = "name what to offer: `--expose Users.find`, `--events Message`";
         return Err(CommandError::Usage(text.to_owned()));
@@ -54,7 +57,7 @@ pub(crate) async fn gateway(options: &ClusterOptions, gateway: &cli::Gateway) ->
     log_to_stderr();
     // The port may be taken: that is known before the node joins.
     let listener = bind(gateway.listen).await?;
-    let target = Target::find(options)?;
+    let target = TargetCluster::find(options)?;
     let listen = address_for_cluster(&target).await;
     let listen_there = |builder| listen.into_iter().fold(builder, NodeBuilder::listen);
     let node = join("gateway", &target, &gateway.node, listen_there).await?;

@@ -44,7 +44,7 @@ const COLUMNS: [(&str, u16, u16); 11] = [
 
 /// What the view remembers between two drawings.
 #[derive(Default)]
-struct Top {
+struct TopView {
     sort: usize,
     selected: usize,
     /// The id of the selected node, which stays selected when others overtake it.
@@ -57,7 +57,7 @@ struct Top {
     second: Option<u64>,
 }
 
-impl Top {
+impl TopView {
     fn new() -> Self {
         // The nodes with the most calls are first.
         Self { sort: 4, ..Self::default() }
@@ -233,7 +233,7 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
 /// Shows the nodes until the user ends it.
 pub(crate) async fn top(node: &Node) -> CommandResult {
     let reports = Arc::new(Mutex::new(BTreeMap::<String, ReportResult>::new()));
-    let (mut top, mut asked) = (Top::new(), None);
+    let (mut top, mut asked) = (TopView::new(), None);
     let (started, departures) = (std::time::Instant::now(), follow_departures(node));
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
         let mut nodes = node_rows(node, &departures.borrow());
@@ -294,7 +294,7 @@ mod tests {
         NodeRow { figures: Some(figures), ..NodeRow::sample(&name, 1) }
     }
 
-    fn drawn(top: &mut Top, nodes: &[NodeRow], (width, height): (u16, u16)) -> String {
+    fn drawn(top: &mut TopView, nodes: &[NodeRow], (width, height): (u16, u16)) -> String {
         let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
         terminal.draw(|frame| top.draw(frame, nodes, None)).unwrap();
         terminal.backend().to_string()
@@ -303,7 +303,7 @@ mod tests {
     #[test]
     fn five_hundred_nodes_are_sorted_and_scrolled() {
         let mut nodes: Vec<_> = (0..500).map(node).collect();
-        let mut top = Top::new();
+        let mut top = TopView::new();
         top.update(&mut nodes, None, 10);
         let text = drawn(&mut top, &nodes, (120, 30));
         assert!(text.contains("500 nodes") && text.contains("124750 calls/s"), "{text}");
@@ -319,7 +319,7 @@ mod tests {
     #[test]
     fn totals_and_details_are_whole_in_a_terminal_of_80_by_24() {
         let mut nodes: Vec<_> = (1000..1500).map(node).collect();
-        let mut top = Top::new();
+        let mut top = TopView::new();
         top.update(&mut nodes, Some(KeyCode::Enter), 10);
         (0..200).for_each(|second| top.note(&nodes, second));
         let method = serde_json::json!({
@@ -339,7 +339,7 @@ mod tests {
 
     #[test]
     fn keys_choose_the_column_and_the_node() {
-        let (mut top, mut nodes) = (Top::new(), vec![node(1), node(2), node(3)]);
+        let (mut top, mut nodes) = (TopView::new(), vec![node(1), node(2), node(3)]);
         top.update(&mut nodes, Some(KeyCode::Left), 10);
         assert_eq!(COLUMNS[top.sort].0, "MEMORY");
         top.update(&mut nodes, Some(KeyCode::Right), 10);

@@ -15,7 +15,7 @@ use nebula::{Executed, Headers, Node, Status, TraceContext};
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 
-use crate::descriptions::Descriptions;
+use crate::descriptions::DescriptionCache;
 use crate::gateway::IdentifyCaller;
 use crate::response::{CallFailure, json_response};
 use crate::{gzip, lines};
@@ -41,7 +41,7 @@ pub(crate) struct ExposedMethod {
     pub(crate) service: String,
     pub(crate) method: String,
     pub(crate) caller: Option<Arc<IdentifyCaller>>,
-    pub(crate) descriptions: Arc<Descriptions>,
+    pub(crate) descriptions: Arc<DescriptionCache>,
     pub(crate) max_body: usize,
 }
 

@@ -14,23 +14,23 @@ const MAX_AGE: Duration = Duration::from_secs(30);
 /// The pause after a service that nobody has described.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long a request waits for a description.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last known descriptions.
-pub(crate) struct Descriptions {
+pub(crate) struct DescriptionCache {
     node: Node,
-    known: Mutex<BTreeMap<String, KnownDescription>>,
+    known: Mutex<BTreeMap<String, CachedDescription>>,
 }
 
 #[derive(Clone)]
-struct KnownDescription {
+struct CachedDescription {
     /// `None` if nobody has described the service yet.
     description: Option<Arc<ServiceDescription>>,
     /// The time from which on it is asked for again.
     stale: Instant,
 }
 
-impl Descriptions {
+impl DescriptionCache {
     pub(crate) fn new(node: Node) -> Self {
         Self { node, known: Mutex::default() }
     }
@@ -41,9 +41,9 @@ impl Descriptions {
         let known = self.known.lock().get(service).cloned();
         match known {
             Some(known) if now < known.stale => known.description,
-            Some(KnownDescription { description: Some(old), .. }) => {
+            Some(CachedDescription { description: Some(old), .. }) => {
                 // Others do not ask meanwhile.
-                self.store(service, Some(Arc::clone(&old)), now + TIMEOUT);
+                self.store(service, Some(Arc::clone(&old)), now + DESCRIBE_TIMEOUT);
                 let (descriptions, service) = (Arc::clone(self), service.to_owned());
                 tokio::spawn(async move { descriptions.update(&service).await });
                 Some(old)
@@ -54,7 +54,7 @@ impl Descriptions {
 
     /// Asks for the description now.
     pub(crate) async fn update(&self, service: &str) -> Option<Arc<ServiceDescription>> {
-        let described = timeout(TIMEOUT, self.node.describe(service)).await;
+        let described = timeout(DESCRIBE_TIMEOUT, self.node.describe(service)).await;
         let new = described.ok().and_then(Result::ok).map(Arc::new);
         let age = if new.is_some() { MAX_AGE } else { PAUSE };
         // The service may just be restarting.
@@ -65,6 +65,6 @@ impl Descriptions {
     }
 
     fn store(&self, service: &str, description: Option<Arc<ServiceDescription>>, stale: Instant) {
-        self.known.lock().insert(service.to_owned(), KnownDescription { description, stale });
+        self.known.lock().insert(service.to_owned(), CachedDescription { description, stale });
     }
 }

@@ -47,7 +47,7 @@ struct RunningFeed {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct EventStreamQueryParams {
+pub(crate) struct EventQuery {
     key: Option<String>,
 }
 
@@ -114,7 +114,7 @@ impl RunningFeed {
 }
 
 /// The events that a client of a feed has got, and those that it gets next.
-struct ClientProgress {
+struct FeedCursor {
     feed: Arc<RunningFeed>,
     changes: watch::Receiver<()>,
     key: Option<String>,
@@ -125,7 +125,7 @@ struct ClientProgress {
     ready: VecDeque<Event>,
 }
 
-impl ClientProgress {
+impl FeedCursor {
     /// A client that connects again goes on where it was. Others get the last event of each key, if the type keeps them.
     fn new(feed: Arc<RunningFeed>, key: Option<String>, last_id: Option<&str>) -> Self {
         let changes = feed.changes.clone();
@@ -192,7 +192,7 @@ fn missed(count: &str) -> Event {
 
 pub(crate) async fn handle(
     State(feed): State<Arc<EventFeed>>,
-    Query(EventStreamQueryParams { key }): Query<EventStreamQueryParams>,
+    Query(EventQuery { key }): Query<EventQuery>,
     request: Request,
 ) -> Response {
     let (request, _) = request.into_parts();
@@ -206,7 +206,7 @@ pub(crate) async fn handle(
         let refused = Status::parameter_invalid("key").with("reason", error);
         return CallFailure::from(refused).into_response();
     }
-    let progress = ClientProgress::new(feed.running(), key, last_id.as_deref());
+    let progress = FeedCursor::new(feed.running(), key, last_id.as_deref());
     let events = stream::unfold(progress, |mut progress| async move {
         let event = progress.next().await?;
         Some((Ok::<_, Infallible>(event), progress))

@@ -13,9 +13,9 @@ use axum::routing::{get, post};
 use nebula::{Headers, Node, Status};
 
 use crate::call::{self, ExposedMethod};
-use crate::descriptions::Descriptions;
+use crate::descriptions::DescriptionCache;
 use crate::events::{self, EventFeed};
-use crate::openapi::{self, Document, path};
+use crate::openapi::{self, OpenApiDocument, path};
 use crate::{cors, gzip};
 
 /// The largest body of a request, unless another one is set: 1 MiB.
@@ -129,7 +129,7 @@ impl Gateway {
     /// Returns the routes, to be served as they are, nested in another router, or wrapped in layers.
     pub fn router(self) -> Router {
         let Self { node, title, methods, events, caller, max_body, origins } = self;
-        let descriptions = Arc::new(Descriptions::new(node.clone()));
+        let descriptions = Arc::new(DescriptionCache::new(node.clone()));
         let mut router = Router::new();
         for (service, methods) in &methods {
             for method in methods {
@@ -150,7 +150,7 @@ impl Gateway {
             let handler = get(events::handle).with_state(feed);
             router = router.route(&path("events", name), handler);
         }
-        let document = Arc::new(Document { title, methods, events, descriptions });
+        let document = Arc::new(OpenApiDocument { title, methods, events, descriptions });
         let router = router
             .route("/openapi.json", get(openapi::handle).with_state(document))
             .method_not_allowed_fallback(refuse_method)

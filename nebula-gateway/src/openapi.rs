@@ -8,20 +8,20 @@ use axum::response::Response;
 use nebula::nodes::MethodDescription;
 use serde_json::{Map, Value, json};
 
-use crate::descriptions::Descriptions;
+use crate::descriptions::DescriptionCache;
 use crate::response::json_response;
 use crate::schema::{is_optional, schema_of, value_type};
 
 /// What is exposed, and what the cluster says about it.
-pub(crate) struct Document {
+pub(crate) struct OpenApiDocument {
     pub(crate) title: String,
     pub(crate) methods: BTreeMap<String, BTreeSet<String>>,
     pub(crate) events: BTreeSet<String>,
-    pub(crate) descriptions: Arc<Descriptions>,
+    pub(crate) descriptions: Arc<DescriptionCache>,
 }
 
 pub(crate) async fn handle(
-    State(document): State<Arc<Document>>,
+    State(document): State<Arc<OpenApiDocument>>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
     // The router may be nested in another one.

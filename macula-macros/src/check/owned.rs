@@ -3,13 +3,13 @@
 use syn::{GenericArgument, PathArguments, Type, TypePath, TypeReference};
 
 use crate::names;
-use crate::recover::Errors;
+use crate::recover::CompileErrors;
 use crate::streams;
 use crate::types::bare;
 
 /// Checks that a type and its arguments contain no borrowed or unnamed types, and no unsized ones
 /// outside pointers such as `Box<str>`.
-pub(super) fn owned(ty: &Type, what: &str, sized: bool, errors: &mut Errors) {
+pub(super) fn owned(ty: &Type, what: &str, sized: bool, errors: &mut CompileErrors) {
     match bare(ty) {
         Type::Reference(reference) => {
             let instead = owned_form(reference);
@@ -39,7 +39,7 @@ pub(super) fn owned(ty: &Type, what: &str, sized: bool, errors: &mut Errors) {
     }
 }
 
-fn owned_path(path: &TypePath, what: &str, sized: bool, errors: &mut Errors) {
+fn owned_path(path: &TypePath, what: &str, sized: bool, errors: &mut CompileErrors) {
     if streams::misplaced_type(path, what, errors) {
         return;
     }

@@ -6,12 +6,12 @@ use syn::spanned::Spanned as _;
 use syn::{Attribute, Type, Visibility};
 
 use super::info::{method_info, service_info};
-use crate::model::{Method, Service};
+use crate::model::{ApiMethod, ServiceTrait};
 use crate::names;
 use crate::recover::ends;
 use crate::types::{bare, last_segment};
 
-pub(crate) fn expand(service: &Service, lints: &TokenStream) -> TokenStream {
+pub(crate) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream {
     let (krate, ident, client) = (&service.krate, &service.item.ident, &service.client);
     let vis = &service.item.vis;
     let hidden = service.item.attrs.iter().filter(|attr| is_doc_hidden(attr));
@@ -34,7 +34,7 @@ pub(crate) fn expand(service: &Service, lints: &TokenStream) -> TokenStream {
 }
 
 /// The methods of the client and their markers; goes into the same block as [`descriptions`].
-pub(crate) fn methods(service: &Service) -> TokenStream {
+pub(crate) fn methods(service: &ServiceTrait) -> TokenStream {
     let (krate, client) = (&service.krate, &service.client);
     let vis = &service.item.vis;
     let (module, inner_vis) = (&service.module, one_deeper(vis));
@@ -88,7 +88,7 @@ pub(crate) fn methods(service: &Service) -> TokenStream {
 
 /// Generates the constructors for a service with another name and for a range of versions, unless
 /// the service has methods with these names.
-fn narrowed(service: &Service) -> (Option<TokenStream>, Option<TokenStream>) {
+fn narrowed(service: &ServiceTrait) -> (Option<TokenStream>, Option<TokenStream>) {
     let (krate, vis) = (&service.krate, &service.item.vis);
     let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
     let version = free("version").then(|| {
@@ -126,7 +126,7 @@ fn narrowed(service: &Service) -> (Option<TokenStream>, Option<TokenStream>) {
 
 /// Generates the descriptions of the service and of each method, for a block where `__nebula` is
 /// nebula's private module.
-pub(crate) fn descriptions(service: &Service) -> TokenStream {
+pub(crate) fn descriptions(service: &ServiceTrait) -> TokenStream {
     let client = &service.client;
     let impls = service.methods.iter().map(|method| method_impl(service, method));
     let info = service_info(service);
@@ -177,9 +177,9 @@ fn spanned(tokens: TokenStream, span: Span) -> TokenStream {
     moved.collect()
 }
 
-fn client_method(service: &Service, method: &Method) -> TokenStream {
+fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let (krate, module, vis) = (&service.krate, &service.module, &service.item.vis);
-    let Method { ident, marker, client_attrs, .. } = method;
+    let ApiMethod { ident, marker, client_attrs, .. } = method;
     let params = method.args.iter().map(|(name, ty)| match &method.input {
         Some((input, item)) if input == name => {
             // The bounds point to the argument, where a stream of other items is reported.
@@ -210,9 +210,9 @@ fn client_method(service: &Service, method: &Method) -> TokenStream {
     }
 }
 
-fn method_impl(service: &Service, method: &Method) -> TokenStream {
+fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let (krate, client, module) = (&service.krate, &service.client, &service.module);
-    let Method { marker, cfgs, reply, .. } = method;
+    let ApiMethod { marker, cfgs, reply, .. } = method;
     let (args, assertions) = arguments(method);
     let info = method_info(service, method);
     let (reply, shape) = match &method.stream {
@@ -322,7 +322,7 @@ fn is_primitive(ty: &Type) -> bool {
 /// The tuple type of the arguments, and the code that reports an argument that cannot be sent where
 /// it is written: the tuple itself for a single argument, otherwise an assertion for each.
 /// Primitive types need none.
-fn arguments(method: &Method) -> (TokenStream, TokenStream) {
+fn arguments(method: &ApiMethod) -> (TokenStream, TokenStream) {
     let types = method.values().map(|(_, ty)| ty).collect::<Vec<_>>();
     let at = match types[..] {
         [only] => only.span(),

@@ -4,11 +4,11 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
 use syn::{AttrStyle, Attribute, Pat, TraitItem, TraitItemFn, WherePredicate};
 
-use crate::model::Service;
+use crate::model::ServiceTrait;
 use crate::streams;
 use crate::types::{parameters, reply_type};
 
-pub(crate) fn expand(service: &Service) -> TokenStream {
+pub(crate) fn expand(service: &ServiceTrait) -> TokenStream {
     let item = &service.item;
     let (outer, inner) = split(&item.attrs);
     let (vis, unsafety, auto) = (&item.vis, item.unsafety, item.modifiers.auto_token);

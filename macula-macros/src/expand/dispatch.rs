@@ -6,9 +6,9 @@ use quote::{quote, quote_spanned};
 use syn::spanned::Spanned as _;
 
 use crate::expand::client::shape;
-use crate::model::{Method, Service};
+use crate::model::{ApiMethod, ServiceTrait};
 
-pub(crate) fn expand(service: &Service, transparent: bool) -> TokenStream {
+pub(crate) fn expand(service: &ServiceTrait, transparent: bool) -> TokenStream {
     let (ident, client) = (&service.item.ident, &service.client);
     // Hygienic, since an argument of the user may be called `cx` too.
     let cx = Ident::new("cx", Span::mixed_site());
@@ -41,9 +41,9 @@ pub(crate) fn expand(service: &Service, transparent: bool) -> TokenStream {
     }
 }
 
-fn arm(service: &Service, method: &Method, cx: &Ident) -> TokenStream {
+fn arm(service: &ServiceTrait, method: &ApiMethod, cx: &Ident) -> TokenStream {
     let (module, contract) = (&service.module, &service.item.ident);
-    let Method { cfgs, index, ident, marker, .. } = method;
+    let ApiMethod { cfgs, index, ident, marker, .. } = method;
     let (index, args) = (Literal::u16_unsuffixed(*index), method.arg_names());
     let values = method.value_names();
     // Called by path, since another trait in scope may have a method with this name that takes
@@ -70,10 +70,10 @@ fn arm(service: &Service, method: &Method, cx: &Ident) -> TokenStream {
     }
 }
 
-fn transparent_impl(service: &Service) -> TokenStream {
+fn transparent_impl(service: &ServiceTrait) -> TokenStream {
     let (ident, client) = (&service.item.ident, &service.client);
     let methods = service.methods.iter().map(|method| {
-        let Method { cfgs, ident, reply, .. } = method;
+        let ApiMethod { cfgs, ident, reply, .. } = method;
         let params = method.args.iter().map(|(name, ty)| quote!(#name: #ty));
         let args = method.arg_names();
         // The span reports a missing `From<CallError>` at the reply.

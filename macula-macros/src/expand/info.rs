@@ -5,11 +5,11 @@ use quote::{ToTokens, format_ident, quote};
 use syn::ext::IdentExt as _;
 use syn::{Attribute, Expr, ExprLit, Lit, Type};
 
-use crate::model::{Method, Service};
+use crate::model::{ApiMethod, ServiceTrait};
 use crate::names;
 use crate::types::{last_segment, type_arguments};
 
-pub(super) fn method_info(service: &Service, method: &Method) -> TokenStream {
+pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let (service_name, name, index) = (&service.wire_name, &method.wire_name, method.index);
     let index = Literal::u16_unsuffixed(index);
     let signature = names::signature(method.args.iter().map(|(_, ty)| ty), &method.reply);
@@ -39,7 +39,7 @@ pub(super) fn method_info(service: &Service, method: &Method) -> TokenStream {
 }
 
 /// The method as it is written, for people and tools that do not have its code.
-fn source(method: &Method) -> TokenStream {
+fn source(method: &ApiMethod) -> TokenStream {
     let arguments = method.args.iter().map(|(name, ty)| {
         let (name, ty) = (name.unraw().to_string(), names::readable(ty));
         quote!((#name, #ty))
@@ -67,7 +67,7 @@ fn documented(attributes: &[Attribute]) -> Option<TokenStream> {
 }
 
 /// The signatures without the last arguments, as long as these are `Option`s.
-fn shorter_signatures(method: &Method) -> Vec<String> {
+fn shorter_signatures(method: &ApiMethod) -> Vec<String> {
     let is_option = |ty: &Type| last_segment(ty).is_some_and(|last| last.ident == "Option");
     let options = method.args.iter().rev().take_while(|(_, ty)| is_option(ty)).count();
     let signature = |left_out| {
@@ -77,9 +77,9 @@ fn shorter_signatures(method: &Method) -> Vec<String> {
     (1..=options).map(signature).collect()
 }
 
-pub(super) fn service_info(service: &Service) -> TokenStream {
+pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {
     let (module, name) = (&service.module, &service.wire_name);
-    let methods = service.methods.iter().map(|Method { cfgs, marker, .. }| {
+    let methods = service.methods.iter().map(|ApiMethod { cfgs, marker, .. }| {
         quote!(#(#cfgs)* <#module::#marker as __nebula::Method>::INFO)
     });
     let (args, calls) = (&service.args, &service.args.calls);

@@ -14,12 +14,12 @@ use quote::quote;
 use syn::Item;
 
 use crate::read::read_service;
-use crate::recover::Errors;
+use crate::recover::CompileErrors;
 use crate::{args, krate, recover, selector};
 
 /// `#[service(args)] item`.
 pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
-    let mut errors = Errors::default();
+    let mut errors = CompileErrors::default();
     let args = args::service(args, &mut errors);
     let item_trait = match syn::parse2(item.clone()) {
         Ok(Item::Trait(item_trait)) => item_trait,

@@ -4,8 +4,8 @@ use proc_macro2::Ident;
 use syn::ext::IdentExt as _;
 use syn::{Attribute, Lit, LitStr, Meta, Path};
 
-use crate::options::{Opt, options};
-use crate::recover::Errors;
+use crate::options::{AttrOption, options};
+use crate::recover::CompileErrors;
 
 /// The code that external clients receive for a withheld status.
 pub(super) const WITHHELD: &str = "internal_error";
@@ -29,7 +29,7 @@ pub(super) struct CaseOptions {
 }
 
 /// Parses the options among these attributes.
-pub(super) fn status_options(attrs: &[Attribute], errors: &mut Errors) -> Vec<Opt> {
+pub(super) fn status_options(attrs: &[Attribute], errors: &mut CompileErrors) -> Vec<AttrOption> {
     let mut found = None;
     for attr in attrs.iter().filter(|attr| attr.path().is_ident("status")) {
         if found.is_some() {
@@ -48,20 +48,23 @@ pub(super) fn status_options(attrs: &[Attribute], errors: &mut Errors) -> Vec<Op
 }
 
 /// Removes and returns `crate = ".."`, which is allowed on types.
-pub(super) fn take_crate(options: &mut Vec<Opt>, errors: &mut Errors) -> Option<Path> {
+pub(super) fn take_crate(
+    options: &mut Vec<AttrOption>,
+    errors: &mut CompileErrors,
+) -> Option<Path> {
     let at = options.iter().position(|option| option.name == "crate")?;
     options.remove(at).path(errors)
 }
 
 /// Reports all remaining options: an enum has none but `crate`.
-pub(super) fn refuse_on_enum(options: &[Opt], errors: &mut Errors) {
+pub(super) fn refuse_on_enum(options: &[AttrOption], errors: &mut CompileErrors) {
     for option in options {
         unknown(option, "an enum", OF_TYPE, errors);
     }
 }
 
 /// Reads the options of a variant or a struct.
-pub(super) fn for_case(options: &[Opt], errors: &mut Errors) -> CaseOptions {
+pub(super) fn for_case(options: &[AttrOption], errors: &mut CompileErrors) -> CaseOptions {
     let mut case = CaseOptions::default();
     let all = options.len();
     let mut bad_code = false;
@@ -92,7 +95,10 @@ pub(super) fn for_case(options: &[Opt], errors: &mut Errors) -> CaseOptions {
 }
 
 /// Reads the option of a field: the word `data`, and its optional key.
-pub(super) fn for_field(options: &[Opt], errors: &mut Errors) -> Option<(Ident, Option<LitStr>)> {
+pub(super) fn for_field(
+    options: &[AttrOption],
+    errors: &mut CompileErrors,
+) -> Option<(Ident, Option<LitStr>)> {
     let mut data = None;
     for option in options {
         if option.name != "data" {
@@ -134,11 +140,11 @@ fn fault_of_key(text: &str) -> Option<String> {
     (!fine).then(|| format!("a key of the data has 1 to {KEY_BYTES} bytes that can be seen"))
 }
 
-fn word(option: &Opt, errors: &mut Errors) -> Option<Ident> {
+fn word(option: &AttrOption, errors: &mut CompileErrors) -> Option<Ident> {
     option.flag(errors).then(|| option.name.clone())
 }
 
-fn http(option: &Opt, errors: &mut Errors) -> Option<u16> {
+fn http(option: &AttrOption, errors: &mut CompileErrors) -> Option<u16> {
     match option.literal() {
         Some(Lit::Int(number)) => {
             let http = number.base10_parse().ok().filter(|http| (300..=599).contains(http));
@@ -162,7 +168,7 @@ fn http(option: &Opt, errors: &mut Errors) -> Option<u16> {
     }
 }
 
-fn unknown(option: &Opt, place: &str, known: &str, errors: &mut Errors) {
+fn unknown(option: &AttrOption, place: &str, known: &str, errors: &mut CompileErrors) {
     let elsewhere = [(OF_CASE, "on a variant"), (OF_TYPE, "on the type"), (OF_FIELD, "on a field")];
     option.unknown(&format!("`#[status]` on {place}"), known, &elsewhere, errors);
 }

@@ -20,7 +20,7 @@ use syn::parse::{Parse, ParseStream};
 use syn::{Attribute, Error, LitStr, Token, Visibility};
 
 use self::constants::{constants, ident};
-use crate::recover::{Errors, between, ends};
+use crate::recover::{CompileErrors, between, ends};
 use crate::{expand, krate, selector};
 
 /// The maximum number of names in the doc of a constant.
@@ -36,7 +36,7 @@ pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
         Ok(declared) => declared,
         Err(error) => return error.to_compile_error(),
     };
-    let mut errors = Errors::default();
+    let mut errors = CompileErrors::default();
     let path = declared.path.value();
     let (known, readable) = match nodes(&path) {
         Ok(known) => (known, true),
@@ -65,7 +65,7 @@ pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
 fn select(known: &NodeTags, tokens: TokenStream) -> syn::Result<Selector> {
     let (first, last) = ends(&tokens);
     let read = selector::from_tokens(tokens)?;
-    let mut errors = Errors::default();
+    let mut errors = CompileErrors::default();
     for name in &read.names {
         if let Err(unknown) = check(known, &name.clause) {
             errors.push(name.error(unknown));
@@ -169,7 +169,7 @@ fn module(
     declared: &TopologyInput,
     known: &NodeTags,
     readable: bool,
-    errors: &mut Errors,
+    errors: &mut CompileErrors,
 ) -> TokenStream {
     let TopologyInput { attrs, vis, name, path } = declared;
     let text = path.value();

@@ -6,7 +6,7 @@ const TWO: &str = "db-1@h1 db eu\nweb@h2 web\n";
 
 fn module_of(compact: &str) -> (String, String) {
     let declared = syn::parse_str("pub(super) mod cluster = \"n.toml\"").unwrap();
-    let mut errors = Errors::default();
+    let mut errors = CompileErrors::default();
     let known = from_compact(compact);
     let module = module(&quote!(::nebula), &declared, &known, true, &mut errors);
     let file = syn::parse2(module.clone()).unwrap_or_else(|error| panic!("{error}: {module}"));

@@ -42,7 +42,7 @@ pub(crate) struct Cli {
     #[arg(long, global = true, conflicts_with = "json")]
     pub(crate) table: bool,
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: CliCommand,
 }
 
 /// Where the cluster is.
@@ -64,7 +64,7 @@ pub(crate) struct ClusterOptions {
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum CliCommand {
     /// Lists the nodes, also those that were lost
     Nodes {
         /// Also those that have left in order
@@ -96,7 +96,7 @@ pub(crate) enum Command {
         method: MethodName,
     },
     /// Calls a method
-    Call(Call),
+    Call(CallCommand),
     /// Follows events, or lists their types
     Events {
         /// The name of the type, such as `Message`
@@ -127,9 +127,9 @@ pub(crate) enum Command {
         command: Option<VotersCommand>,
     },
     /// Runs a command while it holds a lock, and ends with its status
-    Lock(Lock),
+    Lock(LockCommand),
     /// Takes a node out of use: its calls and singletons go to other nodes
-    Drain(Drain),
+    Drain(DrainCommand),
     /// Puts a drained node back into use
     Resume {
         /// The name or the id of the node
@@ -148,11 +148,11 @@ pub(crate) enum Command {
         command: Option<ContextCommand>,
     },
     /// Serves a page with the state of the cluster
-    Dashboard(Dashboard),
+    Dashboard(DashboardCommand),
     /// Offers methods and events over HTTP
-    Gateway(Gateway),
+    Gateway(GatewayCommand),
     /// Runs a relay for nodes behind NATs and firewalls
-    Relay(Relay),
+    Relay(RelayCommand),
     /// Manages cookies, the secrets that the nodes of a realm share
     Cookie {
         #[command(subcommand)]
@@ -166,7 +166,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Call {
+pub(crate) struct CallCommand {
     /// The service and the method, such as `Users.find`
     #[arg(value_parser = method, add = Names::new(complete::methods))]
     pub(crate) method: MethodName,
@@ -212,7 +212,7 @@ pub(crate) enum VotersCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Lock {
+pub(crate) struct LockCommand {
     /// The name of the lock
     pub(crate) name: String,
     /// Do not wait if somebody holds it
@@ -230,7 +230,7 @@ pub(crate) struct Lock {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Drain {
+pub(crate) struct DrainCommand {
     /// The name or the id of the node
     #[arg(add = Names::new(complete::nodes))]
     pub(crate) node: String,
@@ -270,7 +270,7 @@ pub(crate) enum ContextCommand {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Dashboard {
+pub(crate) struct DashboardCommand {
     /// The address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7070")]
     #[arg(value_parser = macula::parse_listen)]
@@ -281,7 +281,7 @@ pub(crate) struct Dashboard {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Gateway {
+pub(crate) struct GatewayCommand {
     /// The address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8080")]
     #[arg(value_parser = macula::parse_listen)]
@@ -304,7 +304,7 @@ pub(crate) struct Gateway {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Relay {
+pub(crate) struct RelayCommand {
     /// The UDP address to listen on
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:9443")]
     #[arg(value_parser = macula::parse_listen)]

@@ -19,13 +19,13 @@ use crate::own_host::is_own_host;
 const COOKIE_NAME: &str = "nebula_token_";
 
 /// The rules of one dashboard.
-pub(super) struct Access {
+pub(super) struct AccessRules {
     address: SocketAddr,
     /// `None` if only this machine reaches it, and none was given.
     token: Option<String>,
 }
 
-impl Access {
+impl AccessRules {
     pub(super) fn new(address: SocketAddr, token: Option<String>) -> Self {
         let random =
             || (!address.ip().is_loopback()).then(|| format!("{:032x}", rand::random::<u128>()));
@@ -63,7 +63,7 @@ fn parameter<'q>(query: &'q str, name: &str) -> Option<&'q str> {
 }
 
 pub(super) async fn check(
-    State(access): State<Arc<Access>>,
+    State(access): State<Arc<AccessRules>>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -102,8 +102,8 @@ pub(super) async fn check(
 mod tests {
     use super::*;
 
-    fn access(address: &str, token: Option<&str>) -> Access {
-        Access::new(address.parse().unwrap(), token.map(str::to_owned))
+    fn access(address: &str, token: Option<&str>) -> AccessRules {
+        AccessRules::new(address.parse().unwrap(), token.map(str::to_owned))
     }
 
     #[test]

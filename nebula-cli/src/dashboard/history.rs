@@ -22,9 +22,9 @@ const MAX_AGE: Duration = Duration::from_secs(5);
 /// The figures of the whole cluster, the oldest first. Only the steps since the last question are asked for again, so what
 /// a lost node has served stays in them.
 #[derive(Default)]
-pub(super) struct ClusterFigures(Mutex<Option<KnownFigures>>);
+pub(super) struct ClusterFigures(Mutex<Option<CachedFigures>>);
 
-struct KnownFigures {
+struct CachedFigures {
     steps: VecDeque<PastFigures>,
     /// When the last step began, and when the nodes were asked.
     last_began: Instant,
@@ -35,7 +35,7 @@ impl ClusterFigures {
     pub(super) async fn get(&self, node: &Node) -> Value {
         let (mut known, now) = (self.0.lock().await, Instant::now());
         let is_due = known.as_ref().is_none_or(|known| now - known.asked >= MAX_AGE);
-        let known = known.get_or_insert_with(|| KnownFigures {
+        let known = known.get_or_insert_with(|| CachedFigures {
             steps: VecDeque::new(),
             last_began: now,
             asked: now,
@@ -52,7 +52,7 @@ impl ClusterFigures {
     }
 }
 
-impl KnownFigures {
+impl CachedFigures {
     /// So many steps have begun. `new` has the last ones, the newest first.
     fn update(&mut self, begun: usize, new: Vec<PastFigures>) {
         let count = new.len().max(self.steps.len() + begun.min(KEPT));
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn sums_keep_what_a_lost_node_has_served() {
         let now = Instant::now();
-        let mut known = KnownFigures { steps: VecDeque::new(), last_began: now, asked: now };
+        let mut known = CachedFigures { steps: VecDeque::new(), last_began: now, asked: now };
         known.update(0, add(add(Vec::new(), &steps(&[1, 1, 1])), &steps(&[10, 10])));
         assert_eq!(known.steps, steps(&[1, 11, 11]));
         known.update(2, add(Vec::new(), &steps(&[1, 2, 3])));

@@ -18,7 +18,7 @@ use nebula::{Node, NodeId};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use self::access::Access;
+use self::access::AccessRules;
 use self::history::ClusterFigures;
 use self::summary::SurveyCache;
 use crate::cli;
@@ -50,10 +50,14 @@ struct Dashboard {
     figures: ClusterFigures,
 }
 
-pub(crate) async fn dashboard(node: &Node, realm: &str, options: &cli::Dashboard) -> CommandResult {
+pub(crate) async fn dashboard(
+    node: &Node,
+    realm: &str,
+    options: &cli::DashboardCommand,
+) -> CommandResult {
     let listener = bind(options.listen).await?;
     let address = listener.local_addr().unwrap_or(options.listen);
-    let access = Access::new(address, options.token.clone());
+    let access = AccessRules::new(address, options.token.clone());
     eprintln!("nebula: the dashboard is at {}", access.url());
     if address.ip().is_unspecified() {
         eprintln!("nebula: on other machines, write the name of this one instead of `localhost`");
@@ -62,7 +66,7 @@ pub(crate) async fn dashboard(node: &Node, realm: &str, options: &cli::Dashboard
     served.map_err(|error| CommandError::NotRun(format!("the server has failed: {error}")))
 }
 
-fn router(node: &Node, realm: &str, access: Access) -> Router {
+fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
     let dashboard = Arc::new(Dashboard {
         node: node.clone(),
         realm: realm.to_owned(),

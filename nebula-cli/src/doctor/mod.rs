@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::cli::ClusterOptions;
 use crate::connect::connect;
-use crate::locate::Target;
+use crate::locate::TargetCluster;
 use crate::output::{self, Output, cut};
 use crate::rows::{NodeRow, wait_for_figures};
 use crate::survey::{Attempts, Survey};
@@ -51,7 +51,7 @@ fn problem(check: &'static str, text: impl Into<String>, remedy: impl Into<Strin
 }
 
 pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandResult {
-    let target = Target::find(options)?;
+    let target = TargetCluster::find(options)?;
     let mut findings = vec![check_udp()];
     match connect(&target, "nebula-cli").await {
         Ok(node) => {
@@ -132,7 +132,7 @@ pub(crate) fn print(findings: &[Finding]) -> CommandResult {
     Ok(())
 }
 
-fn describe_cluster(target: &Target, survey: &Survey) -> String {
+fn describe_cluster(target: &TargetCluster, survey: &Survey) -> String {
     let living = survey.nodes.iter().filter(|node| node.is_living());
     let hosts = BTreeSet::from_iter(living.clone().map(NodeRow::host));
     let (nodes, hosts) = (count_of(living.count(), "node"), count_of(hosts.len(), "machine"));
@@ -140,7 +140,7 @@ fn describe_cluster(target: &Target, survey: &Survey) -> String {
     format!("the realm `{}`{} has {nodes} on {hosts}", target.realm, context.unwrap_or_default())
 }
 
-fn remedy_for_no_node(target: &Target) -> String {
+fn remedy_for_no_node(target: &TargetCluster) -> String {
     let running = macula::local_realms(None);
     if running.contains(&target.realm) && !target.only_seeds {
         return format!("nodes of `{}` run here: check that the cookie is theirs", target.realm);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use nebula::diagnostics::Departure;
 
 use super::{Finding, fine, notice, problem};
-use crate::rows::{MemberState, NodeRow, ServiceState};
+use crate::rows::{MemberState, NodeRow, ServiceHealth};
 use crate::survey::{Survey, reports};
 use crate::words::{age, some_of};
 
@@ -132,7 +132,7 @@ fn lost_on(host: &str, lost: &[&Departure], has_living_nodes: bool) -> Finding {
 /// Services that no node serves.
 pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
     let mut by_reason = BTreeMap::<_, Vec<String>>::new();
-    for row in survey.services.iter().filter(|row| row.state == ServiceState::NoNode) {
+    for row in survey.services.iter().filter(|row| row.state == ServiceHealth::NoNode) {
         if !row.is_retired {
             let key = (!row.is_missed, row.problem.as_deref().unwrap_or_default());
             by_reason.entry(key).or_default().push(format!("`{}`", row.service));

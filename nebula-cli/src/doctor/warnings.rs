@@ -18,7 +18,7 @@ const LASTS: u64 = 5;
 const SHOWN: u64 = 300;
 
 /// How the warnings of one kind are judged.
-struct Rule {
+struct WarningRule {
     check: &'static str,
     /// For how many seconds after the last time it is a problem, if ever, and for how many it is shown.
     problem_for: Option<u64>,
@@ -27,7 +27,7 @@ struct Rule {
 }
 
 /// `None` for what is no warning, or has a check of its own.
-fn rule(kind: IncidentKind) -> Option<Rule> {
+fn rule(kind: IncidentKind) -> Option<WarningRule> {
     let correct_seed = "correct or remove the seed, start the node there, or open its UDP port. Until then, a node \
                         that is restarted may not find the cluster, or may form one of its own";
     let (check, problem_for, shown_for, remedy) = match kind {
@@ -76,7 +76,7 @@ fn rule(kind: IncidentKind) -> Option<Rule> {
         IncidentKind::Other => ("nodes", None, SHOWN, "a later release of this tool says more"),
         _ => return None,
     };
-    Some(Rule { check, problem_for, shown_for, remedy })
+    Some(WarningRule { check, problem_for, shown_for, remedy })
 }
 
 pub(super) fn check_warnings(survey: &Survey) -> Vec<Finding> {

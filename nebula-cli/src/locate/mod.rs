@@ -20,7 +20,7 @@ const DEFAULT_REALM: &str = "default";
 
 /// A cluster, and how to get into it.
 #[derive(Clone)]
-pub(crate) struct Target {
+pub(crate) struct TargetCluster {
     pub(crate) realm: String,
     pub(crate) seeds: Vec<String>,
     /// `None` if it is in the environment or in the file of the realm.
@@ -35,7 +35,7 @@ pub(crate) struct Target {
     pub(crate) wait: Duration,
 }
 
-impl Target {
+impl TargetCluster {
     /// The first of these counts: the context that is named, seeds, the context in use, the nodes of this user on this
     /// machine, and the other processes that run a node here.
     pub(crate) fn find(options: &ClusterOptions) -> Result<Self, CommandError> {

@@ -12,7 +12,7 @@ pub(crate) use self::incidents::{IncidentRow, incident_rows};
 pub(crate) use self::nodes::NodeFigures;
 pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_figures};
 pub(crate) use self::services::{
-    ServiceRow, ServiceState, instance_rows, served_rows, service_rows,
+    ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };
 pub(crate) use self::voters::{VoterRow, voter_rows};
 

@@ -26,8 +26,8 @@ pub(crate) struct NodeRow {
     /// Behind a NAT, the one in its own network.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) machine: Option<String>,
-    pub(crate) reach: Reach,
-    pub(crate) roles: Vec<Role>,
+    pub(crate) reach: NodeAccess,
+    pub(crate) roles: Vec<ClusterRole>,
     /// The time since it was lost or has left.
     pub(crate) gone_seconds: Option<u64>,
     #[serde(flatten)]
@@ -51,7 +51,7 @@ pub(crate) enum MemberState {
 /// How others first reach a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Reach {
+pub(crate) enum NodeAccess {
     Direct,
     Relayed,
 }
@@ -59,7 +59,7 @@ pub(crate) enum Reach {
 /// What a node does for the cluster itself.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub(crate) enum ClusterRole {
     Relay,
     Voter,
 }
@@ -139,7 +139,7 @@ impl NodeRow {
             services: services.map(str::to_owned).collect(),
             address: node.addr(),
             machine: node.machine().map(str::to_owned),
-            reach: if node.needs_relay() { Reach::Relayed } else { Reach::Direct },
+            reach: if node.needs_relay() { NodeAccess::Relayed } else { NodeAccess::Direct },
             roles: roles(node.is_relay(), is_voter),
             gone_seconds: None,
             figures,
@@ -160,7 +160,7 @@ impl NodeRow {
             services: node.services.clone(),
             address: node.addr,
             machine: Some(node.machine.clone()).filter(|name| !name.is_empty()),
-            reach: if node.needed_relay { Reach::Relayed } else { Reach::Direct },
+            reach: if node.needed_relay { NodeAccess::Relayed } else { NodeAccess::Direct },
             roles: roles(node.was_relay, node.was_voter),
             gone_seconds: Some(node.ago.as_secs()),
             figures: None,
@@ -172,11 +172,11 @@ impl NodeRow {
     }
 
     pub(crate) fn is_relay(&self) -> bool {
-        self.roles.contains(&Role::Relay)
+        self.roles.contains(&ClusterRole::Relay)
     }
 
     pub(crate) fn is_relayed(&self) -> bool {
-        self.reach == Reach::Relayed
+        self.reach == NodeAccess::Relayed
     }
 
     /// The text in the column with this heading; `-` if it is not known.
@@ -248,8 +248,12 @@ impl NodeRow {
     }
 }
 
-fn roles(is_relay: bool, is_voter: bool) -> Vec<Role> {
-    is_relay.then_some(Role::Relay).into_iter().chain(is_voter.then_some(Role::Voter)).collect()
+fn roles(is_relay: bool, is_voter: bool) -> Vec<ClusterRole> {
+    is_relay
+        .then_some(ClusterRole::Relay)
+        .into_iter()
+        .chain(is_voter.then_some(ClusterRole::Voter))
+        .collect()
 }
 
 impl fmt::Display for MemberState {
@@ -270,7 +274,7 @@ impl NodeRow {
             services: Vec::new(),
             address: Some(([10, 0, 0, machine], 9443).into()),
             machine: Some(format!("h{machine}")),
-            reach: Reach::Direct,
+            reach: NodeAccess::Direct,
             roles: Vec::new(),
             gone_seconds: None,
             figures: Some(NodeFigures::default()),

@@ -25,7 +25,7 @@ pub(crate) struct ServiceRow {
     pub(crate) version: String,
     pub(crate) methods: Vec<String>,
     pub(crate) nodes: Vec<String>,
-    pub(crate) state: ServiceState,
+    pub(crate) state: ServiceHealth,
     /// What is wrong with it.
     pub(crate) problem: Option<String>,
     /// Of all versions, in the last minute.
@@ -42,7 +42,7 @@ pub(crate) struct ServiceRow {
 /// The states of a service, the worst first.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ServiceState {
+pub(crate) enum ServiceHealth {
     #[serde(rename = "no node")]
     NoNode,
     Overloaded,
@@ -127,11 +127,11 @@ pub(crate) fn service_rows(
         let Some(known) = all.get(&*row.service) else { continue };
         (row.calls_per_second, row.failed_per_second) = (known.calls, known.failed);
         if !known.overloaded.is_empty() {
-            row.state = ServiceState::Overloaded;
+            row.state = ServiceHealth::Overloaded;
             row.problem = Some(format!("overloaded on {}", some_of(&known.overloaded, 4)));
         } else if known.failed > known.calls * FAILING_SHARE {
             let percent = 100.0 * known.failed / known.calls;
-            row.state = ServiceState::Failing;
+            row.state = ServiceHealth::Failing;
             row.problem = Some(format!("{percent:.0} % of its calls have failed lately"));
         }
     }
@@ -217,7 +217,7 @@ fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
         || has_settled && known.instances.iter().any(should_run);
     (!reasons.is_empty()).then(|| ServiceRow {
         service: name.to_owned(),
-        state: ServiceState::NoNode,
+        state: ServiceHealth::NoNode,
         problem: Some(format!("no node: {}", reasons.join("; "))),
         is_missed,
         is_retired: !is_missed && known.instances.is_empty(),

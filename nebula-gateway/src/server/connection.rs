@@ -19,13 +19,13 @@ const UNREAD: Duration = Duration::from_secs(60);
 
 /// What the parts of a connection tell each other.
 #[derive(Debug, Default)]
-pub(super) struct Connection {
+pub(super) struct ConnectionFlags {
     /// Something has arrived since the connection has begun to wait for a request.
     has_received: AtomicBool,
     resets_on_failure: AtomicBool,
 }
 
-impl Connection {
+impl ConnectionFlags {
     /// Sets whether the connection is reset if it ends within a response. HTTP/1.0 has no other sign for that: the end
     /// of the connection is the end of the response.
     pub(super) fn resets_on_failure(&self, resets: bool) {
@@ -37,7 +37,7 @@ impl Connection {
 #[derive(Debug)]
 pub(super) struct ConnectionStream {
     stream: TcpStream,
-    connection: Arc<Connection>,
+    connection: Arc<ConnectionFlags>,
     /// The last response was sent completely, or there was none.
     is_shut_down: bool,
     /// Runs while nothing can be written.
@@ -45,8 +45,8 @@ pub(super) struct ConnectionStream {
 }
 
 impl ConnectionStream {
-    pub(super) fn new(stream: TcpStream) -> (Self, Arc<Connection>) {
-        let connection = Arc::<Connection>::default();
+    pub(super) fn new(stream: TcpStream) -> (Self, Arc<ConnectionFlags>) {
+        let connection = Arc::<ConnectionFlags>::default();
         let shared = Arc::clone(&connection);
         (Self { stream, connection: shared, is_shut_down: false, unread: None }, connection)
     }
@@ -124,10 +124,10 @@ impl AsyncWrite for ConnectionStream {
 }
 
 /// Ends a connection that waits too long for a request. From the first byte on, that is [`HEAD`].
-pub(super) struct RequestTimer(Arc<Connection>);
+pub(super) struct RequestTimer(Arc<ConnectionFlags>);
 
 impl RequestTimer {
-    pub(super) fn new(connection: &Arc<Connection>) -> Self {
+    pub(super) fn new(connection: &Arc<ConnectionFlags>) -> Self {
         Self(Arc::clone(connection))
     }
 }
@@ -162,7 +162,7 @@ impl Timer for RequestTimer {
 
 struct RequestTimeout {
     sleep: Pin<Box<tokio::time::Sleep>>,
-    connection: Arc<Connection>,
+    connection: Arc<ConnectionFlags>,
     /// The first byte of the request has arrived.
     has_begun: bool,
 }
@@ -187,7 +187,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn request_has_less_time_once_it_has_begun() {
-        let connection = Arc::<Connection>::default();
+        let connection = Arc::<ConnectionFlags>::default();
         let timer = RequestTimer::new(&connection);
         let began = tokio::time::Instant::now();
         let idle = Duration::from_secs(120);

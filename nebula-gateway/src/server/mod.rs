@@ -113,11 +113,11 @@ impl<T> Serve<'_, T> {
 
     async fn run(self) -> T {
         let Self { listener, app, stop, delay, grace } = self;
-        let (phase, phases) = watch::channel(Phase::Serving);
+        let (phase, phases) = watch::channel(StopPhase::Serving);
         let mut connections = JoinSet::new();
         let mut stop = pin!(async {
             let stopped = stop.await;
-            phase.send_replace(Phase::Delaying);
+            phase.send_replace(StopPhase::Delaying);
             sleep(delay).await;
             stopped
         });
@@ -130,7 +130,7 @@ impl<T> Serve<'_, T> {
                 stopped = &mut stop => break stopped,
             }
         };
-        phase.send_replace(Phase::Stopping);
+        phase.send_replace(StopPhase::Stopping);
         // The system resets connections that wait in a listener when it is closed, and a proxy cannot tell whether their
         // requests have run.
         let wait = if backlog::ignore_new(&listener) { HANDSHAKE } else { Duration::ZERO };
@@ -144,7 +144,7 @@ impl<T> Serve<'_, T> {
         let all_closed = async {
             let closing = async {
                 sleep(LINGER.min(grace / 2)).await;
-                phase.send_replace(Phase::Closing);
+                phase.send_replace(StopPhase::Closing);
                 std::future::pending::<()>().await;
             };
             let ended = async { while connections.join_next().await.is_some() {} };
@@ -179,7 +179,7 @@ impl<T> fmt::Debug for Serve<'_, T> {
 
 /// How far the server has stopped.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Phase {
+enum StopPhase {
     Serving,
     /// `/ready` fails, and each connection is closed after its response.
     Delaying,
@@ -191,18 +191,18 @@ enum Phase {
 
 /// In the extensions of each request that [`serve`] has received.
 #[derive(Clone, Debug)]
-pub(crate) struct ServerState(watch::Receiver<Phase>);
+pub(crate) struct ServerState(watch::Receiver<StopPhase>);
 
 impl ServerState {
     /// Whether the server has been told to stop.
     pub(crate) fn is_stopping(&self) -> bool {
-        *self.0.borrow() > Phase::Serving
+        *self.0.borrow() > StopPhase::Serving
     }
 
     /// Waits until the server takes no more connections.
     async fn stops(mut self) {
         // Without a sender, it has stopped too.
-        let _ = self.0.wait_for(|phase| *phase >= Phase::Stopping).await;
+        let _ = self.0.wait_for(|phase| *phase >= StopPhase::Stopping).await;
     }
 
     /// Adds to a response of the app what the server promises.
@@ -248,7 +248,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     }
 }
 
-async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Receiver<Phase>) {
+async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Receiver<StopPhase>) {
     // Events are small, and nobody should wait for them.
     let _ = stream.set_nodelay(true);
     // Otherwise a slow client must read megabytes before the next write shows that it reads.
@@ -274,7 +274,7 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
         // A request that has arrived is read first.
         biased;
         _ = &mut served => return,
-        _ = phases.wait_for(|phase| *phase == Phase::Closing) => {}
+        _ = phases.wait_for(|phase| *phase == StopPhase::Closing) => {}
     }
     served.as_mut().graceful_shutdown();
     let _ = served.await;

@@ -12,18 +12,18 @@ use crate::context::Caller;
 
 /// The names and tags of callers. Clones share their state.
 #[derive(Clone, Default)]
-pub(crate) struct CallerDirectory(Arc<CallerDirectoryInner>);
+pub(crate) struct CallerDirectory(Arc<CallerTables>);
 
 #[derive(Default)]
-struct CallerDirectoryInner {
+struct CallerTables {
     /// The nodes that were live at the last update.
     known: ArcSwap<SortedMap<NodeId, Arc<Caller>>>,
     /// Finds the records of other nodes. It is set when the node has started.
-    records: OnceLock<NodeRecordLookupFn>,
+    records: OnceLock<RecordLookup>,
 }
 
 /// Returns the record of a node, if there is one.
-type NodeRecordLookupFn = Box<dyn Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync>;
+type RecordLookup = Box<dyn Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync>;
 
 impl CallerDirectory {
     /// Replaces the known nodes by those that are live now.

@@ -57,9 +57,9 @@ pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
 
 /// The conflicts that have been logged: for each node, its hash and that of this node.
 #[derive(Debug, Default)]
-pub(crate) struct LoggedTopologyConflicts(SortedMap<NodeId, (TopologyHash, TopologyHash)>);
+pub(crate) struct ConflictLog(SortedMap<NodeId, (TopologyHash, TopologyHash)>);
 
-impl LoggedTopologyConflicts {
+impl ConflictLog {
     /// Returns those of `conflicts`, the complete current list, that have not been logged yet. A
     /// node whose topology is not `known` at the moment is remembered, so that one that reconnects
     /// often is logged once. A node that has agreed in the meantime is forgotten.
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn topology_conflict_is_reported_once_per_node_and_pair_of_hashes() {
-        let mut logged = LoggedTopologyConflicts::default();
+        let mut logged = ConflictLog::default();
         let both = [conflict(1, 2, 3), conflict(2, 2, 4)];
         let alive = |_: &NodeId| true;
         assert_eq!(logged.take_new(&both, alive), both.iter().collect::<Vec<_>>());

@@ -12,13 +12,13 @@ const ROOT: &str = "/sys/fs/cgroup";
 
 /// Keeps the last measurement, with which the next one is compared.
 #[derive(Debug)]
-pub(super) struct CpuQuotaUsageSampler {
+pub(super) struct CpuQuotaSampler {
     root: PathBuf,
     /// The time of the last measurement, the CPU time used until then, and the last result.
     last: Option<(Instant, Duration, u16)>,
 }
 
-impl CpuQuotaUsageSampler {
+impl CpuQuotaSampler {
     pub(super) fn new() -> Self {
         Self { root: ROOT.into(), last: None }
     }
@@ -99,7 +99,7 @@ mod tests {
         for [first, second] in layouts {
             let folder = tempfile::tempdir().unwrap();
             write(folder.path(), first);
-            let mut quota = CpuQuotaUsageSampler { root: folder.path().into(), last: None };
+            let mut quota = CpuQuotaSampler { root: folder.path().into(), last: None };
             assert_eq!(quota.used_permille(start), Some(0));
             write(folder.path(), second);
             // 0.25 s of CPU time in one second, with a quota of half a processor.
@@ -124,7 +124,7 @@ mod tests {
         for files in unlimited {
             let folder = tempfile::tempdir().unwrap();
             write(folder.path(), files);
-            let mut quota = CpuQuotaUsageSampler { root: folder.path().into(), last: None };
+            let mut quota = CpuQuotaSampler { root: folder.path().into(), last: None };
             assert_eq!(quota.used_permille(Instant::now()), None, "{files:?}");
         }
     }

@@ -208,32 +208,33 @@ mod tests {
     use super::*;
     use crate::cluster::{node, tag};
 
-    fn id() -> NodeId {
+    fn any_id() -> NodeId {
         NodeId::from_bytes([7; 32])
     }
 
     #[test]
     fn node_name_has_a_short_name_and_an_optional_host() {
-        let info = NodeInfo::new(NodeFacts::new(id(), "db-1@h1"));
+        let info = NodeInfo::new(NodeFacts::new(any_id(), "db-1@h1"));
         assert_eq!((info.short_name(), info.host()), ("db-1", Some("h1")));
-        let info = NodeInfo::new(NodeFacts::new(id(), "db-1"));
+        let info = NodeInfo::new(NodeFacts::new(any_id(), "db-1"));
         assert_eq!((info.name(), info.short_name(), info.host()), ("db-1", "db-1", None));
     }
 
     #[test]
     fn min_by_key_never_prefers_a_node_without_a_sample() {
-        let unknown = NodeInfo::new(NodeFacts::new(id(), "a"));
+        let unknown = NodeInfo::new(NodeFacts::new(any_id(), "a"));
         assert_eq!((unknown.memory_permille(), unknown.cpu_permille()), (1001, 1001));
         assert_eq!((unknown.last_seen(), unknown.load()), (None, None));
 
         let unmeasured =
-            NodeFacts { runtime: Some(Runtime::default()), ..NodeFacts::new(id(), "b") };
+            NodeFacts { runtime: Some(Runtime::default()), ..NodeFacts::new(any_id(), "b") };
         let unmeasured = NodeInfo::new(unmeasured);
         assert_eq!((unmeasured.memory_permille(), unmeasured.cpu_permille()), (1001, 1001));
 
         let full =
             Runtime { cpu_permille: 1000, memory_used: 9, memory_total: 9, ..Runtime::default() };
-        let full = NodeInfo::new(NodeFacts { runtime: Some(full), ..NodeFacts::new(id(), "c") });
+        let full =
+            NodeInfo::new(NodeFacts { runtime: Some(full), ..NodeFacts::new(any_id(), "c") });
         assert_eq!((full.memory_permille(), full.cpu_permille()), (1000, 1000));
         let best = [unknown, unmeasured, full].into_iter().min_by_key(NodeInfo::memory_permille);
         assert_eq!(best.unwrap().name(), "c");
@@ -242,7 +243,7 @@ mod tests {
     #[test]
     fn node_info_matches_selectors_by_name_and_tags() {
         let tags = ["db".to_owned(), "eu".to_owned()].into();
-        let info = NodeInfo::new(NodeFacts { tags, ..NodeFacts::new(id(), "db-1@h1") });
+        let info = NodeInfo::new(NodeFacts { tags, ..NodeFacts::new(any_id(), "db-1@h1") });
         assert!(info.has_tag("db") && !info.has_tag("us"));
         assert!(info.matches(&(tag("db") & node("db-1") & !tag("us"))));
         assert!(!info.matches(&!node("db-1@h1")));
@@ -251,7 +252,7 @@ mod tests {
     #[test]
     fn services_of_a_node_are_sorted_by_name() {
         let services = ["b".to_owned(), "a".to_owned()].into();
-        let info = NodeInfo::new(NodeFacts { services, ..NodeFacts::new(id(), "n") });
+        let info = NodeInfo::new(NodeFacts { services, ..NodeFacts::new(any_id(), "n") });
         assert_eq!(info.services().collect::<Vec<_>>(), ["a", "b"]);
     }
 }

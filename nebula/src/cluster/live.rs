@@ -14,10 +14,10 @@ use macula::sync::Mutex;
 use macula::text::Safe;
 
 use super::callers::{CallerDirectory, caller};
-use super::conflict::{LoggedTopologyConflicts, conflicts};
+use super::conflict::{ConflictLog, conflicts};
 use super::contract_conflict::ContractConflicts;
 use super::outliers::OutlierDetector;
-use super::sample::ResourceUsageSampler;
+use super::sample::UsageSampler;
 use super::served_calls::{CallFigureSampler, ServedCallHistory};
 use super::{NodeFacts, NodeInfo, Nodes, Runtime, Selector};
 use crate::client::error::attempt::{Path, path_to};
@@ -45,17 +45,17 @@ pub(crate) struct ClusterStateCache {
     pub(crate) refreshed: tokio::sync::watch::Sender<()>,
     /// Nodes on which calls of this node failed.
     outliers: OutlierDetector,
-    seen: Mutex<BTreeMap<String, RememberedServingNode>>,
+    seen: Mutex<BTreeMap<String, SeenProvider>>,
     /// Names of several live nodes for which a warning was logged.
     shared_names: Mutex<BTreeSet<String>>,
     /// Nodes with another topology for which a warning was logged.
-    conflicts: Mutex<LoggedTopologyConflicts>,
+    conflicts: Mutex<ConflictLog>,
     contract_conflicts: Mutex<ContractConflicts>,
 }
 
 /// The latest node of a name, which has served methods and has not left gracefully.
 #[derive(Clone, Debug)]
-struct RememberedServingNode {
+struct SeenProvider {
     record: Arc<NodeRecord>,
     methods: BTreeSet<u64>,
     /// The methods that the node has served before, at most [`MAX_METHODS`].
@@ -106,7 +106,7 @@ impl ClusterStateCache {
     pub(crate) fn seen_serving(&self, mesh: &Mesh, method: u64, selector: &Selector) -> usize {
         self.remember(mesh, &mesh.view());
         let seen = self.seen.lock();
-        let counts = |(name, seen): &(&String, &RememberedServingNode)| {
+        let counts = |(name, seen): &(&String, &SeenProvider)| {
             seen.methods.contains(&method) && selector.matches(name, &seen.record.tags)
         };
         seen.iter().filter(counts).count()
@@ -235,10 +235,7 @@ impl ClusterStateCache {
                 let withdrawn = before.filter(|id| !methods.contains(id)).take(MAX_METHODS);
                 let withdrawn = withdrawn.copied().collect();
                 let record = record.clone();
-                seen.insert(
-                    record.name.clone(),
-                    RememberedServingNode { record, methods, withdrawn },
-                );
+                seen.insert(record.name.clone(), SeenProvider { record, methods, withdrawn });
             }
         }
         forget_departed(&mut seen, view, |node| mesh.record(node));
@@ -248,7 +245,7 @@ impl ClusterStateCache {
 /// Removes the nodes that have left gracefully. Their `last` record may have arrived together with
 /// the notice of their departure.
 fn forget_departed(
-    seen: &mut BTreeMap<String, RememberedServingNode>,
+    seen: &mut BTreeMap<String, SeenProvider>,
     view: &View,
     last: impl Fn(&NodeId) -> Option<Arc<NodeRecord>>,
 ) {
@@ -280,7 +277,7 @@ pub(crate) async fn follow(
     let mut changed = mesh.watch_view();
     let mut period = tokio::time::interval(PERIOD);
     period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut sampler, mut calls) = (ResourceUsageSampler::new(), CallFigureSampler::new());
+    let (mut sampler, mut calls) = (UsageSampler::new(), CallFigureSampler::new());
     loop {
         tokio::select! {
             news = changed.changed() => {
@@ -382,7 +379,7 @@ mod tests {
         };
         let seen = |number| {
             let record = record(&id(number), NodeStatus::Serving).into();
-            RememberedServingNode { record, methods: [7].into(), withdrawn: BTreeSet::new() }
+            SeenProvider { record, methods: [7].into(), withdrawn: BTreeSet::new() }
         };
         let mut all = names.into_iter().zip(1..).map(|(name, n)| (name.into(), seen(n))).collect();
         forget_departed(&mut all, &View::default(), |node| match *node {

@@ -35,11 +35,11 @@ const JITTER: u32 = 100;
 /// The nodes on which calls have failed.
 #[derive(Debug, Default)]
 pub(crate) struct OutlierTable {
-    nodes: BTreeMap<NodeId, OutlierTableEntry>,
+    nodes: BTreeMap<NodeId, NodeFailures>,
 }
 
 #[derive(Debug, Default)]
-struct OutlierTableEntry {
+struct NodeFailures {
     /// The number of failures in a row.
     failures: u32,
     ejections: u32,

@@ -70,7 +70,7 @@ pub struct Runtime {
 
 /// The fields in order, the permille and the uptime in milliseconds. Each integer is a postcard
 /// varint: at most 3 bytes for a `u16`, 5 for a `u32`, 10 for a `u64`, 64 in all.
-type ResourceUsageWire = (u16, u64, u64, u64, u32, u16, u16, u32, u32, u64);
+type UsageWire = (u16, u64, u64, u64, u32, u16, u16, u32, u32, u64);
 /// Fields that older versions do not send: the calls and failed calls per second, and two durations
 /// in microseconds. At most 20 bytes.
 type CallFiguresWire = (u32, u32, u32, u32);
@@ -85,7 +85,7 @@ impl Runtime {
 
     /// Encodes the sample for gossip, in at most 128 bytes. A version that is too long is left out.
     pub fn encode(&self) -> Vec<u8> {
-        let wire: ResourceUsageWire = (
+        let wire: UsageWire = (
             self.cpu_permille,
             self.memory_used,
             self.memory_total,
@@ -125,7 +125,7 @@ impl Runtime {
         if bytes.len() > MAX_BYTES {
             return None;
         }
-        let (wire, rest) = postcard::take_from_bytes::<ResourceUsageWire>(bytes).ok()?;
+        let (wire, rest) = postcard::take_from_bytes::<UsageWire>(bytes).ok()?;
         let tail = postcard::take_from_bytes::<(u16, &str)>(rest);
         let ((parallelism, version), rest) = tail.unwrap_or_default();
         let calls = postcard::take_from_bytes::<CallFiguresWire>(rest);

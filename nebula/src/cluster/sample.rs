@@ -13,15 +13,15 @@ use std::time::{Duration, Instant};
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, RefreshKind, System};
 use tokio::runtime::Handle;
 
-use super::cpu_quota::CpuQuotaUsageSampler;
+use super::cpu_quota::CpuQuotaSampler;
 use super::runtime::Runtime;
 
 /// Keeps the last measurement, with which the next one is compared.
 #[derive(Debug)]
-pub(crate) struct ResourceUsageSampler {
+pub(crate) struct UsageSampler {
     /// `None` if the system is not supported.
     system: Option<System>,
-    quota: CpuQuotaUsageSampler,
+    quota: CpuQuotaSampler,
     parallelism: u16,
     machine: Box<str>,
     started: Instant,
@@ -29,7 +29,7 @@ pub(crate) struct ResourceUsageSampler {
     last: Option<(Instant, Duration)>,
 }
 
-impl ResourceUsageSampler {
+impl UsageSampler {
     /// Starts to measure. `uptime` counts from this call.
     pub(crate) fn new() -> Self {
         let processors = CpuRefreshKind::nothing().with_usage();
@@ -42,7 +42,7 @@ impl ResourceUsageSampler {
         let parallelism = parallelism.try_into().unwrap_or(u16::MAX);
         Self {
             system: system.ok(),
-            quota: CpuQuotaUsageSampler::new(),
+            quota: CpuQuotaSampler::new(),
             parallelism,
             machine: machine().into(),
             started: Instant::now(),
@@ -136,7 +136,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn sample_has_all_figures() {
         // NOD-01
-        let mut sampler = ResourceUsageSampler::new();
+        let mut sampler = UsageSampler::new();
         let first = sampler.sample(3, 4);
         assert!(first.memory_total > 0 && first.memory_used <= first.memory_total);
         assert!(first.cpu_permille <= 1000);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn sample_has_zero_for_unavailable_figures() {
-        let mut sampler = ResourceUsageSampler { system: None, ..ResourceUsageSampler::new() };
+        let mut sampler = UsageSampler { system: None, ..UsageSampler::new() };
         let sample = sampler.sample(1, 2);
         assert_eq!((sample.cpu_permille, sample.memory_used, sample.memory_total), (0, 0, 0));
         assert_eq!((sample.tasks, sample.workers, sample.busy_permille), (0, 0, 0));

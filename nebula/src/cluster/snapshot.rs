@@ -27,9 +27,9 @@ use super::info::NodeInfo;
 /// # assert!(emptiest(Nodes::new(Vec::new())).is_none());
 /// ```
 #[derive(Clone)]
-pub struct Nodes(Arc<NodesInner>);
+pub struct Nodes(Arc<NodeIndex>);
 
-struct NodesInner {
+struct NodeIndex {
     by_name: Box<[NodeInfo]>,
     /// Indexes into `by_name`, sorted by id.
     by_id: Box<[usize]>,
@@ -44,7 +44,7 @@ impl Nodes {
         let by_name = nodes.into_boxed_slice();
         let mut by_id: Box<[usize]> = (0..by_name.len()).collect();
         by_id.sort_by_key(|i| by_name[*i].id());
-        Self(Arc::new(NodesInner { by_name, by_id }))
+        Self(Arc::new(NodeIndex { by_name, by_id }))
     }
 
     /// The number of known nodes, connected or not.
@@ -94,7 +94,7 @@ impl Nodes {
 
     /// The node with this id.
     pub fn get(&self, id: NodeId) -> Option<NodeInfo> {
-        let NodesInner { by_name, by_id } = &*self.0;
+        let NodeIndex { by_name, by_id } = &*self.0;
         let place = by_id.binary_search_by_key(&id, |i| by_name[*i].id()).ok()?;
         Some(by_name[by_id[place]].clone())
     }
