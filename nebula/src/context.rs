@@ -31,7 +31,7 @@ use crate::trace::{TraceContext, propagation};
 pub use caller::Caller;
 use extras::ContextExtras;
 use limits::{CallTimeLimits, EXTENSIONS_DEFAULT};
-pub(crate) use replies::HandlerReplyHeadersGuard;
+pub(crate) use replies::ReplyHeadersGuard;
 
 /// The call that a handler serves: its caller, its deadline, and whether it was cancelled.
 ///

@@ -27,16 +27,16 @@ use macula::identity::NodeId;
 use tokio::sync::watch;
 
 use crate::client::cast::counts::CastCounts;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::cluster::Nodes;
-use crate::cluster::live::ClusterStateCache;
+use crate::cluster::live::LiveCluster;
 use crate::diagnostics::NodeHistory;
 use crate::node::builder::NodeBuilder;
 use crate::registry::Registry;
 use crate::service::contracts::ContractRegistry;
 use crate::service::events::Events;
 use crate::service::extensions::Extensions;
-use crate::service::runtime::ServicesSharedState;
+use crate::service::runtime::ServingNode;
 use crate::service::served::ServedService;
 
 /// A running node. It serves its services, and clients make their calls through it.
@@ -51,9 +51,9 @@ pub struct Node {
 /// The state that all handles of a node share.
 pub(crate) struct SharedNodeState {
     /// The state that the calls of this node share.
-    pub(crate) calls: Arc<CallingNodeState>,
+    pub(crate) calls: Arc<CallingNode>,
     /// The state that the services of this node share.
-    pub(crate) server: Arc<ServicesSharedState>,
+    pub(crate) server: Arc<ServingNode>,
     pub(crate) generic: bool,
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
@@ -71,12 +71,12 @@ impl Node {
     }
 
     /// The state that the calls of this node share.
-    pub(crate) fn calls(&self) -> &Arc<CallingNodeState> {
+    pub(crate) fn calls(&self) -> &Arc<CallingNode> {
         &self.shared.calls
     }
 
     /// The state that the services of this node share.
-    pub(crate) fn server(&self) -> &Arc<ServicesSharedState> {
+    pub(crate) fn server(&self) -> &Arc<ServingNode> {
         &self.shared.server
     }
 
@@ -180,7 +180,7 @@ impl Node {
         self.shared.calls.live.nodes()
     }
 
-    pub(crate) fn live(&self) -> &ClusterStateCache {
+    pub(crate) fn live(&self) -> &LiveCluster {
         &self.shared.calls.live
     }
 

@@ -29,7 +29,7 @@ pub(crate) use self::health::TICK;
 pub(crate) use self::inbound::ControlMessageHandler;
 use self::inbound::MessageDispatcher;
 use self::load::PeerLoad;
-pub(super) use self::pending_call::{PendingCall, UnpolledCallResult};
+pub(super) use self::pending_call::{EndedCall, PendingCall};
 use self::running::IncomingCalls;
 use self::silence::PeerHealth;
 pub(crate) use self::silence::PeerHealthChange;
@@ -46,7 +46,7 @@ pub(crate) struct Channel {
     pub(crate) link: Arc<PeerLink>,
     pub(super) server: Arc<RpcServer>,
     /// Requests of this node.
-    calls: Mutex<CallTable<PendingCall, UnpolledCallResult>>,
+    calls: Mutex<CallTable<PendingCall, EndedCall>>,
     deadlines: DeadlineTimer,
     /// Requests of the peer.
     pub(super) running: IncomingCalls,
@@ -81,7 +81,7 @@ impl Channel {
     }
 
     /// The pending requests of this node.
-    pub(super) fn calls(&self) -> MutexGuard<'_, CallTable<PendingCall, UnpolledCallResult>> {
+    pub(super) fn calls(&self) -> MutexGuard<'_, CallTable<PendingCall, EndedCall>> {
         self.calls.lock()
     }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
-use super::channel::{Channel, PendingCall, UnpolledCallResult};
+use super::channel::{Channel, EndedCall, PendingCall};
 use super::{Answer, DeadlineBudget, Phase, Response, RpcError};
 use crate::identity::NodeId;
 use crate::limits::MAX_DENIED_BYTES;
@@ -61,7 +61,7 @@ impl Channel {
         };
         let (waker, ours) = {
             let mut calls = self.calls();
-            let end = |call: PendingCall| UnpolledCallResult {
+            let end = |call: PendingCall| EndedCall {
                 response: Response { result, headers, load: Some(load), term: call.term },
                 replied: Some(now),
             };

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, poll_fn};
 use tokio::time::Instant;
 
-use super::channel::{Channel, PendingCall, UnpolledCallResult};
+use super::channel::{Channel, EndedCall, PendingCall};
 use super::client::{ChannelProvider, ready_channel};
 use super::streaming_call::{ReplyItems, StartInput, open};
 use super::{DeadlineBudget, HeaderError, Headers, Phase, Request, Response, RpcError};
@@ -20,11 +20,11 @@ use crate::wire::{ItemStreamId, Message};
 /// A request to one node. It is sent at the first poll, and cancelled if this is dropped before the
 /// reply has come.
 #[must_use = "futures do nothing unless they are awaited"]
-pub struct ResponseFuture(ResponseFutureState);
+pub struct ResponseFuture(ResponseStage);
 
-enum ResponseFutureState {
+enum ResponseStage {
     Start(Arc<dyn ChannelProvider>, NodeId, Request),
-    Waits(SentRequestGuard),
+    Waits(SentRequest),
     /// A connection must be opened first, or the body is sent on a stream of its own.
     Longer(BoxFuture<'static, Response>),
     /// A call with streams.
@@ -39,7 +39,7 @@ enum ResponseFutureState {
 
 impl ResponseFuture {
     pub(crate) fn new(connector: Arc<dyn ChannelProvider>, node: NodeId, request: Request) -> Self {
-        Self(ResponseFutureState::Start(connector, node, request))
+        Self(ResponseStage::Start(connector, node, request))
     }
 
     pub(crate) fn opening(
@@ -48,16 +48,16 @@ impl ResponseFuture {
         request: Request,
         input: Option<StartInput>,
     ) -> Self {
-        Self(ResponseFutureState::Opening(Box::pin(open(connector, node, request, input))))
+        Self(ResponseStage::Opening(Box::pin(open(connector, node, request, input))))
     }
 
     /// The items with which the handler replies, once this has resolved, if it does.
     pub fn take_items(&mut self) -> Option<Box<ReplyItems>> {
-        if !matches!(self.0, ResponseFutureState::Items(_)) {
+        if !matches!(self.0, ResponseStage::Items(_)) {
             return None;
         }
-        match std::mem::replace(&mut self.0, ResponseFutureState::Over(None)) {
-            ResponseFutureState::Items(items) => Some(items),
+        match std::mem::replace(&mut self.0, ResponseStage::Over(None)) {
+            ResponseStage::Items(items) => Some(items),
             _ => None,
         }
     }
@@ -65,20 +65,20 @@ impl ResponseFuture {
     /// Whether it is sent, and the waker that it was given will be woken at its end: until then
     /// there is nothing to poll for.
     pub fn is_sent(&self) -> bool {
-        matches!(self.0, ResponseFutureState::Waits(_))
+        matches!(self.0, ResponseStage::Waits(_))
     }
 
     /// Whether it [is sent](Self::is_sent) to a node that has not fallen silent. While a node is
     /// silent, the tasks of its calls are woken once a second.
     pub fn is_node_answering(&self) -> bool {
-        matches!(&self.0, ResponseFutureState::Waits(sent) if !sent.channel.is_silent())
+        matches!(&self.0, ResponseStage::Waits(sent) if !sent.channel.is_silent())
     }
 
     /// The current deadline, which the handler may have extended; none if the request has not been
     /// sent or has ended.
     pub fn deadline(&self) -> Option<Instant> {
         match &self.0 {
-            ResponseFutureState::Waits(sent) => {
+            ResponseStage::Waits(sent) => {
                 let calls = sent.channel.calls();
                 calls.peek(sent.id).map(|call| call.term.deadline())
             }
@@ -90,7 +90,7 @@ impl ResponseFuture {
     /// stream of its own, or there was none.
     pub fn replied(&self) -> Option<Instant> {
         match self.0 {
-            ResponseFutureState::Over(replied) => replied,
+            ResponseStage::Over(replied) => replied,
             _ => None,
         }
     }
@@ -106,7 +106,7 @@ impl ResponseFuture {
     ) -> Self {
         let term = request.term;
         let begun = begin(connector, node, request, now, waker);
-        Self(begun.unwrap_or_else(|failure| ResponseFutureState::Unsent(failed(failure, term))))
+        Self(begun.unwrap_or_else(|failure| ResponseStage::Unsent(failed(failure, term))))
     }
 }
 
@@ -122,26 +122,26 @@ impl Future for ResponseFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Response> {
         loop {
             let (response, replied) = match &mut self.0 {
-                ResponseFutureState::Waits(sent) => {
-                    let UnpolledCallResult { response, replied } = ready!(sent.poll(cx));
+                ResponseStage::Waits(sent) => {
+                    let EndedCall { response, replied } = ready!(sent.poll(cx));
                     (response, replied)
                 }
-                ResponseFutureState::Longer(longer) => (ready!(longer.poll_unpin(cx)), None),
-                ResponseFutureState::Opening(opening) => {
+                ResponseStage::Longer(longer) => (ready!(longer.poll_unpin(cx)), None),
+                ResponseStage::Opening(opening) => {
                     let (response, items) = ready!(opening.poll_unpin(cx));
                     if let Some(items) = items {
-                        self.0 = ResponseFutureState::Items(Box::new(items));
+                        self.0 = ResponseStage::Items(Box::new(items));
                         return Poll::Ready(response);
                     }
                     (response, None)
                 }
-                ResponseFutureState::Over(_) | ResponseFutureState::Items(_) => {
+                ResponseStage::Over(_) | ResponseStage::Items(_) => {
                     return Poll::Pending;
                 }
-                ResponseFutureState::Start(..) | ResponseFutureState::Unsent(_) => {
-                    match std::mem::replace(&mut self.0, ResponseFutureState::Over(None)) {
-                        ResponseFutureState::Unsent(response) => return Poll::Ready(response),
-                        ResponseFutureState::Start(connector, node, request) => {
+                ResponseStage::Start(..) | ResponseStage::Unsent(_) => {
+                    match std::mem::replace(&mut self.0, ResponseStage::Over(None)) {
+                        ResponseStage::Unsent(response) => return Poll::Ready(response),
+                        ResponseStage::Start(connector, node, request) => {
                             let now = Instant::now();
                             *self = Self::sent(&connector, node, request, now, cx.waker());
                         }
@@ -153,7 +153,7 @@ impl Future for ResponseFuture {
                     continue;
                 }
             };
-            self.0 = ResponseFutureState::Over(replied);
+            self.0 = ResponseStage::Over(replied);
             return Poll::Ready(response);
         }
     }
@@ -170,7 +170,7 @@ fn begin<C: ChannelProvider + ?Sized>(
     request: Request,
     now: Instant,
     waker: &Waker,
-) -> Result<ResponseFutureState, RpcError> {
+) -> Result<ResponseStage, RpcError> {
     let limit = connector.max_body();
     if request.body.len() > limit {
         return Err(RpcError::RequestTooLarge { limit });
@@ -179,7 +179,7 @@ fn begin<C: ChannelProvider + ?Sized>(
         return send(channel, request, now, waker);
     }
     let connector = connector.clone();
-    Ok(ResponseFutureState::Longer(Box::pin(async move {
+    Ok(ResponseStage::Longer(Box::pin(async move {
         let term = request.term;
         let channel = ready_channel(connector, node, term).await;
         match channel.and_then(|channel| send(channel, request, Instant::now(), Waker::noop())) {
@@ -195,16 +195,16 @@ fn send(
     request: Request,
     now: Instant,
     waker: &Waker,
-) -> Result<ResponseFutureState, RpcError> {
+) -> Result<ResponseStage, RpcError> {
     let (mut request, message) = register(channel, request, now, waker)?;
     if !request.handed_over {
-        return Ok(ResponseFutureState::Longer(Box::pin(request.send_and_wait(message))));
+        return Ok(ResponseStage::Longer(Box::pin(request.send_and_wait(message))));
     }
     if request.channel.link.lane.push(&message).is_err() {
         request.handed_over = false;
         return Err(gone());
     }
-    Ok(ResponseFutureState::Waits(request))
+    Ok(ResponseStage::Waits(request))
 }
 
 pub(super) fn gone() -> RpcError {
@@ -219,7 +219,7 @@ pub(super) fn register(
     request: Request,
     now: Instant,
     waker: &Waker,
-) -> Result<(SentRequestGuard, Message), RpcError> {
+) -> Result<(SentRequest, Message), RpcError> {
     let Request { method, key, body, headers, term, moved, sent, leave_if_silent } = request;
     let remaining = term.deadline().saturating_duration_since(now);
     if remaining.is_zero() {
@@ -234,7 +234,7 @@ pub(super) fn register(
     channel.note_use();
     channel.end_calls_at(term.deadline());
     let request =
-        SentRequestGuard { channel, id, term, handed_over: !large, ended: false, has_items: false };
+        SentRequest { channel, id, term, handed_over: !large, ended: false, has_items: false };
     let (room, extensions) = (term.room(), term.extensions());
     let message = Message::Request { id, method, key, remaining, room, extensions, headers, body };
     if let Some(sent) = sent {
@@ -244,7 +244,7 @@ pub(super) fn register(
 }
 
 /// A request that was sent. Dropping it cancels the request unless its reply has arrived.
-pub(super) struct SentRequestGuard {
+pub(super) struct SentRequest {
     pub(super) channel: Arc<Channel>,
     pub(super) id: u64,
     /// As it was when the request was sent.
@@ -258,16 +258,14 @@ pub(super) struct SentRequestGuard {
     pub(super) has_items: bool,
 }
 
-impl SentRequestGuard {
+impl SentRequest {
     /// Resolves when the request has ended, at its deadline at the latest: the channel enforces
     /// that.
-    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<UnpolledCallResult> {
+    pub(super) fn poll(&mut self, cx: &Context<'_>) -> Poll<EndedCall> {
         let ended = ready!(self.channel.calls().poll(self.id, cx.waker()));
         self.ended = true;
-        let lost = || UnpolledCallResult {
-            response: failed(RpcError::Disconnected, self.term),
-            replied: None,
-        };
+        let lost =
+            || EndedCall { response: failed(RpcError::Disconnected, self.term), replied: None };
         Poll::Ready(ended.unwrap_or_else(lost))
     }
 
@@ -301,7 +299,7 @@ impl SentRequestGuard {
     }
 }
 
-impl Drop for SentRequestGuard {
+impl Drop for SentRequest {
     fn drop(&mut self) {
         // The table is unlocked before the cancellation is sent.
         let waited = !self.ended && self.channel.calls().forget(self.id);

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::channel::Channel;
 use super::client::{ChannelProvider, ready_channel};
-use super::response_future::{SentRequestGuard, failed, gone, register};
+use super::response_future::{SentRequest, failed, gone, register};
 use super::{Request, Response, RpcError};
 use crate::identity::NodeId;
 use crate::limits::LANE_THRESHOLD;
@@ -57,7 +57,7 @@ async fn begin(
     connector: Arc<dyn ChannelProvider>,
     node: NodeId,
     request: Request,
-) -> Result<(SentRequestGuard, Message), RpcError> {
+) -> Result<(SentRequest, Message), RpcError> {
     let limit = connector.max_body();
     if request.body.len() > limit {
         return Err(RpcError::RequestTooLarge { limit });
@@ -73,10 +73,7 @@ async fn begin(
 }
 
 /// Sends the request, and waits until the handler replies or begins to send items.
-async fn send(
-    call: &mut SentRequestGuard,
-    message: Message,
-) -> (Response, Option<Box<ItemReader>>) {
+async fn send(call: &mut SentRequest, message: Message) -> (Response, Option<Box<ItemReader>>) {
     let link = Arc::clone(&call.channel.link);
     if message.body_len() > LANE_THRESHOLD {
         let mut upload = pin!(link.send_on_stream(message));
@@ -94,7 +91,7 @@ async fn send(
     poll_fn(|cx| call.poll_opened(cx)).await
 }
 
-impl SentRequestGuard {
+impl SentRequest {
     /// Resolves when the handler has replied, or has begun to send items.
     fn poll_opened(&mut self, cx: &Context<'_>) -> Poll<(Response, Option<Box<ItemReader>>)> {
         let (id, items) = (self.id, &self.channel.link.items);
@@ -122,7 +119,7 @@ impl SentRequestGuard {
 /// The items with which a handler on another node replies. Dropping it cancels the call.
 pub struct ReplyItems {
     reader: Box<ItemReader>,
-    call: SentRequestGuard,
+    call: SentRequest,
 }
 
 impl ReplyItems {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::congestion::BoundedCubicFactory;
 use super::memory::MemoryNetworkRuntime;
-use super::port_probe::PortRefusalProbe;
+use super::port_probe::PortProbe;
 use super::relay::node_addr::NodeIdPrefix;
 use super::relay::socket::RelaySocket;
 use super::{CLOSE_DONE, MemoryNetwork};
@@ -179,7 +179,7 @@ impl Endpoint {
     /// Resolves when the port refuses packets, which cannot always be detected.
     pub(crate) async fn refused_at(&self, addr: SocketAddr) {
         match self.is_udp && NodeIdPrefix::at(&addr).is_none() {
-            true => PortRefusalProbe::until_refused(addr).await,
+            true => PortProbe::until_refused(addr).await,
             false => std::future::pending().await,
         }
     }

@@ -17,12 +17,12 @@ const GRACE: Duration = Duration::from_millis(500);
 
 /// A datagram that was sent to a port to see whether it is refused.
 #[derive(Debug)]
-pub(crate) struct PortRefusalProbe {
+pub(crate) struct PortProbe {
     socket: UdpSocket,
     is_local: bool,
 }
 
-impl PortRefusalProbe {
+impl PortProbe {
     /// Sends a probe.
     ///
     /// # Errors
@@ -96,14 +96,14 @@ mod tests {
             let listener = listener(ip);
             let port = listener.local_addr().unwrap().port();
             let addr = SocketAddr::new(mapped.parse().unwrap(), port);
-            let probe = PortRefusalProbe::send(addr).unwrap();
+            let probe = PortProbe::send(addr).unwrap();
             assert!(probe.is_local() && !probe.is_refused(), "{ip}");
-            let waits = timeout(Duration::from_millis(50), PortRefusalProbe::until_refused(addr));
+            let waits = timeout(Duration::from_millis(50), PortProbe::until_refused(addr));
             assert!(waits.await.is_err(), "{ip}");
             assert!(!probe.is_refused_again() && !probe.is_refused(), "{ip}");
             drop(listener);
             assert!(probe.is_refused_again() || probe.is_refused(), "{ip}");
-            let refused = timeout(Duration::from_secs(10), PortRefusalProbe::until_refused(addr));
+            let refused = timeout(Duration::from_secs(10), PortProbe::until_refused(addr));
             assert!(refused.await.is_ok(), "{ip}");
         }
     }

@@ -16,7 +16,7 @@ use crate::client::fanout::quorum::Quorum;
 use crate::client::future::Unicast;
 use crate::client::hedged::Hedged;
 use crate::client::method::{CalledMethod, ClientType};
-use crate::client::shared::SharedHandleData;
+use crate::client::shared::ClientState;
 use crate::client::strategy::threshold::Threshold;
 use crate::client::targets::{AnyTarget, Configured, PickedTarget};
 use crate::client::with_metadata::CallWithMetadata;
@@ -42,7 +42,7 @@ pub struct Call<'a, M: Method, Targets = AnyTarget> {
 }
 
 impl<'a, M: Method> Call<'a, M> {
-    pub(crate) fn new(shared: &'a SharedHandleData, args: M::Args, input: M::Input) -> Self {
+    pub(crate) fn new(shared: &'a ClientState, args: M::Args, input: M::Input) -> Self {
         let client = const {
             &ClientType { service: <M::Api as Service>::INFO, client: TypeId::of::<M::Api>() }
         };

@@ -9,13 +9,13 @@ use crate::client::defaults::MethodDefaults;
 use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
-use crate::client::runtime::CallingNodeState;
-use crate::client::shared::SharedHandleData;
+use crate::client::runtime::CallingNode;
+use crate::client::shared::ClientState;
 use crate::cluster::{NodeInfo, Nodes, Policy, Selector};
 use crate::service::info::{MethodInfo, ServiceInfo, Stragglers};
 use crate::service::method::Method;
-use crate::service::payload::ArgsAndReply;
-use crate::service::types::MethodTypesFingerprint;
+use crate::service::payload::CallPayload;
+use crate::service::types::TypesKey;
 
 /// A call with its arguments, which has not been made yet.
 pub(crate) struct UnsentCall<'a, M: Method> {
@@ -32,7 +32,7 @@ impl<M: Method> fmt::Debug for UnsentCall<'_, M> {
 
 /// A call without its arguments.
 pub(crate) struct CallSpec<'a> {
-    pub(crate) shared: &'a SharedHandleData,
+    pub(crate) shared: &'a ClientState,
     pub(crate) method: CalledMethod,
     pub(crate) options: Options,
     pub(crate) target: CallTarget<'a>,
@@ -49,7 +49,7 @@ impl<'a> CallSpec<'a> {
         }
     }
 
-    pub(crate) fn new(shared: &'a SharedHandleData, method: CalledMethod) -> Self {
+    pub(crate) fn new(shared: &'a ClientState, method: CalledMethod) -> Self {
         Self {
             shared,
             method,
@@ -67,7 +67,7 @@ impl<'a> CallSpec<'a> {
     }
 
     /// Returns the fingerprint of the types of the method.
-    pub(crate) fn types(&self, payload: &dyn ArgsAndReply) -> MethodTypesFingerprint {
+    pub(crate) fn types(&self, payload: &dyn CallPayload) -> TypesKey {
         *self.defaults().types.get_or_init(|| payload.types())
     }
 
@@ -77,7 +77,7 @@ impl<'a> CallSpec<'a> {
     }
 
     /// Returns the node that makes the call, if there is one.
-    pub(crate) fn node(&self) -> Option<Arc<CallingNodeState>> {
+    pub(crate) fn node(&self) -> Option<Arc<CallingNode>> {
         self.shared.place.node().cloned()
     }
 

@@ -9,7 +9,7 @@ use crate::client::shared::ClientHome;
 use crate::cluster::{Policy, Selector};
 use crate::context::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
 use crate::service::info::{MethodInfo, ProviderWaitLimit, ServiceInfo};
-use crate::service::types::MethodTypesFingerprint;
+use crate::service::types::TypesKey;
 
 /// The options of the client, the attributes and the node for one method, merged once for all its
 /// calls.
@@ -26,7 +26,7 @@ pub(crate) struct MethodDefaults {
     /// None without a node, and for a method whose contract this node does not know.
     pub(crate) history: Option<Arc<MethodHistory>>,
     /// Whether its types have a key; found when the first call leaves this process.
-    pub(crate) types: OnceLock<MethodTypesFingerprint>,
+    pub(crate) types: OnceLock<TypesKey>,
 }
 
 impl MethodDefaults {

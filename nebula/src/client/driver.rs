@@ -29,16 +29,16 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::measures;
 use crate::client::outside::{enter, in_runtime};
 use crate::client::plan::{CallPlan, TargetFilter};
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::strategy::retry::{FailoverMachine, RetryDecision};
 use crate::cluster::choices::CallRandom;
-use crate::service::payload::ArgsAndReply;
+use crate::service::payload::CallPayload;
 use crate::service::served::ServedService;
 
 /// A call between its first poll and its end.
 pub(crate) struct CallDriver {
     /// None for a client without a node, which has its service.
-    own_node: Option<Arc<CallingNodeState>>,
+    own_node: Option<Arc<CallingNode>>,
     plan: CallPlan,
     candidates: Candidates,
     /// The order of the candidates. `None` as long as only the service of this process was asked.
@@ -75,7 +75,7 @@ pub(crate) type CandidateSearch<'a> = BoxFuture<'a, Result<Box<CallDriver>, Call
 
 impl CallDriver {
     /// Creates the driver of a call that has no candidates yet.
-    pub(crate) fn new(own_node: Option<Arc<CallingNodeState>>, plan: CallPlan) -> Box<Self> {
+    pub(crate) fn new(own_node: Option<Arc<CallingNode>>, plan: CallPlan) -> Box<Self> {
         let failover = FailoverMachine::new(1, plan.idempotent);
         Box::new(Self {
             own_node,
@@ -98,9 +98,9 @@ impl CallDriver {
     pub(crate) fn local(
         plan: CallPlan,
         served: Arc<ServedService>,
-        own_node: Option<Arc<CallingNodeState>>,
+        own_node: Option<Arc<CallingNode>>,
         start: LocalStart,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
     ) -> Box<Self> {
         let mut driver = Self::new(own_node, plan);
         let Self { own_node, plan, .. } = &*driver;
@@ -182,7 +182,7 @@ impl CallDriver {
     /// Makes attempts until one of them ends the call, or candidates must be found.
     pub(crate) fn poll(
         &mut self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<NextStep> {
         loop {
@@ -210,7 +210,7 @@ impl CallDriver {
     /// Returns the result of an attempt that has ended, if one has.
     fn poll_attempts(
         &mut self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Option<Result<(), Box<FailedAttempt>>> {
         let Self { running, hedged, plan, .. } = self;
@@ -236,7 +236,7 @@ impl CallDriver {
     /// Ends the attempt on the only candidate if that has fallen silent, another one has appeared,
     /// and the call may be repeated. Where there were several from the start, the connection ends
     /// the attempt.
-    fn leave_silent_node(&mut self, payload: &dyn ArgsAndReply) -> Option<Box<FailedAttempt>> {
+    fn leave_silent_node(&mut self, payload: &dyn CallPayload) -> Option<Box<FailedAttempt>> {
         let Self { own_node, plan, candidates, running, .. } = self;
         let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
         else {
@@ -261,7 +261,7 @@ impl CallDriver {
     /// Fails if the call ends: no candidate or no time is left, or the arguments cannot be sent.
     fn start_attempt(
         &mut self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &Context<'_>,
     ) -> Result<(), CallError> {
         let began = match std::mem::take(&mut self.is_fresh) {

@@ -17,15 +17,15 @@ use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::shared::ClientHome;
 use crate::client::span::{CallObservers, is_observed};
 use crate::service::method::{Error, Method, Value};
-use crate::service::payload::{ArgsAndReply, CallValues};
+use crate::service::payload::{CallPayload, CallValues};
 use crate::service::served::ServedService;
 use crate::service::shape::ShapeOf as _;
 use crate::service::slot::ServedServiceRef;
-use crate::service::topology_cell::TopologyWithHash;
+use crate::service::topology_cell::DeclaredTopology;
 
 /// The future of a [`Call`](crate::Call). Nothing happens before its first poll; dropping it cancels the call.
 /// It panics if it is polled after its end.
@@ -92,7 +92,7 @@ impl<'a> UnicastState<'a> {
     /// Polls the call. If it succeeds, its reply is in the payload.
     pub(crate) fn poll(
         &mut self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
         if is_observed() {
@@ -107,7 +107,7 @@ impl<'a> UnicastState<'a> {
     #[inline(never)]
     fn poll_observed(
         &mut self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
         if let Self::New(spec) = self {
@@ -125,7 +125,7 @@ impl<'a> UnicastState<'a> {
     #[inline(never)]
     fn poll_unobserved(
         &mut self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
         let Self::New(spec) = self else {
@@ -155,7 +155,7 @@ impl<'a> UnicastState<'a> {
     #[inline(never)]
     fn poll_started(
         &mut self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<Result<(), CallError>> {
         let ended = loop {
@@ -205,7 +205,7 @@ impl<'a> UnicastState<'a> {
 #[inline(always)]
 fn begin<'a>(
     spec: &mut CallSpec<'a>,
-    payload: &mut dyn ArgsAndReply,
+    payload: &mut dyn CallPayload,
     task: &mut Context<'_>,
 ) -> ControlFlow<Result<(), CallError>, UnicastState<'a>> {
     let (start, may_begin) = CallStart::now(spec);
@@ -254,13 +254,9 @@ fn begin<'a>(
 /// The first step of a call.
 pub(crate) enum CallRoute<'a> {
     /// The service of this process runs it, if it can. There may be no node.
-    Local {
-        own_node: Option<&'a Arc<CallingNodeState>>,
-        served: ServedServiceRef<'a>,
-        position: u16,
-    },
+    Local { own_node: Option<&'a Arc<CallingNode>>, served: ServedServiceRef<'a>, position: u16 },
     /// The candidates are found first; this node may be among them.
-    Cluster { own_node: &'a Arc<CallingNodeState>, local: Option<Arc<ServedService>> },
+    Cluster { own_node: &'a Arc<CallingNode>, local: Option<Arc<ServedService>> },
 }
 
 impl<'a> CallRoute<'a> {
@@ -288,7 +284,7 @@ impl<'a> CallRoute<'a> {
 
 /// Whether this node runs the call if it serves the method, without comparing candidates.
 #[inline(always)]
-fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNodeState, served: &ServedService) -> bool {
+fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedService) -> bool {
     let is_plain =
         matches!(spec.target, CallTarget::Unsaid) && !spec.hedge && spec.options.is_plain();
     is_plain && spec.defaults().prefers_local || matches_local(spec, own_node, served)
@@ -296,7 +292,7 @@ fn runs_locally(spec: &CallSpec<'_>, own_node: &CallingNodeState, served: &Serve
 
 /// Like [`runs_locally`], for a call with options, a target or a selector.
 #[inline(never)]
-fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNodeState, served: &ServedService) -> bool {
+fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNode, served: &ServedService) -> bool {
     let is_match = match &spec.target {
         CallTarget::Node(id) => *id == own_node.id(),
         CallTarget::Pick(_) => false,
@@ -305,7 +301,7 @@ fn matches_local(spec: &CallSpec<'_>, own_node: &CallingNodeState, served: &Serv
                 && spec.selector().is_none_or(|selector| {
                     // A selector that the topology does not know is refused wherever it is used.
                     let is_known =
-                        |own: Arc<TopologyWithHash>| own.topology.check(selector).is_ok();
+                        |own: Arc<DeclaredTopology>| own.topology.check(selector).is_ok();
                     selector.matches(&own_node.name, &own_node.tags)
                         && own_node.declared().is_none_or(is_known)
                 })

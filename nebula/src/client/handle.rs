@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use crate::client::call::Call;
 use crate::client::options::Options;
-use crate::client::runtime::CallingNodeState;
-use crate::client::shared::{ClientHome, SharedHandleData};
+use crate::client::runtime::CallingNode;
+use crate::client::shared::{ClientHome, ClientState};
 use crate::cluster::BadVersion;
 use crate::context::Context;
 use crate::service::info::{BadServiceName, ServiceInfo};
@@ -22,19 +22,19 @@ use crate::service::served::ServedService;
 /// A handle made by [`local`](Self::local) has no nodes to choose from: selectors, versions, `to`
 /// and `pick` always match its one service.
 pub struct Handle<S> {
-    shared: Arc<SharedHandleData>,
+    shared: Arc<ClientState>,
     service: PhantomData<fn() -> S>,
 }
 
 impl<S: Service> Handle<S> {
     /// Creates a handle that calls through `node`.
-    pub(crate) fn of_node(own_node: &Arc<CallingNodeState>) -> Self {
+    pub(crate) fn of_node(own_node: &Arc<CallingNode>) -> Self {
         Self::through(own_node, S::INFO)
     }
 
     /// Creates a handle that calls the service of this name through `node`.
     pub(crate) fn of_service(
-        own_node: &Arc<CallingNodeState>,
+        own_node: &Arc<CallingNode>,
         name: &str,
     ) -> Result<Self, BadServiceName> {
         Ok(Self::through(own_node, S::INFO.named(TypeId::of::<S>(), name)?))
@@ -43,16 +43,16 @@ impl<S: Service> Handle<S> {
     /// Creates a handle that calls `service` in this process.
     pub fn local<Form>(service: impl IntoService<S, Form>) -> Self {
         let place = ClientHome::Alone(ServedService::new(service.erase()));
-        Self::sharing(SharedHandleData::new(S::INFO, place, None))
+        Self::sharing(ClientState::new(S::INFO, place, None))
     }
 
-    fn through(own_node: &Arc<CallingNodeState>, info: &'static ServiceInfo) -> Self {
+    fn through(own_node: &Arc<CallingNode>, info: &'static ServiceInfo) -> Self {
         let renamed = (info.service_name() != S::INFO.service_name()).then_some(info);
         own_node.topology.check_client(info);
         own_node.contracts.add_client_contract(info);
         let local = own_node.slots.slot(info.service_name());
         let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
-        Self::sharing(SharedHandleData::new(S::INFO, place, renamed))
+        Self::sharing(ClientState::new(S::INFO, place, renamed))
     }
 
     /// Returns a handle that calls only services of such a version.
@@ -88,7 +88,7 @@ impl<S> Handle<S> {
         Call::new(&self.shared, args, input)
     }
 
-    fn sharing(shared: SharedHandleData) -> Self {
+    fn sharing(shared: ClientState) -> Self {
         Self { shared: Arc::new(shared), service: PhantomData }
     }
 }

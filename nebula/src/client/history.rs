@@ -13,14 +13,14 @@ use macula::sync::Mutex;
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::candidates::call_batcher::CallBatcher;
 use crate::client::latency::LatencyEstimate;
-use crate::service::types::{MethodTypesFingerprint, NO_KEY};
+use crate::service::types::{NO_KEY, TypesKey};
 
 /// The histories of all methods for which a node has clients, by wire id. A client keeps those of
 /// its own methods.
 #[derive(Debug, Default)]
-pub(crate) struct LearnedMethodDataTable(Mutex<SortedMap<u64, Arc<MethodHistory>>>);
+pub(crate) struct MethodHistories(Mutex<SortedMap<u64, Arc<MethodHistory>>>);
 
-impl LearnedMethodDataTable {
+impl MethodHistories {
     /// Returns the history of this method.
     pub(crate) fn get(&self, method: u64) -> Arc<MethodHistory> {
         Arc::clone(self.0.lock().entry(method).or_default())
@@ -50,7 +50,7 @@ impl MethodHistory {
         &self,
         mesh: &Mesh,
         node: &NodeId,
-        types: MethodTypesFingerprint,
+        types: TypesKey,
     ) -> Option<NegotiatedEncoding> {
         if !self.has_encodings.load(Relaxed) {
             return None;
@@ -64,7 +64,7 @@ impl MethodHistory {
         &self,
         mesh: &Mesh,
         node: NodeId,
-        types: MethodTypesFingerprint,
+        types: TypesKey,
         encoding: NegotiatedEncoding,
     ) {
         let mut encodings = self.encodings.lock();
@@ -75,7 +75,7 @@ impl MethodHistory {
     }
 }
 
-fn key_of(types: MethodTypesFingerprint) -> [u8; 8] {
+fn key_of(types: TypesKey) -> [u8; 8] {
     types.key().unwrap_or(NO_KEY)
 }
 

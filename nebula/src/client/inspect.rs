@@ -10,7 +10,7 @@ use crate::client::reply::NodeRef;
 use crate::client::shared::ClientHome;
 use crate::cluster::{Selector, Topology};
 use crate::service::method::Method;
-use crate::service::types::MethodTypesFingerprint;
+use crate::service::types::TypesKey;
 
 impl<M: Method, Targets> Call<'_, M, Targets> {
     /// Explains which known nodes can be asked, and what excludes each of the others, as far as
@@ -95,8 +95,7 @@ impl CallSpec<'_> {
         answer: impl FnOnce(ProviderQuery<'_>, Option<&Topology>) -> R,
     ) -> Option<R> {
         let ClientHome::Node { own_node, local } = &self.shared.place else { return None };
-        let mut plan =
-            CallPlan::new(self, CallStart::now(self).0, MethodTypesFingerprint::NeedNames);
+        let mut plan = CallPlan::new(self, CallStart::now(self).0, TypesKey::NeedNames);
         plan.local = self.method.find_in(local).map(|(served, _)| served.into_arc());
         // The query is for typed calls, even if the call is made by name.
         plan.key = self.method.key();

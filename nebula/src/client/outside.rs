@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::task::coop::consume_budget;
 
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 
 /// For clients without a node. It starts when the first of them is polled outside of a runtime.
 static SPARE_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
@@ -27,7 +27,7 @@ pub(crate) fn is_in_runtime() -> bool {
 
 /// Enters the runtime of the node if this thread is in none.
 #[inline]
-pub(crate) fn enter(node: Option<&CallingNodeState>) -> Option<EnterGuard<'_>> {
+pub(crate) fn enter(node: Option<&CallingNode>) -> Option<EnterGuard<'_>> {
     let handle = || node.map_or_else(|| SPARE_RUNTIME.handle(), |node| &node.handle);
     (!is_in_runtime()).then(|| handle().enter())
 }
@@ -40,7 +40,7 @@ pub(crate) fn spawn(task: BoxFuture<'static, ()>) {
 
 /// Runs `work`, and enters the runtime of the node whenever it is polled outside of one.
 pub(crate) async fn in_runtime<T>(
-    node: Option<Arc<CallingNodeState>>,
+    node: Option<Arc<CallingNode>>,
     work: impl Future<Output = T>,
 ) -> T {
     // Calls that fail at once may be repeated without a pause, and other tasks must run meanwhile.

@@ -18,13 +18,13 @@ use crate::client::history::MethodHistory;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::client::reply::metadata::ReplyMetadataSlot;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::cluster::{Policy, Selector, VersionRequirement};
 use crate::context::{Context, OuterCall};
 use crate::service::info::{MethodInfo, ProviderWaitLimit};
 use crate::service::served::ServedService;
-use crate::service::topology_cell::TopologyWithHash;
-use crate::service::types::MethodTypesFingerprint;
+use crate::service::topology_cell::DeclaredTopology;
+use crate::service::types::TypesKey;
 
 /// A call whose options are merged and whose deadline is fixed. Its values are in its
 /// [`CallValues`](crate::service::payload::CallValues).
@@ -53,11 +53,11 @@ pub(crate) struct CallPlan {
     pub(crate) local: Option<Arc<ServedService>>,
     /// The topology against which the selector is checked and by which a majority counts. It stays
     /// the same during the call.
-    pub(crate) topology: Option<Arc<TopologyWithHash>>,
+    pub(crate) topology: Option<Arc<DeclaredTopology>>,
     /// The data of earlier calls of the method.
     pub(crate) history: Option<Arc<MethodHistory>>,
     /// The fingerprint of the method's types.
-    pub(crate) types: MethodTypesFingerprint,
+    pub(crate) types: TypesKey,
     /// The headers that are sent with the arguments.
     pub(crate) headers: Headers,
     /// The place for the reply headers, if they were requested.
@@ -91,11 +91,7 @@ pub(crate) enum TargetFilter {
 
 impl CallPlan {
     /// Merges the options of a call that has its deadline.
-    pub(crate) fn new(
-        spec: &CallSpec<'_>,
-        start: CallStart,
-        types: MethodTypesFingerprint,
-    ) -> Self {
+    pub(crate) fn new(spec: &CallSpec<'_>, start: CallStart, types: TypesKey) -> Self {
         let CallSpec { shared, method, options, .. } = spec;
         let targets = match &spec.target {
             CallTarget::Node(id) => TargetFilter::Node(*id),
@@ -149,7 +145,7 @@ impl CallPlan {
     }
 
     /// Creates the log of a call whose arguments cannot be sent.
-    pub(crate) fn unsent(&self, own_node: Option<&CallingNodeState>, reason: String) -> AttemptLog {
+    pub(crate) fn unsent(&self, own_node: Option<&CallingNode>, reason: String) -> AttemptLog {
         let outcome = Outcome::Unwritable(reason.into());
         Attempt::unsent(Some(&NodeRef::own(own_node)), self.started.elapsed(), outcome).into()
     }
@@ -177,7 +173,7 @@ impl CallPlan {
 
     /// Returns the key that is sent to this node.
     #[inline]
-    pub(crate) fn key_on(&self, own_node: &CallingNodeState, node: &NodeId) -> [u8; 8] {
+    pub(crate) fn key_on(&self, own_node: &CallingNode, node: &NodeId) -> [u8; 8] {
         match self.key {
             Some(key) if self.shorter_keys().next().is_none() => key,
             own => self.find_key(own_node, node, own),
@@ -186,12 +182,7 @@ impl CallPlan {
 
     /// Returns the own key if this node serves the method under it, else the first accepted key of
     /// the node.
-    fn find_key(
-        &self,
-        own_node: &CallingNodeState,
-        node: &NodeId,
-        own: Option<[u8; 8]>,
-    ) -> [u8; 8] {
+    fn find_key(&self, own_node: &CallingNode, node: &NodeId, own: Option<[u8; 8]>) -> [u8; 8] {
         let view = own_node.mesh.view();
         let providers = view.providers(self.method.wire_id()).iter();
         let keys = || providers.clone().filter(|one| one.node == *node).map(|one| one.key);
@@ -202,7 +193,7 @@ impl CallPlan {
 
     /// Decides whether a method that is called by name may run on several of these nodes: they must
     /// all serve the method as it is known here. Then only that shape is requested.
-    pub(crate) fn settle_key(&mut self, own_node: &CallingNodeState, nodes: &[NodeRef]) {
+    pub(crate) fn settle_key(&mut self, own_node: &CallingNode, nodes: &[NodeRef]) {
         if self.key.is_none() {
             let known = self.method.key().filter(|_| self.idempotent);
             let serves = |node: &NodeRef| Some(self.key_on(own_node, &node.id)) == known;

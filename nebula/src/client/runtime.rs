@@ -14,26 +14,26 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::client::background::BackgroundCalls;
-use crate::client::candidates::routes::MethodProviderCache;
-use crate::client::history::LearnedMethodDataTable;
-use crate::client::intercept::NodeInterceptorChain;
+use crate::client::candidates::routes::ProviderCache;
+use crate::client::history::MethodHistories;
+use crate::client::intercept::InterceptorChain;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::client::strategy::retry::RetryBudget;
 use crate::cluster::Policy;
 use crate::cluster::choices::CallRandomSource;
-use crate::cluster::live::ClusterStateCache;
+use crate::cluster::live::LiveCluster;
 use crate::context::Caller;
 use crate::diagnostics::FailedCallLog;
 use crate::service::contracts::ContractRegistry;
 use crate::service::served::ServedService;
-use crate::service::slot::ServiceSlotMap;
-use crate::service::topology_cell::{TopologyCell, TopologyWithHash};
+use crate::service::slot::ServiceSlots;
+use crate::service::topology_cell::{DeclaredTopology, TopologyCell};
 
 /// The state of a node that its calls share: the mesh, the known nodes, and the limits.
-pub(crate) struct CallingNodeState {
+pub(crate) struct CallingNode {
     pub(crate) mesh: Mesh,
-    pub(crate) live: Arc<ClusterStateCache>,
+    pub(crate) live: Arc<LiveCluster>,
     /// The runtime on which the node was started.
     pub(crate) handle: Handle,
     /// The time at which the node started.
@@ -45,16 +45,16 @@ pub(crate) struct CallingNodeState {
     /// Notifies of each change of the services of this node.
     pub(crate) services_here: watch::Receiver<()>,
     /// The services of this node.
-    pub(crate) slots: Arc<ServiceSlotMap>,
+    pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of its services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
     /// The topology, if the node has one.
     pub(crate) topology: TopologyCell,
     pub(crate) retries: RetryBudget,
     pub(crate) choices: CallRandomSource,
-    pub(crate) routes: MethodProviderCache,
-    pub(crate) histories: LearnedMethodDataTable,
-    pub(crate) interceptors: NodeInterceptorChain,
+    pub(crate) routes: ProviderCache,
+    pub(crate) histories: MethodHistories,
+    pub(crate) interceptors: InterceptorChain,
     /// The last calls that failed.
     pub(crate) failed_calls: FailedCallLog,
     /// Calls whose results have no receiver.
@@ -79,12 +79,12 @@ pub(crate) struct NodeCallDefaults {
 impl NodeRef {
     /// The reference for the node that makes calls with `own_node`, or
     /// [`in_process`](Self::in_process) without one.
-    pub(crate) fn own(own_node: Option<&CallingNodeState>) -> Self {
-        own_node.map_or_else(Self::in_process, CallingNodeState::node_ref)
+    pub(crate) fn own(own_node: Option<&CallingNode>) -> Self {
+        own_node.map_or_else(Self::in_process, CallingNode::node_ref)
     }
 }
 
-impl CallingNodeState {
+impl CallingNode {
     pub(crate) fn id(&self) -> NodeId {
         self.mesh.id()
     }
@@ -100,7 +100,7 @@ impl CallingNodeState {
     }
 
     /// The current topology of the node. Load it once where it is used twice, since it may change.
-    pub(crate) fn declared(&self) -> Option<Arc<TopologyWithHash>> {
+    pub(crate) fn declared(&self) -> Option<Arc<DeclaredTopology>> {
         self.topology.load()
     }
 
@@ -111,8 +111,8 @@ impl CallingNodeState {
     }
 }
 
-impl fmt::Debug for CallingNodeState {
+impl fmt::Debug for CallingNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CallingNodeState").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("CallingNode").field("name", &self.name).finish_non_exhaustive()
     }
 }

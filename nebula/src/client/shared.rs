@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::client::defaults::MethodDefaults;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::context::Context;
 use crate::service::info::ServiceInfo;
 use crate::service::served::ServedService;
@@ -13,7 +13,7 @@ use crate::service::slot::ServiceSlot;
 
 /// The data that all calls of a handle share.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedHandleData {
+pub(crate) struct ClientState {
     pub(crate) place: ClientHome,
     pub(crate) options: Options,
     /// The contract under the name of the called service, if that differs from the contract's own
@@ -31,12 +31,12 @@ pub(crate) enum ClientHome {
     /// A service in this process, without a node.
     Alone(Arc<ServedService>),
     /// A node, and the slot of the service on it, if the node serves it itself.
-    Node { own_node: Arc<CallingNodeState>, local: Arc<ServiceSlot> },
+    Node { own_node: Arc<CallingNode>, local: Arc<ServiceSlot> },
 }
 
 impl ClientHome {
     /// The node, if there is one.
-    pub(crate) fn node(&self) -> Option<&Arc<CallingNodeState>> {
+    pub(crate) fn node(&self) -> Option<&Arc<CallingNode>> {
         match self {
             Self::Alone(_) => None,
             Self::Node { own_node, .. } => Some(own_node),
@@ -44,7 +44,7 @@ impl ClientHome {
     }
 }
 
-impl SharedHandleData {
+impl ClientState {
     /// Creates the data of a client without options for a service with this contract, which may be
     /// renamed.
     pub(crate) fn new(
@@ -69,7 +69,7 @@ impl SharedHandleData {
     }
 
     /// Creates the data for calls of one method by name, through a node.
-    pub(crate) fn by_name(own_node: &Arc<CallingNodeState>, method: &CalledMethod) -> Self {
+    pub(crate) fn by_name(own_node: &Arc<CallingNode>, method: &CalledMethod) -> Self {
         let local = own_node.slots.known(method.names().0).unwrap_or_default();
         let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
         let options = Options::default();

@@ -12,8 +12,8 @@ use crate::client::call_spec::CallSpec;
 use crate::client::error::CallError;
 use crate::client::intercept::{InterceptedCall, Outgoing, any_interceptor};
 use crate::client::options::Options;
-use crate::client::shared::SharedHandleData;
-use crate::service::payload::ArgsAndReply;
+use crate::client::shared::ClientState;
+use crate::service::payload::CallPayload;
 use crate::trace::{TraceContext, new_span, propagation, wanted};
 
 const TARGET: &str = "nebula::client";
@@ -40,7 +40,7 @@ impl CallObservers {
     #[inline(never)]
     pub(crate) fn new(
         call: &mut CallSpec<'_>,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         kind: &'static str,
     ) -> Option<Self> {
         let CallSpec { shared, method, options, .. } = call;
@@ -75,7 +75,7 @@ impl CallObservers {
     pub(crate) fn ends_call(
         &mut self,
         ended: &Result<(), CallError>,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
     ) {
         self.ends(match ended {
             Ok(()) if payload.is_error() => "error",
@@ -110,7 +110,7 @@ pub(crate) fn is_observed() -> bool {
 /// Creates the span of a call to several nodes, or one way, if it is observed.
 pub(crate) fn span_of(
     call: &mut CallSpec<'_>,
-    payload: &mut dyn ArgsAndReply,
+    payload: &mut dyn CallPayload,
     kind: &'static str,
 ) -> Option<CallObservers> {
     if is_observed() { CallObservers::new(call, payload, kind) } else { None }
@@ -178,7 +178,7 @@ fn begin_span(
     kind: &str,
     names: (&str, &str),
     options: &mut Options,
-    shared: &SharedHandleData,
+    shared: &ClientState,
 ) -> Span {
     let parent = match (options.header_or(&shared.options, propagation::PARENT), &shared.within) {
         (Some(client), _) if options.continues_trace() => client.parse().ok(),

@@ -35,7 +35,7 @@ const REMEMBERED: usize = 16_384;
 
 /// The known state of the cluster.
 #[derive(Debug)]
-pub(crate) struct ClusterStateCache {
+pub(crate) struct LiveCluster {
     nodes: ArcSwap<Nodes>,
     served_calls: ServedCallHistory,
     /// The view at the last refresh. Locked during a refresh.
@@ -70,7 +70,7 @@ struct LastRefresh {
     callers: SortedMap<NodeId, (Arc<NodeRecord>, Arc<Caller>)>,
 }
 
-impl ClusterStateCache {
+impl LiveCluster {
     pub(crate) fn new() -> Self {
         Self {
             nodes: ArcSwap::from_pointee(Nodes::new(Vec::new())),
@@ -268,7 +268,7 @@ pub(crate) trait ClusterObserver {
 /// Updates the state with each change of the mesh and shares samples of this machine, as long as
 /// the node runs.
 pub(crate) async fn follow(
-    live: Arc<ClusterStateCache>,
+    live: Arc<LiveCluster>,
     mesh: Mesh,
     callers: CallerDirectory,
     contracts: Arc<ContractRegistry>,
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn snapshot_is_empty_before_the_first_refresh() {
         // NOD-07
-        let live = ClusterStateCache::new();
+        let live = LiveCluster::new();
         assert!(live.nodes().is_empty() && live.nodes().is_empty());
     }
 

@@ -56,9 +56,9 @@ impl Context {
 
 /// Guards a handler that a plugin may drop to reply in its place. If the guard is dropped before
 /// [`returned`](Self::returned) is called, the reply headers of the handler are removed.
-pub(crate) struct HandlerReplyHeadersGuard<'c>(Option<&'c Context>);
+pub(crate) struct ReplyHeadersGuard<'c>(Option<&'c Context>);
 
-impl<'c> HandlerReplyHeadersGuard<'c> {
+impl<'c> ReplyHeadersGuard<'c> {
     /// Guards the handler with the context `own`, in the call of `cx`.
     pub(crate) fn new(own: &mut Context, cx: &'c Context) -> Self {
         own.expendable = true;
@@ -70,7 +70,7 @@ impl<'c> HandlerReplyHeadersGuard<'c> {
     }
 }
 
-impl Drop for HandlerReplyHeadersGuard<'_> {
+impl Drop for ReplyHeadersGuard<'_> {
     fn drop(&mut self) {
         let Some(cx) = self.0 else { return };
         match cx.control.get() {

@@ -7,7 +7,7 @@ use macula::sorted::SortedMap;
 use macula::{IncidentKind, Mesh};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
-use crate::service::slot::ServiceSlotMap;
+use crate::service::slot::ServiceSlots;
 
 /// An incident counts as a warning for this time after it has last happened.
 const RECENT: Duration = Duration::from_secs(60);
@@ -57,7 +57,7 @@ impl PeriodicNodeMetrics {
         }
     }
 
-    pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlotMap, lost_nodes: usize) {
+    pub(crate) fn refresh(&mut self, mesh: &Mesh, slots: &ServiceSlots, lost_nodes: usize) {
         self.lost_nodes.set(lost_nodes as f64);
         let incidents = mesh.incidents();
         let recent = incidents.iter().take_while(|incident| incident.last < RECENT);

@@ -5,7 +5,7 @@ use crate::client::call_spec::CallSpec;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
-use crate::client::shared::SharedHandleData;
+use crate::client::shared::ClientState;
 use crate::node::Node;
 
 /// These methods describe a call without options, made by a client without options. The attributes
@@ -38,7 +38,7 @@ impl Node {
 
     fn with_call<R>(&self, service: &str, method: &str, query: fn(&CallSpec<'_>) -> R) -> R {
         let method = CalledMethod::named(service, method, self.contracts().find(service, method));
-        let shared = SharedHandleData::by_name(self.calls(), &method);
+        let shared = ClientState::by_name(self.calls(), &method);
         query(&CallSpec::new(&shared, method))
     }
 }

@@ -16,7 +16,7 @@ use crate::context::limits::TIMEOUT_MAX;
 use crate::error::Error;
 use crate::error::Result;
 use crate::node::Node;
-use crate::service::instances::watch::DiscoveryChangeReceiver;
+use crate::service::instances::watch::DiscoveryChanges;
 use crate::service::instances::{DiscoveryWatch, MissingServices, ServiceInstance};
 
 /// Service discovery. These methods read local state: they send nothing and do not wait. Names are
@@ -189,15 +189,12 @@ impl Node {
     }
 
     /// The changes that may affect service discovery.
-    fn changes(&self) -> DiscoveryChangeReceiver {
-        DiscoveryChangeReceiver {
-            cluster: self.mesh().watch_view(),
-            here: self.watch_services_here(),
-        }
+    fn changes(&self) -> DiscoveryChanges {
+        DiscoveryChanges { cluster: self.mesh().watch_view(), here: self.watch_services_here() }
     }
 
     /// Waits for a change until the deadline.
-    async fn has_changes(&self, changes: &mut DiscoveryChangeReceiver, over: Instant) -> bool {
+    async fn has_changes(&self, changes: &mut DiscoveryChanges, over: Instant) -> bool {
         let changed = async { timeout_at(over, changes.changed()).await.unwrap_or(false) };
         in_runtime(Some(Arc::clone(self.calls())), changed).await
     }

@@ -9,18 +9,18 @@ use crate::cluster::{Nodes, Runtime};
 use crate::diagnostics::HistoryRecorder;
 #[cfg(feature = "metrics")]
 use crate::node::gauges::PeriodicNodeMetrics;
-use crate::service::slot::ServiceSlotMap;
+use crate::service::slot::ServiceSlots;
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {
-    slots: Arc<ServiceSlotMap>,
+    slots: Arc<ServiceSlots>,
     recorder: HistoryRecorder,
     #[cfg(feature = "metrics")]
     gauges: PeriodicNodeMetrics,
 }
 
 impl NodeMonitor {
-    pub(super) fn new(node: &str, slots: Arc<ServiceSlotMap>, recorder: HistoryRecorder) -> Self {
+    pub(super) fn new(node: &str, slots: Arc<ServiceSlots>, recorder: HistoryRecorder) -> Self {
         let _ = node;
         Self {
             slots,

@@ -11,12 +11,12 @@ use tokio::time::Instant;
 
 use super::{Node, SharedNodeState};
 use crate::client::outside::in_runtime;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::error::Error;
 use crate::error::Result;
 #[cfg(feature = "testing")]
 use crate::service::instance::ServiceHandle;
-use crate::service::runtime::ServicesSharedState;
+use crate::service::runtime::ServingNode;
 
 /// The minimum time for sending the replies of calls that have just ended.
 const MIN_REPLY_TIME: Duration = Duration::from_millis(200);
@@ -46,8 +46,8 @@ impl Node {
     fn shutdown_boxed(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(in_runtime(Some(Arc::clone(self.calls())), async move {
             let SharedNodeState { calls, server, .. } = &*self.shared;
-            let ServicesSharedState { services: managed, grace, .. } = &**server;
-            let CallingNodeState { mesh, slots, follower, background, .. } = &**calls;
+            let ServingNode { services: managed, grace, .. } = &**server;
+            let CallingNode { mesh, slots, follower, background, .. } = &**calls;
             crate::shared::hand_over(self).await;
             mesh.drain();
             // The draining status covers all services, so their withdrawal is not announced one by
@@ -98,7 +98,7 @@ impl Node {
     #[cfg(feature = "testing")]
     pub(crate) fn crash(&self) {
         let SharedNodeState { calls, server, .. } = &*self.shared;
-        let CallingNodeState { mesh, slots, follower, background, .. } = &**calls;
+        let CallingNode { mesh, slots, follower, background, .. } = &**calls;
         slots.all().iter().for_each(|served| served.close());
         mesh.abort();
         server.services.close().iter().for_each(ServiceHandle::abandon);

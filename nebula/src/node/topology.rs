@@ -7,7 +7,7 @@ use crate::cluster::topology::Topology;
 use crate::error::Result;
 use crate::node::Node;
 use crate::service::info::ServiceInfo;
-use crate::service::topology_cell::{TopologyWithHash, UncountedVotesWarning, check};
+use crate::service::topology_cell::{DeclaredTopology, UncountedVotesWarning, check};
 
 impl Node {
     /// The current topology of this node, if it has one.
@@ -37,7 +37,7 @@ impl Node {
         let infos = || services.iter().map(|served| served.info());
         check(self.name(), self.tags(), infos(), &topology)?;
         let serves = infos().any(ServiceInfo::is_global);
-        self.calls().topology.replace(self.mesh(), TopologyWithHash::new(topology), |old, new| {
+        self.calls().topology.replace(self.mesh(), DeclaredTopology::new(topology), |old, new| {
             let warning = UncountedVotesWarning::of(self.name(), serves, &new.topology);
             let before =
                 old.and_then(|old| UncountedVotesWarning::of(self.name(), serves, &old.topology));

@@ -31,9 +31,9 @@ use bytes::Bytes;
 use macula::rpc::{HandlerError, Headers};
 use macula::text::Safe;
 
-use super::payload::{ArgsAndReply, TypedArgsAndReply};
+use super::payload::{CallPayload, TypedPayload};
 use super::shared_body;
-use super::types::MethodTypesFingerprint;
+use super::types::TypesKey;
 use super::values::Format;
 use super::wire::{Unencodable, encode_to_bytes};
 use crate::util::panics::catch_panic;
@@ -107,15 +107,15 @@ impl CallCodec {
     pub(crate) fn read_args(
         self,
         bytes: &Bytes,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
     ) -> Result<(), String> {
         catch_panic(|| shared_body::read(bytes, |bytes| values.read_args(self, bytes)))
     }
 
     /// Returns the encoding that preserves values of these types.
-    pub(crate) fn of_types(types: MethodTypesFingerprint) -> Self {
+    pub(crate) fn of_types(types: TypesKey) -> Self {
         match types {
-            MethodTypesFingerprint::Known(_) => Self::Postcard,
+            TypesKey::Known(_) => Self::Postcard,
             _ => Self::Cbor,
         }
     }
@@ -141,21 +141,18 @@ impl CallCodec {
     pub(crate) fn read_reply(
         self,
         bytes: &Bytes,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
         catch_panic(|| shared_body::read(bytes, |bytes| payload.read_reply(self, bytes)))
     }
 
     /// Encodes the arguments in this encoding if it supports them, else in CBOR.
-    pub(crate) fn write_args(self, values: &dyn ArgsAndReply) -> Result<(Self, Bytes), String> {
+    pub(crate) fn write_args(self, values: &dyn CallPayload) -> Result<(Self, Bytes), String> {
         self.write(|codec, out| values.write_args(codec, out))
     }
 
     /// Encodes the reply in this encoding if it supports it, else in CBOR.
-    pub(crate) fn write_reply(
-        self,
-        values: &dyn TypedArgsAndReply,
-    ) -> Result<(Self, Bytes), String> {
+    pub(crate) fn write_reply(self, values: &dyn TypedPayload) -> Result<(Self, Bytes), String> {
         self.write(|codec, out| values.write_reply(codec, out))
     }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use super::description::{DESCRIBE, ServiceDescription};
 use super::info::{MethodInfo, ServiceInfo};
-use super::payload::TypedArgsAndReply;
+use super::payload::TypedPayload;
 use super::reply_samples::{self, SAMPLES};
 use super::running::{RunningCall, Unfinished, decode, poll_in_place};
 use super::served::{ServedService, ServiceCore};
@@ -23,7 +23,7 @@ use super::span::ServerSpan;
 use super::streams::output::HandlerOutput;
 use super::streams::serve::StreamingCall;
 use super::streams::stop::StopRule;
-use super::types::{MethodTypesFingerprint, NO_KEY, OTHER_TYPES, TYPES_HEADER, key_text};
+use super::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
 use super::values::Format;
 use super::wire::encode as encode_value;
 use crate::cluster::callers::CallerDirectory;
@@ -42,7 +42,7 @@ pub(crate) struct ExportedService {
     /// The method index at each position of the exported list.
     indices: Vec<u16>,
     /// The keys of the types of the methods, computed when a caller first asks for them.
-    types: Vec<OnceLock<MethodTypesFingerprint>>,
+    types: Vec<OnceLock<TypesKey>>,
     /// Samples of the replies, computed when a caller first asks for them.
     samples: Vec<OnceLock<Bytes>>,
     callers: CallerDirectory,
@@ -149,7 +149,7 @@ impl ExportedService {
     }
 
     /// Returns an empty container for the values of a method.
-    fn values(&self, method: usize) -> Option<Box<dyn TypedArgsAndReply>> {
+    fn values(&self, method: usize) -> Option<Box<dyn TypedPayload>> {
         let (served, position) = (self.open()?, *self.indices.get(method)?);
         served.dispatch().empty_values(position).ok()
     }
@@ -258,7 +258,7 @@ fn start_streaming(
     method: &MethodInfo,
     mut cx: Context,
     encoding: CallEncoding,
-    mut values: Box<dyn TypedArgsAndReply>,
+    mut values: Box<dyn TypedPayload>,
 ) -> Handled {
     let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
     values.receive_input(&control, codec);
@@ -284,7 +284,7 @@ fn start_streaming(
 fn answer(
     mut call: Box<RunningCall>,
     encoding: CallEncoding,
-    mut values: Box<dyn TypedArgsAndReply>,
+    mut values: Box<dyn TypedPayload>,
 ) -> rpc::HandlerFuture {
     Box::pin(poll_fn(move |task| {
         let headers = ready!(call.poll(&mut *values, task))
@@ -297,7 +297,7 @@ fn answer(
 /// encoded with names.
 fn encode(
     encoding: CallEncoding,
-    values: &dyn TypedArgsAndReply,
+    values: &dyn TypedPayload,
     headers: Headers,
 ) -> Result<rpc::Answer, HandlerError> {
     let (written, body) = encoding.codec().write_reply(values).map_err(HandlerError::Unwritable)?;

@@ -12,7 +12,7 @@ use pin_project_lite::pin_project;
 
 use super::failure::Failure;
 use super::method::Method;
-use super::payload::{CallValues, TypedArgsAndReply};
+use super::payload::{CallValues, TypedPayload};
 
 /// The future of a call: the handler alone, or the plugins around it.
 pub(crate) trait ErasedHandlerFuture: Send {
@@ -21,7 +21,7 @@ pub(crate) trait ErasedHandlerFuture: Send {
     fn poll(
         self: Pin<&mut Self>,
         task: &mut Task<'_>,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>>;
 }
 
@@ -47,7 +47,7 @@ impl<M: Method, F: Future<Output = M::Reply> + Send> ErasedHandlerFuture
     fn poll(
         self: Pin<&mut Self>,
         task: &mut Task<'_>,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
         let returned = ready!(self.project().future.poll(task));
         let values: &mut dyn Any = values;

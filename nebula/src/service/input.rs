@@ -14,7 +14,7 @@ use std::pin::Pin;
 
 use super::handler::{ErasedHandlerFuture, TypedHandlerFuture};
 use super::method::Method;
-use super::payload::{CallValues, TypedArgsAndReply};
+use super::payload::{CallValues, TypedPayload};
 use crate::context::Context;
 
 /// A request to a dispatcher: to start a handler, or to create a container for the values of a
@@ -105,7 +105,7 @@ pub struct Started(pub(crate) DispatchResult);
 
 pub(crate) enum DispatchResult {
     Handler(Pin<Box<dyn ErasedHandlerFuture>>),
-    Values(Box<dyn TypedArgsAndReply>),
+    Values(Box<dyn TypedPayload>),
     /// The implementation of the service has been dropped.
     Gone,
     /// The service does not have this method, or the values belong to another method.

@@ -30,7 +30,7 @@ use super::codec::STATUS_KEY;
 use super::method::{Method, Value};
 use super::shape::ShapeOf as _;
 use super::streams::input::{InputSlot, MethodInput};
-use super::types::{MethodTypesFingerprint, types_of};
+use super::types::{TypesKey, types_of};
 use super::values::drop_deep;
 #[cfg(feature = "json")]
 use super::wire::encode_json;
@@ -40,7 +40,7 @@ use crate::context::Context;
 use crate::status::withheld::for_service;
 
 /// The arguments and the reply of one call, for the side that makes the call.
-pub(crate) trait ArgsAndReply: Any + Send {
+pub(crate) trait CallPayload: Any + Send {
     /// Returns the arguments: a tuple, or a value in JSON. Returns `None` once a handler has taken
     /// them.
     fn args(&mut self) -> Option<&mut dyn Any>;
@@ -50,11 +50,11 @@ pub(crate) trait ArgsAndReply: Any + Send {
     /// Decodes a reply, and stores it.
     fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
     /// Returns the key of the types of the method, if it is known: see [`types`](super::types).
-    fn types(&self) -> MethodTypesFingerprint;
+    fn types(&self) -> TypesKey;
     /// Whether the reply is the method's own error.
     fn is_error(&mut self) -> bool;
     /// Returns the values in the types of the method. Returns `None` if they are in JSON.
-    fn values(&mut self) -> Option<&mut dyn TypedArgsAndReply>;
+    fn values(&mut self) -> Option<&mut dyn TypedPayload>;
     /// Returns the stream that the method takes, if it takes one.
     fn input(&self) -> Option<Arc<dyn InputSlot>> {
         None
@@ -64,7 +64,7 @@ pub(crate) trait ArgsAndReply: Any + Send {
 }
 
 /// The arguments and the reply in the types of the method, for the side that serves the call.
-pub(crate) trait TypedArgsAndReply: ArgsAndReply {
+pub(crate) trait TypedPayload: CallPayload {
     /// Decodes the arguments, and stores them.
     fn read_args(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed>;
     /// Receives the stream that the method takes from the caller on another node.
@@ -90,7 +90,7 @@ pub(crate) trait TypedArgsAndReply: ArgsAndReply {
     /// the type of its `Ok`.
     fn answer(&mut self, value: &mut dyn Any);
     /// Creates an empty container for the values of the same method.
-    fn empty(&self) -> Box<dyn TypedArgsAndReply>;
+    fn empty(&self) -> Box<dyn TypedPayload>;
     /// Swaps all values with those of another call of the same method.
     fn swap(&mut self, other: &mut dyn Any);
 }
@@ -112,7 +112,7 @@ impl<M: Method> CallValues<M> {
         Self { args: Some(args), input, reply: None, is_deep: Cell::new(false) }
     }
 
-    pub(super) fn boxed() -> Box<dyn TypedArgsAndReply> {
+    pub(super) fn boxed() -> Box<dyn TypedPayload> {
         let (args, input, reply) = (None, Default::default(), None);
         Box::new(Self { args, input, reply, is_deep: Cell::new(false) })
     }
@@ -156,7 +156,7 @@ impl<M: Method> Drop for CallValues<M> {
     }
 }
 
-impl<M: Method> ArgsAndReply for CallValues<M> {
+impl<M: Method> CallPayload for CallValues<M> {
     fn args(&mut self) -> Option<&mut dyn Any> {
         match &mut self.args {
             Some(args) => Some(args),
@@ -174,7 +174,7 @@ impl<M: Method> ArgsAndReply for CallValues<M> {
         Ok(())
     }
 
-    fn types(&self) -> MethodTypesFingerprint {
+    fn types(&self) -> TypesKey {
         types_of::<M>()
     }
 
@@ -185,7 +185,7 @@ impl<M: Method> ArgsAndReply for CallValues<M> {
         }
     }
 
-    fn values(&mut self) -> Option<&mut dyn TypedArgsAndReply> {
+    fn values(&mut self) -> Option<&mut dyn TypedPayload> {
         Some(self)
     }
 
@@ -198,7 +198,7 @@ impl<M: Method> ArgsAndReply for CallValues<M> {
     }
 }
 
-impl<M: Method> TypedArgsAndReply for CallValues<M> {
+impl<M: Method> TypedPayload for CallValues<M> {
     fn read_args(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed> {
         self.args = Some(match codec {
             #[cfg(feature = "json")]
@@ -278,7 +278,7 @@ impl<M: Method> TypedArgsAndReply for CallValues<M> {
         }
     }
 
-    fn empty(&self) -> Box<dyn TypedArgsAndReply> {
+    fn empty(&self) -> Box<dyn TypedPayload> {
         Self::boxed()
     }
 
@@ -289,9 +289,9 @@ impl<M: Method> TypedArgsAndReply for CallValues<M> {
     }
 }
 
-impl dyn TypedArgsAndReply + '_ {
+impl dyn TypedPayload + '_ {
     /// Moves all values into a new container, and leaves this one empty.
-    pub(crate) fn take(&mut self) -> Box<dyn TypedArgsAndReply>
+    pub(crate) fn take(&mut self) -> Box<dyn TypedPayload>
     where
         Self: 'static,
     {

@@ -14,7 +14,7 @@ use macula::rpc::{CallControl, Headers, RpcError};
 use super::codec::CallCodec;
 use super::failure::Failure;
 use super::handler::ErasedHandlerFuture;
-use super::payload::TypedArgsAndReply;
+use super::payload::TypedPayload;
 use super::plugin::end::AfterHooksGuard;
 use super::plugin::run::begin_with_plugins;
 use super::served::ServedService;
@@ -33,7 +33,7 @@ pub(crate) enum HandlerExecution {
 /// Polls the running part of a call. The reply is stored in `values`.
 fn poll_execution(
     execution: &mut Option<HandlerExecution>,
-    values: &mut dyn TypedArgsAndReply,
+    values: &mut dyn TypedPayload,
     task: &mut Task<'_>,
 ) -> Poll<Result<(), Box<Failure>>> {
     match execution {
@@ -60,7 +60,7 @@ pub(crate) fn poll_in_place(
     (served, position, local): (&Arc<ServedService>, u16, bool),
     cx: impl FnOnce() -> Context,
     mut scope: HandlerScope,
-    values: &mut dyn TypedArgsAndReply,
+    values: &mut dyn TypedPayload,
     task: &mut Task<'_>,
 ) -> Result<Headers, Unfinished> {
     scope.set_service(served.info());
@@ -88,7 +88,7 @@ fn poll_with_plugins(
     (served, position, local): (&Arc<ServedService>, u16, bool),
     cx: impl FnOnce() -> Context,
     mut scope: HandlerScope,
-    values: &mut dyn TypedArgsAndReply,
+    values: &mut dyn TypedPayload,
     task: &mut Task<'_>,
 ) -> Result<Headers, Unfinished> {
     let mut execution = None;
@@ -127,7 +127,7 @@ pub(crate) fn decode(
     position: u16,
     codec: CallCodec,
     args: &Bytes,
-) -> Result<Box<dyn TypedArgsAndReply>, Box<Failure>> {
+) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
     let mut values = served.dispatch().empty_values(position)?;
     codec.read_args(args, &mut *values).map_err(RpcError::Malformed)?;
     Ok(values)
@@ -158,7 +158,7 @@ impl UnstartedCall {
     fn begin(
         self,
         execution: &mut Option<HandlerExecution>,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
     ) -> Result<(), Box<Failure>> {
         let Self { served, position, cx, local } = self;
         if !served.chain().has_no_call_hooks() {
@@ -194,7 +194,7 @@ impl RunningCall {
     /// Polls the call. The reply is stored in the values; the reply headers are returned.
     pub(crate) fn poll(
         &mut self,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
         task: &mut Task<'_>,
     ) -> Poll<Result<Headers, Box<Failure>>> {
         if std::mem::take(&mut self.is_registered) {
@@ -212,7 +212,7 @@ impl RunningCall {
 
     fn poll_in_scope(
         &mut self,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
         task: &mut Task<'_>,
     ) -> Poll<Result<Headers, Box<Failure>>> {
         let Self { start, execution, scope, .. } = self;

@@ -10,16 +10,16 @@ use tokio::sync::watch;
 use super::contracts::ContractRegistry;
 use super::instance::ServiceError;
 use super::services::{LocalServiceRegistry, NameReservation};
-use super::slot::ServiceSlotMap;
+use super::slot::ServiceSlots;
 use crate::cluster::callers::CallerDirectory;
 use crate::service::events::ServiceEventBus;
 
 /// The state that all services of a node share. The node owns it. A service must not keep it, since
 /// that would keep the node alive.
-pub(crate) struct ServicesSharedState {
+pub(crate) struct ServingNode {
     pub(crate) mesh: Mesh,
     /// The slots in which calls look up the services.
-    pub(crate) slots: Arc<ServiceSlotMap>,
+    pub(crate) slots: Arc<ServiceSlots>,
     /// The contracts of services and clients.
     pub(crate) contracts: Arc<ContractRegistry>,
     /// The services of this node, by name.
@@ -35,7 +35,7 @@ pub(crate) struct ServicesSharedState {
     pub(crate) node: OnceLock<Weak<dyn Any + Send + Sync>>,
 }
 
-impl ServicesSharedState {
+impl ServingNode {
     /// Reserves a name for a service.
     pub(crate) fn reserve(&self, name: &Arc<str>) -> Result<NameReservation<'_>, ServiceError> {
         match self.mesh.is_draining() {

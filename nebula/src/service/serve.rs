@@ -13,7 +13,7 @@ use super::handler::ErasedHandlerFuture;
 use super::info::ServiceInfo;
 use super::input::{DispatchResult, Input, Started};
 use super::method::Service;
-use super::payload::TypedArgsAndReply;
+use super::payload::TypedPayload;
 use crate::context::Context;
 
 /// Wraps a service implementation, so that generated code can implement [`Provides`] for every `T`
@@ -174,7 +174,7 @@ impl dyn Dispatch {
         &self,
         method: u16,
         cx: Context,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
     ) -> Result<Pin<Box<dyn ErasedHandlerFuture>>, Box<Failure>> {
         match self.dispatch(method, &mut Input::start(cx, values)).0 {
             DispatchResult::Handler(handler) => Ok(handler),
@@ -184,10 +184,7 @@ impl dyn Dispatch {
 
     /// Returns an empty container for the values of the method with this index.
     #[inline]
-    pub(crate) fn empty_values(
-        &self,
-        method: u16,
-    ) -> Result<Box<dyn TypedArgsAndReply>, Box<Failure>> {
+    pub(crate) fn empty_values(&self, method: u16) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
         match self.dispatch(method, &mut Input::make_values()).0 {
             DispatchResult::Values(values) => Ok(values),
             other => Err(not_started(&other)),

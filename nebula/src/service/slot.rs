@@ -103,9 +103,9 @@ impl Deref for ServedServiceRef<'_> {
 
 /// All slots of a node, by wire name. A slot is never removed.
 #[derive(Debug, Default)]
-pub(crate) struct ServiceSlotMap(Mutex<SortedMap<String, Arc<ServiceSlot>>>);
+pub(crate) struct ServiceSlots(Mutex<SortedMap<String, Arc<ServiceSlot>>>);
 
-impl ServiceSlotMap {
+impl ServiceSlots {
     /// Returns the slot of this name, and creates it if necessary. The number of slots is bounded
     /// by the number of service names in the program.
     pub(crate) fn slot(&self, service: &str) -> Arc<ServiceSlot> {

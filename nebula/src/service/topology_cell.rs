@@ -15,12 +15,12 @@ use crate::service::info::{ServiceInfo, parse_selector};
 
 /// A topology, and its hash.
 #[derive(Debug)]
-pub(crate) struct TopologyWithHash {
+pub(crate) struct DeclaredTopology {
     pub(crate) topology: Arc<Topology>,
     pub(crate) hash: TopologyHash,
 }
 
-impl TopologyWithHash {
+impl DeclaredTopology {
     pub(crate) fn new(topology: Topology) -> Self {
         Self { hash: topology.hash(), topology: topology.into() }
     }
@@ -29,7 +29,7 @@ impl TopologyWithHash {
 /// The current topology of a node, which can be replaced while the node runs.
 #[derive(Debug)]
 pub(crate) struct TopologyCell {
-    current: ArcSwapOption<TopologyWithHash>,
+    current: ArcSwapOption<DeclaredTopology>,
     /// Held while the topology is replaced, so that the announced hash is that of the current one.
     replacing: Mutex<()>,
     /// The services of clients whose attributes were checked, each with the hash of the topology
@@ -44,7 +44,7 @@ impl TopologyCell {
     pub(crate) fn new(topology: Option<Topology>) -> Self {
         Self {
             current: ArcSwapOption::new(
-                topology.map(|topology| TopologyWithHash::new(topology).into()),
+                topology.map(|topology| DeclaredTopology::new(topology).into()),
             ),
             replacing: Mutex::default(),
             clients: Mutex::default(),
@@ -53,7 +53,7 @@ impl TopologyCell {
     }
 
     /// The current topology.
-    pub(crate) fn load(&self) -> Option<Arc<TopologyWithHash>> {
+    pub(crate) fn load(&self) -> Option<Arc<DeclaredTopology>> {
         self.current.load_full()
     }
 
@@ -73,10 +73,10 @@ impl TopologyCell {
     pub(crate) fn replace(
         &self,
         mesh: &Mesh,
-        declared: TopologyWithHash,
+        declared: DeclaredTopology,
         warning: impl FnOnce(
-            Option<&TopologyWithHash>,
-            &TopologyWithHash,
+            Option<&DeclaredTopology>,
+            &DeclaredTopology,
         ) -> Option<UncountedVotesWarning>,
     ) -> Result<()> {
         let _replacing = self.replacing.lock();
@@ -99,7 +99,7 @@ impl TopologyCell {
     fn first_fault(
         &self,
         info: &'static ServiceInfo,
-        declared: &TopologyWithHash,
+        declared: &DeclaredTopology,
     ) -> Option<Error> {
         // Most services have no selectors, and need no lock.
         selectors(info).next()?;

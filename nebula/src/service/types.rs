@@ -20,7 +20,7 @@ use crate::util::fnv::{fnv1a, fnv1a_text};
 
 /// The key of a method's types, or the reason why there is none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum MethodTypesFingerprint {
+pub(crate) enum TypesKey {
     /// The arguments and the reply have this key.
     Known([u8; 8]),
     /// The shape of the types cannot be determined.
@@ -32,7 +32,7 @@ pub(crate) enum MethodTypesFingerprint {
     Json,
 }
 
-impl MethodTypesFingerprint {
+impl TypesKey {
     /// Whether the values have the types of the method, instead of JSON.
     pub(crate) fn are_typed(self) -> bool {
         match self {
@@ -65,11 +65,11 @@ pub(crate) fn key_text(key: [u8; 8]) -> String {
 }
 
 /// The cached result for each method.
-static FOUND: RwLock<SortedMap<TypeId, MethodTypesFingerprint>> = RwLock::new(SortedMap::new());
+static FOUND: RwLock<SortedMap<TypeId, TypesKey>> = RwLock::new(SortedMap::new());
 
 /// Returns the key of the types of `M`. The first call takes some microseconds for each type, and
 /// runs the application's `Deserialize` and `Serialize` with samples.
-pub(super) fn types_of<M: Method>() -> MethodTypesFingerprint {
+pub(super) fn types_of<M: Method>() -> TypesKey {
     look_up(TypeId::of::<M>(), M::INFO, [M::Args::shape, M::Shape::shape], M::Input::shape)
 }
 
@@ -80,7 +80,7 @@ fn look_up(
     info: &'static MethodInfo,
     shapes: [fn() -> Result<u64, ShapeError>; 2],
     input: fn() -> Option<Result<u64, ShapeError>>,
-) -> MethodTypesFingerprint {
+) -> TypesKey {
     if let Some(types) = FOUND.read().get(&method) {
         return *types;
     }
@@ -90,13 +90,13 @@ fn look_up(
     let shapes = shapes.iter().map(|shape| shape()).chain(input());
     let hash = { shapes }.try_fold(names, |hash, shape| Ok(fnv1a(hash, &shape?.to_le_bytes())));
     let types = match hash {
-        Ok(hash) => MethodTypesFingerprint::Known(hash.to_le_bytes()),
+        Ok(hash) => TypesKey::Known(hash.to_le_bytes()),
         Err(why) => {
             let (service, method) = (info.service_name(), info.method_name());
             tracing::debug!(service, method, %why, "the values of a method travel with names");
             match why {
-                ShapeError::Unknown(_) => MethodTypesFingerprint::Unknown,
-                ShapeError::Asymmetric(_) => MethodTypesFingerprint::NeedNames,
+                ShapeError::Unknown(_) => TypesKey::Unknown,
+                ShapeError::Asymmetric(_) => TypesKey::NeedNames,
             }
         }
     };

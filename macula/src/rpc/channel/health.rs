@@ -30,7 +30,7 @@ pub(crate) struct SilenceDetector {
 
 /// The result of a tick.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum SilenceDetectorEvent {
+pub(crate) enum SilenceEvent {
     None,
     Ping,
     FellSilent,
@@ -55,44 +55,35 @@ impl SilenceDetector {
 
     /// Counts one tick. `busy`: calls with the peer are pending. `heard`: something was received
     /// from it since the last tick. `round_trip`: the measured round trip time of the path.
-    pub(crate) fn tick(
-        &mut self,
-        busy: bool,
-        heard: bool,
-        round_trip: Duration,
-    ) -> SilenceDetectorEvent {
+    pub(crate) fn tick(&mut self, busy: bool, heard: bool, round_trip: Duration) -> SilenceEvent {
         if heard {
             self.quiet = 0;
             let recovered = std::mem::take(&mut self.silent);
-            return if recovered {
-                SilenceDetectorEvent::Recovered
-            } else {
-                SilenceDetectorEvent::None
-            };
+            return if recovered { SilenceEvent::Recovered } else { SilenceEvent::None };
         }
         if self.silent {
             self.quiet = self.quiet.wrapping_add(1);
             return if self.quiet.is_multiple_of(RETRY_EVERY) {
-                SilenceDetectorEvent::Ping
+                SilenceEvent::Ping
             } else {
-                SilenceDetectorEvent::None
+                SilenceEvent::None
             };
         }
         if !busy && self.quiet < PING_AFTER {
             self.quiet = 0;
-            return SilenceDetectorEvent::None;
+            return SilenceEvent::None;
         }
         self.quiet += 1;
         let four_trips = round_trip.as_millis() * 4 / TICK.as_millis();
         let silent_after = SILENT_AFTER.max(u32::try_from(four_trips).unwrap_or(200).min(200));
         if self.quiet == PING_AFTER {
-            SilenceDetectorEvent::Ping
+            SilenceEvent::Ping
         } else if self.quiet > silent_after {
             self.silent = true;
             self.quiet = 0;
-            SilenceDetectorEvent::FellSilent
+            SilenceEvent::FellSilent
         } else {
-            SilenceDetectorEvent::None
+            SilenceEvent::None
         }
     }
 }
@@ -108,10 +99,10 @@ mod tests {
         n: u32,
         busy: bool,
         trip: Duration,
-    ) -> Vec<SilenceDetectorEvent> {
+    ) -> Vec<SilenceEvent> {
         (0..n)
             .map(|_| health.tick(busy, false, trip))
-            .filter(|p| *p != SilenceDetectorEvent::None)
+            .filter(|p| *p != SilenceEvent::None)
             .collect()
     }
 
@@ -120,14 +111,11 @@ mod tests {
         let mut health = SilenceDetector::default();
         assert_eq!(
             ticks(&mut health, 11, true, SHORT),
-            [SilenceDetectorEvent::Ping, SilenceDetectorEvent::FellSilent]
+            [SilenceEvent::Ping, SilenceEvent::FellSilent]
         );
-        assert_eq!(
-            ticks(&mut health, 40, false, SHORT),
-            [SilenceDetectorEvent::Ping, SilenceDetectorEvent::Ping]
-        );
-        assert_eq!(health.tick(false, true, SHORT), SilenceDetectorEvent::Recovered);
-        assert_eq!(health.tick(false, true, SHORT), SilenceDetectorEvent::None);
+        assert_eq!(ticks(&mut health, 40, false, SHORT), [SilenceEvent::Ping, SilenceEvent::Ping]);
+        assert_eq!(health.tick(false, true, SHORT), SilenceEvent::Recovered);
+        assert_eq!(health.tick(false, true, SHORT), SilenceEvent::None);
     }
 
     #[test]
@@ -138,16 +126,16 @@ mod tests {
     #[test]
     fn silence_detector_reports_an_unanswered_ping_when_no_call_is_pending() {
         let mut health = SilenceDetector::default();
-        assert_eq!(ticks(&mut health, 3, true, SHORT), [SilenceDetectorEvent::Ping]);
-        assert_eq!(ticks(&mut health, 8, false, SHORT), [SilenceDetectorEvent::FellSilent]);
+        assert_eq!(ticks(&mut health, 3, true, SHORT), [SilenceEvent::Ping]);
+        assert_eq!(ticks(&mut health, 8, false, SHORT), [SilenceEvent::FellSilent]);
         let mut health = SilenceDetector::default();
         assert!(health.needs_ping());
         assert!(!health.needs_ping(), "it has been asked");
-        assert_eq!(ticks(&mut health, 8, false, SHORT), [SilenceDetectorEvent::FellSilent]);
+        assert_eq!(ticks(&mut health, 8, false, SHORT), [SilenceEvent::FellSilent]);
         assert!(!health.needs_ping(), "it is asked now and then");
         let mut health = SilenceDetector::default();
         assert!(health.needs_ping());
-        assert_eq!(health.tick(false, true, SHORT), SilenceDetectorEvent::None);
+        assert_eq!(health.tick(false, true, SHORT), SilenceEvent::None);
         assert_eq!(ticks(&mut health, 100, false, SHORT), []);
     }
 
@@ -155,8 +143,8 @@ mod tests {
     fn silence_detector_restarts_its_count_when_something_is_received() {
         let mut health = SilenceDetector::default();
         for _ in 0..20 {
-            assert_eq!(ticks(&mut health, 9, true, SHORT), [SilenceDetectorEvent::Ping]);
-            assert_eq!(health.tick(true, true, SHORT), SilenceDetectorEvent::None);
+            assert_eq!(ticks(&mut health, 9, true, SHORT), [SilenceEvent::Ping]);
+            assert_eq!(health.tick(true, true, SHORT), SilenceEvent::None);
         }
     }
 
@@ -164,7 +152,7 @@ mod tests {
     fn silence_detector_waits_four_round_trips_on_a_long_path() {
         let mut health = SilenceDetector::default();
         let long = Duration::from_millis(500);
-        assert_eq!(ticks(&mut health, 40, true, long), [SilenceDetectorEvent::Ping]);
-        assert_eq!(health.tick(true, false, long), SilenceDetectorEvent::FellSilent);
+        assert_eq!(ticks(&mut health, 40, true, long), [SilenceEvent::Ping]);
+        assert_eq!(health.tick(true, false, long), SilenceEvent::FellSilent);
     }
 }

@@ -17,7 +17,7 @@ pub(crate) struct PendingCall {
 
 /// The result of a request, until its caller polls it.
 #[derive(Debug)]
-pub(crate) struct UnpolledCallResult {
+pub(crate) struct EndedCall {
     pub(crate) response: Response,
     /// The arrival time of the reply, if there was one.
     pub(crate) replied: Option<Instant>,
@@ -25,9 +25,9 @@ pub(crate) struct UnpolledCallResult {
 
 impl PendingCall {
     /// Ends the request without a reply of the node.
-    pub(crate) fn end(self, result: Result<Bytes, RpcError>) -> UnpolledCallResult {
+    pub(crate) fn end(self, result: Result<Bytes, RpcError>) -> EndedCall {
         let response = Response { result, headers: Headers::new(), load: None, term: self.term };
-        UnpolledCallResult { response, replied: None }
+        EndedCall { response, replied: None }
     }
 
     /// Extends the deadline as the peer has done. It is extended at most as far as the term of this

@@ -11,7 +11,7 @@ const TEST_TICKS: u32 = 20;
 
 /// The knowledge about the port of one peer.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) enum PortRefusalReliability {
+pub(super) enum PortEvidence {
     /// Nothing has been sent to it.
     #[default]
     Unknown,
@@ -32,7 +32,7 @@ pub(super) enum PortRefusalReliability {
 
 /// The state of the connection in one tick.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PeerLivenessSigns {
+pub(super) struct LifeSigns {
     /// Calls are pending, in one direction or the other.
     pub(super) busy: bool,
     /// Something was received from the peer since the last tick.
@@ -43,9 +43,9 @@ pub(super) struct PeerLivenessSigns {
     pub(super) silent: bool,
 }
 
-impl PortRefusalReliability {
+impl PortEvidence {
     /// Whether a probe must be sent now.
-    pub(super) const fn wants_probe(self, signs: PeerLivenessSigns) -> bool {
+    pub(super) const fn wants_probe(self, signs: LifeSigns) -> bool {
         match self {
             Self::Unknown => true,
             Self::Local => signs.busy || signs.unanswered || signs.silent,
@@ -55,7 +55,7 @@ impl PortRefusalReliability {
     }
 
     /// Whether the last probe may be forgotten.
-    pub(super) const fn needs_none(self, signs: PeerLivenessSigns) -> bool {
+    pub(super) const fn needs_none(self, signs: LifeSigns) -> bool {
         !matches!(self, Self::Testing(_)) && !self.wants_probe(signs)
     }
 
@@ -68,7 +68,7 @@ impl PortRefusalReliability {
 
     /// Counts one tick. `refused`: a probe was refused since the last one. Returns true if the
     /// process of the peer has ended.
-    pub(super) fn tick(&mut self, refused: bool, signs: PeerLivenessSigns) -> bool {
+    pub(super) fn tick(&mut self, refused: bool, signs: LifeSigns) -> bool {
         match self {
             Self::Local => return refused,
             Self::TestingLocal | Self::Testing(_) if refused => *self = Self::Doubtful(0),
@@ -93,15 +93,15 @@ impl PortRefusalReliability {
 mod tests {
     use super::*;
 
-    const NONE: PeerLivenessSigns =
-        PeerLivenessSigns { busy: false, heard: false, unanswered: false, silent: false };
-    const BUSY: PeerLivenessSigns = PeerLivenessSigns { busy: true, ..NONE };
-    const HEARD: PeerLivenessSigns = PeerLivenessSigns { heard: true, ..BUSY };
-    const UNANSWERED: PeerLivenessSigns = PeerLivenessSigns { unanswered: true, ..BUSY };
-    const SILENT: PeerLivenessSigns = PeerLivenessSigns { silent: true, ..BUSY };
+    const NONE: LifeSigns =
+        LifeSigns { busy: false, heard: false, unanswered: false, silent: false };
+    const BUSY: LifeSigns = LifeSigns { busy: true, ..NONE };
+    const HEARD: LifeSigns = LifeSigns { heard: true, ..BUSY };
+    const UNANSWERED: LifeSigns = LifeSigns { unanswered: true, ..BUSY };
+    const SILENT: LifeSigns = LifeSigns { silent: true, ..BUSY };
 
-    fn tested(signs: PeerLivenessSigns) -> PortRefusalReliability {
-        let mut port = PortRefusalReliability::default();
+    fn tested(signs: LifeSigns) -> PortEvidence {
+        let mut port = PortEvidence::default();
         port.sent(false);
         for _ in 0..=TEST_TICKS {
             assert!(!port.tick(false, signs));
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn local_port_refusal_after_an_accepted_probe_shows_that_the_peer_has_ended() {
-        let mut port = PortRefusalReliability::default();
+        let mut port = PortEvidence::default();
         assert!(port.wants_probe(NONE));
         port.sent(true);
         assert!(!port.tick(false, HEARD));
@@ -123,13 +123,13 @@ mod tests {
     #[test]
     fn remote_port_refusal_after_an_accepted_probe_shows_that_the_peer_has_ended() {
         let mut port = tested(HEARD);
-        assert_eq!(port, PortRefusalReliability::Reliable);
+        assert_eq!(port, PortEvidence::Reliable);
         assert!(port.wants_probe(UNANSWERED) && !port.wants_probe(BUSY));
         assert!(!port.tick(false, SILENT));
         assert!(port.tick(true, UNANSWERED));
         assert_eq!(
             tested(BUSY),
-            PortRefusalReliability::Testing(TEST_TICKS),
+            PortEvidence::Testing(TEST_TICKS),
             "nothing was heard from the peer"
         );
     }
@@ -137,22 +137,22 @@ mod tests {
     #[test]
     fn port_is_not_probed_again_when_it_refused_a_probe_while_the_peer_was_alive() {
         for is_local in [true, false] {
-            let mut port = PortRefusalReliability::default();
+            let mut port = PortEvidence::default();
             port.sent(is_local);
             assert!(!port.tick(true, HEARD) && !port.tick(false, HEARD));
-            assert_eq!(port, PortRefusalReliability::Doubtful(1), "that may have been sent before");
+            assert_eq!(port, PortEvidence::Doubtful(1), "that may have been sent before");
             assert!(!port.tick(false, HEARD));
-            assert_eq!(port, PortRefusalReliability::Misleading);
+            assert_eq!(port, PortEvidence::Misleading);
             assert!(!port.tick(true, SILENT) && !port.wants_probe(SILENT));
         }
         let mut port = tested(HEARD);
         assert!(!port.tick(true, HEARD));
-        assert_eq!(port, PortRefusalReliability::Misleading);
+        assert_eq!(port, PortEvidence::Misleading);
     }
 
     #[test]
     fn first_refusal_of_a_remote_port_shows_the_end_of_a_peer_only_when_it_is_silent() {
-        let mut port = PortRefusalReliability::default();
+        let mut port = PortEvidence::default();
         port.sent(false);
         assert!(!port.tick(true, BUSY) && !port.tick(false, UNANSWERED));
         assert!(port.tick(false, SILENT));

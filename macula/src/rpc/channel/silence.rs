@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Channel;
-use super::health::{SilenceDetector, SilenceDetectorEvent};
-use super::port_evidence::{PeerLivenessSigns, PortRefusalReliability};
+use super::health::{SilenceDetector, SilenceEvent};
+use super::port_evidence::{LifeSigns, PortEvidence};
 use crate::rpc::RpcError;
 use crate::sync::Mutex;
-use crate::transport::port_probe::PortRefusalProbe;
+use crate::transport::port_probe::PortProbe;
 use crate::wire::Message;
 
 /// The time that a remote port has to refuse a probe, in addition to two round trips.
@@ -22,14 +22,14 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
 pub(super) struct PeerHealth {
     health: Mutex<SilenceDetector>,
     silent: AtomicBool,
-    port: Mutex<PeerPortProbeState>,
+    port: Mutex<PortWatch>,
 }
 
 /// The port of a peer, and the last probe that was sent to it.
 #[derive(Debug, Default)]
-struct PeerPortProbeState {
-    evidence: PortRefusalReliability,
-    probe: Option<PortRefusalProbe>,
+struct PortWatch {
+    evidence: PortEvidence,
+    probe: Option<PortProbe>,
     /// The earliest time of the next probe.
     next: Option<Instant>,
 }
@@ -64,55 +64,55 @@ impl Channel {
             (health.tick(busy, heard, trip), health.awaits_answer())
         };
         match event {
-            SilenceDetectorEvent::None => {}
-            SilenceDetectorEvent::Ping => {
+            SilenceEvent::None => {}
+            SilenceEvent::Ping => {
                 self.ping();
                 if self.is_silent() {
                     // Ends calls that were made since it became silent.
                     self.end_retryable();
                 }
             }
-            SilenceDetectorEvent::FellSilent => {
+            SilenceEvent::FellSilent => {
                 self.silence.silent.store(true, Ordering::Relaxed);
                 self.end_retryable();
             }
-            SilenceDetectorEvent::Recovered => {
+            SilenceEvent::Recovered => {
                 self.silence.silent.store(false, Ordering::Relaxed);
             }
         }
-        let signs = PeerLivenessSigns { busy, heard, unanswered, silent: self.is_silent() };
+        let signs = LifeSigns { busy, heard, unanswered, silent: self.is_silent() };
         match event {
             _ if self.has_ended(signs, trip) => {
                 // Silent peers are chosen last.
                 self.silence.silent.store(true, Ordering::Relaxed);
                 PeerHealthChange::Ended
             }
-            SilenceDetectorEvent::FellSilent => PeerHealthChange::FellSilent,
-            SilenceDetectorEvent::Recovered => PeerHealthChange::Answers,
-            SilenceDetectorEvent::None | SilenceDetectorEvent::Ping => PeerHealthChange::None,
+            SilenceEvent::FellSilent => PeerHealthChange::FellSilent,
+            SilenceEvent::Recovered => PeerHealthChange::Answers,
+            SilenceEvent::None | SilenceEvent::Ping => PeerHealthChange::None,
         }
     }
 
     /// Finds out whether refusals of the port of the peer can be relied on, while it is certainly
     /// alive.
     pub(super) fn test_port(&self) {
-        self.has_ended(PeerLivenessSigns::default(), Duration::ZERO);
+        self.has_ended(LifeSigns::default(), Duration::ZERO);
     }
 
     /// Whether the port of the peer shows that its process has ended.
-    fn has_ended(&self, signs: PeerLivenessSigns, round_trip: Duration) -> bool {
+    fn has_ended(&self, signs: LifeSigns, round_trip: Duration) -> bool {
         if !self.link.accepts_port_probes() {
             return false;
         }
         let mut port = self.silence.port.lock();
-        let mut refused = port.probe.as_ref().is_some_and(PortRefusalProbe::is_refused);
+        let mut refused = port.probe.as_ref().is_some_and(PortProbe::is_refused);
         let now = Instant::now();
         if !refused && port.evidence.wants_probe(signs) && port.next.is_none_or(|next| next <= now)
         {
             match port.probe.as_ref().filter(|probe| probe.is_local()) {
                 Some(probe) => refused = probe.is_refused_again(),
                 // If no probe can be sent, only the silence of the peer counts.
-                None => port.probe = PortRefusalProbe::send(self.link.remote_addr()).ok(),
+                None => port.probe = PortProbe::send(self.link.remote_addr()).ok(),
             }
             if let Some(probe) = &port.probe {
                 let is_local = probe.is_local();

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::service::codec::CallCodec;
-use crate::service::payload::ArgsAndReply;
+use crate::service::payload::CallPayload;
 
 #[derive(Clone, Default)]
 pub(crate) struct EncodedArgs {
@@ -24,7 +24,7 @@ impl EncodedArgs {
     /// Returns the reason as text if the arguments cannot be sent.
     pub(crate) fn encode(
         &mut self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         codec: CallCodec,
         keep: bool,
     ) -> Result<(CallCodec, Bytes), String> {
@@ -47,7 +47,7 @@ impl EncodedArgs {
 
     fn write(
         &self,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         codec: CallCodec,
     ) -> Result<(CallCodec, Bytes), String> {
         if let Some((kept, body)) = &self.kept
@@ -63,12 +63,12 @@ impl EncodedArgs {
 }
 
 /// Whether the payload still has the arguments. A call by name always does.
-pub(crate) fn has_args(payload: &mut dyn ArgsAndReply) -> bool {
+pub(crate) fn has_args(payload: &mut dyn CallPayload) -> bool {
     payload.values().is_none_or(|values| values.args().is_some())
 }
 
 /// Whether a node has begun to read the stream that is the input of the call.
-pub(crate) fn is_input_taken(payload: &dyn ArgsAndReply) -> bool {
+pub(crate) fn is_input_taken(payload: &dyn CallPayload) -> bool {
     payload.input().is_some_and(|input| input.is_taken())
 }
 

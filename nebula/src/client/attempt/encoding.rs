@@ -12,10 +12,10 @@ use macula::rpc::{Headers, RpcError};
 
 use super::arguments::EncodedArgs;
 use crate::service::codec::{CBOR, CallCodec, HEADER};
-use crate::service::payload::ArgsAndReply;
+use crate::service::payload::CallPayload;
 use crate::service::reply_samples::SAMPLES;
 use crate::service::shorter_args::leave_out;
-use crate::service::types::{MethodTypesFingerprint, NO_KEY, OTHER_TYPES, TYPES_HEADER, key_text};
+use crate::service::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
 
 /// The encoding and the key with which a node takes calls of a method.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -38,14 +38,12 @@ pub(crate) enum NegotiatedEncoding {
 
 impl NegotiatedEncoding {
     /// The encoding for the first call to a node.
-    pub(crate) fn first(types: MethodTypesFingerprint) -> Self {
+    pub(crate) fn first(types: TypesKey) -> Self {
         match types {
-            MethodTypesFingerprint::Known(key) => Self::SameTypes(key),
-            MethodTypesFingerprint::Unknown | MethodTypesFingerprint::NeedNames => {
-                Self::Names(None)
-            }
+            TypesKey::Known(key) => Self::SameTypes(key),
+            TypesKey::Unknown | TypesKey::NeedNames => Self::Names(None),
             #[cfg(feature = "json")]
-            MethodTypesFingerprint::Json => Self::Json,
+            TypesKey::Json => Self::Json,
         }
     }
 
@@ -59,7 +57,7 @@ impl NegotiatedEncoding {
     #[inline]
     pub(super) fn encode(
         self,
-        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         missing: usize,
         keep: bool,
     ) -> Result<(Self, Bytes), String> {
@@ -80,7 +78,7 @@ impl NegotiatedEncoding {
     #[cold]
     fn encode_without(
         self,
-        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         missing: usize,
         keep: bool,
     ) -> Result<(Self, Bytes), String> {
@@ -143,7 +141,7 @@ impl NegotiatedEncoding {
         self,
         failure: &RpcError,
         method: [u8; 8],
-        types: MethodTypesFingerprint,
+        types: TypesKey,
     ) -> Option<Self> {
         match (self, failure) {
             (Self::SameTypes(own), RpcError::Incompatible { theirs }) if *theirs == method => {
@@ -160,7 +158,7 @@ impl NegotiatedEncoding {
             // The types have no key, so nothing indicates that the node would read other values by
             // position.
             (Self::Names(None), RpcError::Malformed(why))
-                if types == MethodTypesFingerprint::Unknown && why.starts_with(UNREAD) =>
+                if types == TypesKey::Unknown && why.starts_with(UNREAD) =>
             {
                 Some(Self::OldRelease(NO_KEY))
             }
@@ -183,9 +181,9 @@ mod tests {
     #[test]
     fn encoding_changes_when_a_node_refuses_the_current_one() {
         let incompatible = |theirs| RpcError::Incompatible { theirs };
-        let first = NegotiatedEncoding::first(MethodTypesFingerprint::Known(OWN));
+        let first = NegotiatedEncoding::first(TypesKey::Known(OWN));
         assert_eq!((first.key(METHOD), first.codec()), (OWN, CallCodec::Postcard));
-        let known = MethodTypesFingerprint::Known(OWN);
+        let known = TypesKey::Known(OWN);
         let samples = first.after(&incompatible([3; 8]), METHOD, known).unwrap();
         assert_eq!(samples, NegotiatedEncoding::Samples(Some([3; 8])));
         let unread = RpcError::Malformed("they are in the form `samples`".into());
@@ -204,15 +202,8 @@ mod tests {
     fn encoding_is_positional_for_an_old_release_when_types_are_unknown() {
         let unread = RpcError::Malformed(format!("{UNREAD}, which this node does not know"));
         let after = |types| NegotiatedEncoding::first(types).after(&unread, METHOD, types);
-        assert_eq!(
-            after(MethodTypesFingerprint::Unknown),
-            Some(NegotiatedEncoding::OldRelease(NO_KEY))
-        );
-        assert_eq!(
-            after(MethodTypesFingerprint::NeedNames),
-            None,
-            "it would be read as another value"
-        );
+        assert_eq!(after(TypesKey::Unknown), Some(NegotiatedEncoding::OldRelease(NO_KEY)));
+        assert_eq!(after(TypesKey::NeedNames), None, "it would be read as another value");
     }
 
     #[test]
@@ -223,19 +214,12 @@ mod tests {
             NegotiatedEncoding::OldRelease(OWN),
             NegotiatedEncoding::SameTypes(OWN),
         ] {
-            assert_eq!(encoding.after(&malformed, METHOD, MethodTypesFingerprint::Unknown), None);
-            assert_eq!(
-                encoding.after(&RpcError::Draining, METHOD, MethodTypesFingerprint::Unknown),
-                None
-            );
+            assert_eq!(encoding.after(&malformed, METHOD, TypesKey::Unknown), None);
+            assert_eq!(encoding.after(&RpcError::Draining, METHOD, TypesKey::Unknown), None);
         }
         let still = RpcError::Incompatible { theirs: [3; 8] };
         assert_eq!(
-            NegotiatedEncoding::Names(None).after(
-                &still,
-                METHOD,
-                MethodTypesFingerprint::Known(OWN)
-            ),
+            NegotiatedEncoding::Names(None).after(&still, METHOD, TypesKey::Known(OWN)),
             None
         );
     }

@@ -10,9 +10,9 @@ use super::local::LocalStart;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::outside::is_in_runtime;
 use crate::client::plan::CallStart;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::context::{Context, HandlerScope};
-use crate::service::payload::ArgsAndReply;
+use crate::service::payload::CallPayload;
 use crate::service::running::{Unfinished, poll_in_place};
 use crate::service::served::ServedService;
 use crate::trace::wanted;
@@ -26,9 +26,9 @@ use crate::trace::wanted;
 #[inline(always)]
 pub(crate) fn run_in_place(
     (served, position): (&Arc<ServedService>, u16),
-    own_node: Option<&Arc<CallingNodeState>>,
+    own_node: Option<&Arc<CallingNode>>,
     start: &CallStart,
-    payload: &mut dyn ArgsAndReply,
+    payload: &mut dyn CallPayload,
     task: &mut Task<'_>,
 ) -> Result<Headers, LocalStart> {
     // The work of plugins and of the handler belongs to the client span of the call, if it has one.

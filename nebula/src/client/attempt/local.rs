@@ -27,13 +27,13 @@ use crate::client::method::CalledMethod;
 use crate::client::outside::enter;
 use crate::client::plan::{CallPlan, StreamOptions};
 use crate::client::reply::{IN_PROCESS, NodeRef};
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::span::record_attempt;
 use crate::client::streams::source::{OpenedStream, StreamOrigin};
 use crate::context::Context;
 use crate::service::codec::{CallCodec, STREAM_HEADER};
 use crate::service::failure::Failure;
-use crate::service::payload::{ArgsAndReply, TypedArgsAndReply};
+use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, decode};
 use crate::service::served::ServedService;
@@ -49,7 +49,7 @@ pub(crate) enum LocalStart {
 
 pub(crate) struct LocalAttempt {
     /// None for a client without a node.
-    own_node: Option<Arc<CallingNodeState>>,
+    own_node: Option<Arc<CallingNode>>,
     served: Arc<ServedService>,
     pub(super) began: Instant,
     /// The deadline and the cancellation of the call.
@@ -61,12 +61,12 @@ impl LocalAttempt {
     /// Creates an attempt on this service, which takes the values of the payload. Nothing runs
     /// before the first poll.
     pub(crate) fn new(
-        own_node: Option<Arc<CallingNodeState>>,
+        own_node: Option<Arc<CallingNode>>,
         served: Arc<ServedService>,
         plan: &CallPlan,
         began: Instant,
         mut start: LocalStart,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
     ) -> Self {
         let control = match &mut start {
             LocalStart::Running(call, _) => call.control(),
@@ -104,7 +104,7 @@ impl LocalAttempt {
     pub(super) fn poll(
         &mut self,
         plan: &CallPlan,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Task<'_>,
     ) -> Poll<AttemptResult> {
         let _entered = enter(self.own_node.as_deref());
@@ -133,9 +133,9 @@ impl LocalAttempt {
     /// Moves the reply into the payload: as it is, or as JSON for a call by name.
     fn store_reply(
         &self,
-        mut values: Box<dyn TypedArgsAndReply>,
+        mut values: Box<dyn TypedPayload>,
         plan: &CallPlan,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
     ) -> Result<(), Box<Failure>> {
         let Some(lent) = payload.values() else {
             let codec = CallCodec::take_from(&mut plan.headers.clone()).unwrap_or_default();
@@ -189,7 +189,7 @@ fn executed_while_pending(served: &ServedService) -> Executed {
 
 /// A call that has not passed the gate of its method.
 struct UnadmittedCall {
-    own_node: Option<Arc<CallingNodeState>>,
+    own_node: Option<Arc<CallingNode>>,
     served: Arc<ServedService>,
     method: CalledMethod,
     /// The index of the method in the service.
@@ -201,7 +201,7 @@ struct UnadmittedCall {
 
 impl UnadmittedCall {
     fn new(
-        own_node: Option<Arc<CallingNodeState>>,
+        own_node: Option<Arc<CallingNode>>,
         served: Arc<ServedService>,
         plan: &CallPlan,
     ) -> Self {
@@ -218,8 +218,8 @@ impl UnadmittedCall {
     fn take_values(
         &self,
         encoded: Option<(CallCodec, Bytes)>,
-        payload: &mut dyn ArgsAndReply,
-    ) -> Result<Box<dyn TypedArgsAndReply>, Box<Failure>> {
+        payload: &mut dyn CallPayload,
+    ) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
         if self.served.is_closed() {
             return Err(RpcError::Draining.into());
         }
@@ -241,11 +241,7 @@ impl UnadmittedCall {
         decode(&self.served, self.position, codec, &args)
     }
 
-    async fn run(
-        mut self,
-        values: Box<dyn TypedArgsAndReply>,
-        deadline: DeadlineWatch,
-    ) -> LocalEnd {
+    async fn run(mut self, values: Box<dyn TypedPayload>, deadline: DeadlineWatch) -> LocalEnd {
         let _permit = match self.admit(&deadline).await {
             Ok(permit) => permit,
             Err(failure) => return LocalEnd::Failed(Some(values), failure),

@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use crate::client::candidates::cancelled;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::streams::source::OpenedItems;
 use crate::service::failure::Failure;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::service::running::RunningCall;
 
 /// Shorter calls do not watch whether their node stops: all of them would contend for one lock.
@@ -27,11 +27,11 @@ const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// How an attempt ends.
 pub(super) enum LocalEnd {
-    Replied(Box<dyn TypedArgsAndReply>, Headers),
+    Replied(Box<dyn TypedPayload>, Headers),
     /// The handler has begun to send items, and goes on while they are read.
     Opened(Box<OpenedItems>, Headers),
     /// The values are gone if the handler was dropped.
-    Failed(Option<Box<dyn TypedArgsAndReply>>, Box<Failure>),
+    Failed(Option<Box<dyn TypedPayload>>, Box<Failure>),
 }
 
 /// Watches the deadline of a call, its caller and its node, which may end it before its handler.
@@ -39,7 +39,7 @@ pub(super) struct DeadlineWatch {
     pub(super) control: CallControl,
     /// Cancelled when the caller of the handler that makes this call is gone.
     pub(super) caller: Option<CancellationToken>,
-    pub(super) own_node: Option<Arc<CallingNodeState>>,
+    pub(super) own_node: Option<Arc<CallingNode>>,
     pub(super) began: Instant,
 }
 
@@ -90,7 +90,7 @@ impl DeadlineWatch {
 /// A handler with its values. It is dropped before its permit.
 pub(super) struct AdmittedHandler {
     pub(super) call: Box<RunningCall>,
-    pub(super) values: Box<dyn TypedArgsAndReply>,
+    pub(super) values: Box<dyn TypedPayload>,
     pub(super) _permit: Permit,
 }
 

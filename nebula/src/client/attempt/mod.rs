@@ -28,8 +28,8 @@ use crate::client::attempt::remote::{AttemptOptions, RemoteAttempt};
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
-use crate::service::payload::ArgsAndReply;
+use crate::client::runtime::CallingNode;
+use crate::service::payload::CallPayload;
 
 /// An attempt that is under way. Dropping it cancels it.
 #[expect(
@@ -52,10 +52,10 @@ impl RunningAttempt {
     ///
     /// Returns the reason as text if the arguments cannot be sent.
     pub(crate) fn start(
-        own_node: Option<&Arc<CallingNodeState>>,
+        own_node: Option<&Arc<CallingNode>>,
         plan: &CallPlan,
         node: &NodeRef,
-        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
         let local = plan.local.as_ref();
@@ -97,7 +97,7 @@ impl RunningAttempt {
     pub(crate) fn poll(
         &mut self,
         plan: &CallPlan,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         match self {

@@ -25,13 +25,13 @@ use crate::client::measures;
 use crate::client::outside::enter;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::span::record_attempt;
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
 use crate::cluster::outliers::{AttemptVerdict, EndedAttempt};
 use crate::service::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
 use crate::service::failure::Failure;
-use crate::service::payload::ArgsAndReply;
+use crate::service::payload::CallPayload;
 use crate::service::types::NO_KEY;
 
 pub(crate) struct RemoteAttempt {
@@ -78,10 +78,10 @@ impl RemoteAttempt {
     /// Returns the reason as text if the arguments cannot be sent.
     #[inline]
     pub(crate) fn new(
-        own_node: &Arc<CallingNodeState>,
+        own_node: &Arc<CallingNode>,
         plan: &CallPlan,
         target: &NodeRef,
-        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         options: AttemptOptions<'_, '_>,
     ) -> Result<Self, String> {
         record_attempt(&target.name);
@@ -120,7 +120,7 @@ impl RemoteAttempt {
     pub(super) fn poll(
         &mut self,
         plan: &CallPlan,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &mut Context<'_>,
     ) -> Poll<AttemptResult> {
         // Opening a stream needs timers.
@@ -182,7 +182,7 @@ impl RemoteAttempt {
         &mut self,
         response: &Response,
         plan: &CallPlan,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
     ) -> Result<Option<NegotiatedEncoding>, Box<FailedAttempt>> {
         match (&response.result, self.request.encoding) {
             (Ok(samples), NegotiatedEncoding::Samples(theirs)) => {
@@ -209,7 +209,7 @@ impl RemoteAttempt {
     fn resend(
         &mut self,
         plan: &CallPlan,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
         task: &Context<'_>,
     ) -> Result<(), String> {
         self.repeats += 1;
@@ -233,7 +233,7 @@ impl RemoteAttempt {
         &mut self,
         response: Response,
         plan: &CallPlan,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
     ) -> AttemptResult {
         let Response { result, mut headers, term, load } = response;
         self.request.term = term;
@@ -285,7 +285,7 @@ impl RemoteAttempt {
     }
 
     /// Gives the caller the items that the handler sends.
-    fn open_stream(&self, items: Box<ReplyItems>, plan: &CallPlan, payload: &mut dyn ArgsAndReply) {
+    fn open_stream(&self, items: Box<ReplyItems>, plan: &CallPlan, payload: &mut dyn CallPayload) {
         let origin = StreamOrigin {
             own_node: Some(Arc::clone(&self.request.own_node)),
             method: plan.method.clone(),
@@ -303,7 +303,7 @@ impl RemoteAttempt {
         &self,
         body: &Bytes,
         headers: &mut Headers,
-        payload: &mut dyn ArgsAndReply,
+        payload: &mut dyn CallPayload,
     ) -> Result<(), String> {
         let codec = match headers.get(HEADER) == Some(CBOR) {
             true => CallCodec::Cbor,

@@ -11,7 +11,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 
 use crate::service::codec::CallCodec;
-use crate::service::payload::ArgsAndReply;
+use crate::service::payload::CallPayload;
 use crate::service::reply_samples;
 use crate::util::panics::catch_panic;
 
@@ -20,7 +20,7 @@ use crate::util::panics::catch_panic;
 /// # Errors
 ///
 /// Returns the reason why the replies of that node cannot be read here.
-pub(super) fn check_replies(samples: &Bytes, payload: &mut dyn ArgsAndReply) -> Result<(), String> {
+pub(super) fn check_replies(samples: &Bytes, payload: &mut dyn CallPayload) -> Result<(), String> {
     let Some(values) = payload.values() else { return Ok(()) };
     let mut reads = |sample: &[u8]| {
         let mut values = values.empty();

@@ -10,14 +10,14 @@ use super::arguments::EncodedArgs;
 use super::encoding::NegotiatedEncoding;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::streams::upload;
 use crate::service::codec::RUN_TIME_HEADER;
-use crate::service::payload::ArgsAndReply;
+use crate::service::payload::CallPayload;
 
 /// What a node is asked, besides the arguments and the options of the call.
 pub(super) struct RemoteRequest {
-    pub(super) own_node: Arc<CallingNodeState>,
+    pub(super) own_node: Arc<CallingNode>,
     pub(super) target: NodeRef,
     pub(super) term: DeadlineBudget,
     /// The key of the method on that node, as the trait declares it.
@@ -43,7 +43,7 @@ impl RemoteRequest {
     pub(super) fn send(
         &mut self,
         plan: &CallPlan,
-        (args, payload): (&mut EncodedArgs, &mut dyn ArgsAndReply),
+        (args, payload): (&mut EncodedArgs, &mut dyn CallPayload),
         keeps_args: bool,
         now: Option<(Instant, &Waker)>,
     ) -> Result<ResponseFuture, String> {

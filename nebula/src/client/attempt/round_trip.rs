@@ -8,15 +8,15 @@
 
 use macula::rpc::RpcError;
 
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::service::codec::CallCodec;
 use crate::service::failure::Failure;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::service::served::ServedService;
 
 /// Whether local calls to this service are encoded and decoded. Never for a client without a node.
 #[inline]
-pub(super) fn is_encoded(own_node: Option<&CallingNodeState>, served: &ServedService) -> bool {
+pub(super) fn is_encoded(own_node: Option<&CallingNode>, served: &ServedService) -> bool {
     own_node.is_some_and(|own_node| own_node.encodes_local_calls) && served.info().is_global()
 }
 
@@ -27,7 +27,7 @@ pub(super) fn is_encoded(own_node: Option<&CallingNodeState>, served: &ServedSer
 /// Fails if they cannot be written or read.
 #[cold]
 #[inline(never)]
-pub(super) fn round_trip_args(values: &mut dyn TypedArgsAndReply) -> Result<(), Box<Failure>> {
+pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<Failure>> {
     if values.args().is_none() {
         return Ok(());
     }
@@ -45,7 +45,7 @@ pub(super) fn round_trip_args(values: &mut dyn TypedArgsAndReply) -> Result<(), 
 /// Fails if it cannot be written or read.
 #[cold]
 #[inline(never)]
-pub(super) fn round_trip_reply(values: &mut dyn TypedArgsAndReply) -> Result<(), Box<Failure>> {
+pub(super) fn round_trip_reply(values: &mut dyn TypedPayload) -> Result<(), Box<Failure>> {
     if values.reply().is_none() {
         return Ok(());
     }

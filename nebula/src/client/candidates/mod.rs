@@ -30,7 +30,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::cluster::choices::{CallRandom, RoundRobinKey};
 use crate::cluster::live::info;
 use crate::cluster::{NodeInfo, Nodes, Policy, Selector, Topology};
@@ -106,7 +106,7 @@ impl Candidates {
     /// this node is joining the cluster, while records of nodes are missing, or while a provider
     /// may appear.
     pub(crate) async fn find(
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &mut CallPlan,
         wait: WaitUntil,
     ) -> Result<Self, NoCandidates> {
@@ -120,7 +120,7 @@ impl Candidates {
     /// Finds the nodes if there is nothing to wait for: all nodes are known, and if none was found,
     /// none is likely to appear.
     pub(crate) fn known(
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &CallPlan,
     ) -> Option<Result<Self, NoCandidates>> {
         if own_node.has_stopped() {
@@ -144,14 +144,14 @@ impl Candidates {
     }
 
     /// Finds the nodes among those that are known now, even if others may still appear.
-    pub(crate) fn now(own_node: &CallingNodeState, plan: &CallPlan) -> Result<Self, NoCandidates> {
+    pub(crate) fn now(own_node: &CallingNode, plan: &CallPlan) -> Result<Self, NoCandidates> {
         let known = Self::known(own_node, plan);
         known.unwrap_or_else(|| Self::search(own_node, plan, &own_node.mesh.view()))
     }
 
     /// Searches the view once.
     fn search(
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &CallPlan,
         view: &Arc<View>,
     ) -> Result<Self, NoCandidates> {
@@ -180,7 +180,7 @@ impl Candidates {
     }
 
     /// Creates candidates from these nodes, which are sorted by name.
-    fn from_nodes(own_node: &CallingNodeState, nodes: Vec<NodeRef>) -> Self {
+    fn from_nodes(own_node: &CallingNode, nodes: Vec<NodeRef>) -> Self {
         let itself = nodes.iter().position(|node| node.id == own_node.id());
         Self { nodes: nodes.into(), itself, complete: false }
     }
@@ -190,7 +190,7 @@ impl Candidates {
     #[inline]
     pub(crate) fn pick(
         found: Result<Self, NoCandidates>,
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &mut CallPlan,
         pick: Option<NodePicker<'_>>,
     ) -> Result<Self, NoCandidates> {
@@ -202,7 +202,7 @@ impl Candidates {
 
     fn pick_from(
         self,
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &mut CallPlan,
         pick: NodePicker<'_>,
     ) -> Result<Self, NoCandidates> {
@@ -235,7 +235,7 @@ impl Candidates {
     /// others are mostly earlier runs of it whose end is not known yet.
     pub(crate) fn keep_voters(
         &mut self,
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         topology: Option<&Topology>,
         selector: &Selector,
     ) {
@@ -266,7 +266,7 @@ impl Candidates {
 
     /// Draws the turn and the random numbers for choosing one of the candidates. Without a choice
     /// it takes no turn from the calls that have one.
-    pub(crate) fn draw(&self, own_node: &CallingNodeState, plan: &CallPlan) -> CallRandom {
+    pub(crate) fn draw(&self, own_node: &CallingNode, plan: &CallPlan) -> CallRandom {
         let method = plan.method.wire_id();
         let turns = match &plan.targets {
             _ if plan.policy != Policy::RoundRobin || self.nodes.len() < 2 => None,
@@ -281,7 +281,7 @@ impl Candidates {
     /// calls lately, come last.
     pub(crate) fn order(
         &self,
-        own_node: &Arc<CallingNodeState>,
+        own_node: &Arc<CallingNode>,
         plan: &CallPlan,
         draw: &mut Option<CallRandom>,
     ) -> CandidateOrder {
@@ -326,13 +326,13 @@ impl Candidates {
 
 /// Whether more calls may follow those that are under way to this node. Without any, a call would
 /// share no packets.
-fn can_join(own_node: &CallingNodeState, node: &NodeId) -> bool {
+fn can_join(own_node: &CallingNode, node: &NodeId) -> bool {
     let peer = own_node.mesh.peer(node);
     peer.in_flight > 0 && !peer.suspect && !own_node.live.outliers().has_failed(node)
 }
 
 /// Returns the information on a node that is too new for the snapshot.
-fn unlisted(own_node: &CallingNodeState, known: &NodeView) -> Option<NodeInfo> {
+fn unlisted(own_node: &CallingNode, known: &NodeView) -> Option<NodeInfo> {
     let record = known.record.as_ref()?;
     Some(NodeInfo::new(info(&own_node.mesh, record, None)))
 }
@@ -348,7 +348,7 @@ pub(crate) async fn cancelled(token: Option<&CancellationToken>) {
 /// Adds the addresses that this node tried in order to join or to find more nodes. Also adds that
 /// it has met no other node, if other nodes may serve the service.
 pub(crate) fn add_join_attempts(
-    own_node: &CallingNodeState,
+    own_node: &CallingNode,
     plan: &CallPlan,
     why: CandidateReport,
 ) -> CandidateReport {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::client::error::attempt::{Path, path_to};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::cluster::Policy;
 use crate::cluster::choices::CallRandom;
 use crate::cluster::policy::Candidate;
@@ -38,7 +38,7 @@ pub(crate) struct CandidateOrder {
 
 /// The candidates that were not compared, or that are not to be asked yet.
 struct DeferredCandidates {
-    own_node: Arc<CallingNodeState>,
+    own_node: Arc<CallingNode>,
     nodes: Arc<[NodeRef]>,
     itself: Option<usize>,
     local: Option<Arc<ServedService>>,
@@ -51,7 +51,7 @@ struct DeferredCandidates {
 /// The candidates, with what is needed to compare them.
 #[derive(Clone, Copy)]
 pub(crate) struct CandidateRanking<'a> {
-    pub(crate) own_node: &'a Arc<CallingNodeState>,
+    pub(crate) own_node: &'a Arc<CallingNode>,
     pub(crate) nodes: &'a Arc<[NodeRef]>,
     /// The index of this node in `nodes`.
     pub(crate) itself: Option<usize>,

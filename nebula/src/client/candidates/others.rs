@@ -4,7 +4,7 @@
 
 use macula::directory::{NodeRecord, View};
 
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::service::info::ServiceInfo;
 
 /// The number of services that a description names.
@@ -15,7 +15,7 @@ pub(crate) struct SameContractServices<'a> {
     /// `None` if they would not help: the caller has no contract, as for a call by name, or some
     /// node has the requested service, so that its name is right.
     contract: Option<&'static ServiceInfo>,
-    own_node: &'a CallingNodeState,
+    own_node: &'a CallingNode,
 }
 
 impl<'a> SameContractServices<'a> {
@@ -23,7 +23,7 @@ impl<'a> SameContractServices<'a> {
         contract: Option<&'static ServiceInfo>,
         sought: &str,
         view: &View,
-        own_node: &'a CallingNodeState,
+        own_node: &'a CallingNode,
     ) -> Self {
         let mut records = view.nodes().iter().filter_map(|known| known.record.as_ref());
         let mut is_known = || {

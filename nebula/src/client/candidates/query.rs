@@ -14,7 +14,7 @@ use crate::client::candidates::others::SameContractServices;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::cluster::VersionRequirement;
 use crate::diagnostics;
 use crate::service::served::ServedService;
@@ -24,7 +24,7 @@ use crate::service::signature_key::SignatureKey;
 #[derive(Clone, Copy)]
 pub(crate) struct ProviderQuery<'a> {
     /// The state of this node.
-    pub(crate) own_node: &'a CallingNodeState,
+    pub(crate) own_node: &'a CallingNode,
     pub(crate) plan: &'a CallPlan,
 }
 

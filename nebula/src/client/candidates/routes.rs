@@ -14,7 +14,7 @@ type ProviderCacheKey = (u64, [u8; 8]);
 /// The nodes that serve each method, cached for as long as none of them changes. Calls without a
 /// selector use it.
 #[derive(Debug, Default)]
-pub(crate) struct MethodProviderCache(ArcSwap<SortedMap<ProviderCacheKey, CachedProviders>>);
+pub(crate) struct ProviderCache(ArcSwap<SortedMap<ProviderCacheKey, CachedProviders>>);
 
 #[derive(Clone, Debug)]
 struct CachedProviders {
@@ -23,7 +23,7 @@ struct CachedProviders {
     nodes: Arc<[NodeRef]>,
 }
 
-impl MethodProviderCache {
+impl ProviderCache {
     /// Returns the nodes that serve the method in this view, if they are cached.
     pub(crate) fn get(&self, view: &View, key: &ProviderCacheKey) -> Option<Arc<[NodeRef]>> {
         let routes = self.0.load();
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn provider_cache_keeps_nodes_until_the_provider_list_changes() {
-        let cache = MethodProviderCache::default();
+        let cache = ProviderCache::default();
         let node = |n: u8| NodeRef { id: NodeId::from_bytes([n; 32]), name: "n".into() };
         let (one, two): (Arc<[_]>, Arc<[_]>) = ([node(1)].into(), [node(2)].into());
         let view = View::of([serving(1, &[1]), serving(2, &[2])]);

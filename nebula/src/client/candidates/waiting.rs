@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Candidates, NoCandidates, WaitUntil, cancelled};
 use crate::client::plan::{CallPlan, TargetFilter};
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::service::info::ProviderWaitLimit;
 
 /// The time that a call waits for the records of living nodes, once this node has joined the
@@ -27,12 +27,7 @@ const MAX_NAMED: usize = 3;
 
 /// Returns the time at which a call that has searched since `began` gives up, if all living nodes
 /// are known.
-fn gives_up_at(
-    own_node: &CallingNodeState,
-    plan: &CallPlan,
-    view: &View,
-    began: Instant,
-) -> Instant {
+fn gives_up_at(own_node: &CallingNode, plan: &CallPlan, view: &View, began: Instant) -> Instant {
     match plan.wait {
         ProviderWaitLimit::No => began,
         ProviderWaitLimit::ToDeadline => plan.term.deadline(),
@@ -56,12 +51,12 @@ fn gives_up_at(
 }
 
 /// Whether nodes are missing: all others, or one that the topology declares.
-fn lacks_nodes(own_node: &CallingNodeState, plan: &CallPlan, view: &View) -> bool {
+fn lacks_nodes(own_node: &CallingNode, plan: &CallPlan, view: &View) -> bool {
     !own_node.mesh.joining().borrow().met || !missing(own_node, plan, view).is_empty()
 }
 
 /// Returns the nodes that the topology declares, that match the call, and that are not up.
-fn missing(own_node: &CallingNodeState, plan: &CallPlan, view: &View) -> Vec<String> {
+fn missing(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> {
     let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
     let up: SortedSet<_> = records.map(|record| &*record.name).collect();
     let declared = own_node.declared();
@@ -86,7 +81,7 @@ impl NoCandidates {
     /// Adds how long the call waited, and the missing nodes.
     fn after_wait(
         self,
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
         began: Instant,
@@ -114,7 +109,7 @@ impl NoCandidates {
 impl Candidates {
     /// Whether a call without a candidate waits for one, though all living nodes are known.
     pub(super) fn may_come(
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
         none: &NoCandidates,
@@ -124,7 +119,7 @@ impl Candidates {
     }
 
     pub(super) async fn wait_for(
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &mut CallPlan,
         wait: WaitUntil,
     ) -> Result<Self, NoCandidates> {

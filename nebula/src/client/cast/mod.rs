@@ -25,10 +25,10 @@ use crate::client::future::{CallRoute, UnicastState};
 use crate::client::method::CalledMethod;
 use crate::client::outside::spawn;
 use crate::client::plan::{CallPlan, CallStart};
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::span::{outcome, span_of, within};
 use crate::service::method::Method;
-use crate::service::payload::{ArgsAndReply, CallValues};
+use crate::service::payload::{CallPayload, CallValues};
 
 /// A one-way call of the method `M`: see [`Call::cast`](crate::Call::cast).
 #[must_use = "a call does nothing until it is awaited"]
@@ -51,7 +51,7 @@ impl<M: Method> fmt::Debug for Cast<'_, M> {
 
 fn cast(
     mut spec: CallSpec<'_>,
-    mut payload: Box<dyn ArgsAndReply>,
+    mut payload: Box<dyn CallPayload>,
 ) -> BoxFuture<'_, Result<(), CallError>> {
     async move {
         consume_budget().await;
@@ -74,7 +74,7 @@ fn cast(
 /// reply headers are dropped.
 async fn begin(
     spec: &mut CallSpec<'_>,
-    payload: &mut dyn ArgsAndReply,
+    payload: &mut dyn CallPayload,
 ) -> Result<UnicastState<'static>, CallError> {
     let (start, may_begin) = CallStart::now(spec);
     may_begin.inspect_err(|error| spec.note_failure(error))?;
@@ -99,9 +99,9 @@ async fn begin(
 /// Spawns a task that makes the call, and waits until the call has begun or failed to begin.
 async fn send(
     mut call: UnicastState<'static>,
-    mut payload: Box<dyn ArgsAndReply>,
+    mut payload: Box<dyn CallPayload>,
     method: CalledMethod,
-    own_node: Option<Arc<CallingNodeState>>,
+    own_node: Option<Arc<CallingNode>>,
 ) -> Result<(), CallError> {
     let (begun, has_begun) = oneshot::channel();
     let counts = own_node.as_ref().map(|own_node| own_node.background.counts());

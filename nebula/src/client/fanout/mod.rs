@@ -37,19 +37,19 @@ use crate::client::fanout::deadlines::OpenDeadlines;
 use crate::client::fanout::disagreement::TopologyMismatch;
 use crate::client::outside::{in_runtime, spawn};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::span::{span_of, within};
 use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Method, Value};
-use crate::service::payload::{CallValues, TypedArgsAndReply};
+use crate::service::payload::{CallValues, TypedPayload};
 use crate::util::panics::panic_message;
 
 /// Returns whether a value counts as a success.
 pub(crate) type SuccessPredicate<'a, M> = Box<dyn Fn(&Value<M>) -> bool + Send + 'a>;
 
 /// The index of a target, and the result of the attempt on it: its reply and the reply headers.
-type FanoutAttemptEnd = (usize, Result<(Box<dyn TypedArgsAndReply>, Headers), CallError>);
+type FanoutAttemptEnd = (usize, Result<(Box<dyn TypedPayload>, Headers), CallError>);
 
 /// The state machine of a call of the method `M`.
 type MachineOf<M> = FanoutMachine<Value<M>, Error<M>>;
@@ -74,7 +74,7 @@ pub(crate) struct FanoutCall {
     /// Whether open attempts are cancelled or finished once the result is decided.
     stragglers: Stragglers,
     /// None for a client without a node.
-    own_node: Option<Arc<CallingNodeState>>,
+    own_node: Option<Arc<CallingNode>>,
     /// The results of the attempts. Nothing is sent before the first poll; dropping it cancels the
     /// open attempts.
     results: BoxStream<'static, FanoutAttemptEnd>,
@@ -133,7 +133,7 @@ impl FanoutCall {
     /// Waits for the next moment at which results arrive, and returns them: one reply, or at a
     /// deadline the results of all attempts that it ends, since the decision must not depend on
     /// their order. `None` when no more can arrive.
-    async fn next(&mut self) -> Option<Vec<TargetResult<Box<dyn TypedArgsAndReply>>>> {
+    async fn next(&mut self) -> Option<Vec<TargetResult<Box<dyn TypedPayload>>>> {
         let mut arrived = Vec::new();
         while arrived.is_empty() {
             let ended = match self.deadlines.next() {
@@ -159,7 +159,7 @@ impl FanoutCall {
 
     /// Takes all results that have arrived by now, and ends the attempts whose deadlines have
     /// passed.
-    async fn expire(&mut self, arrived: &mut Vec<TargetResult<Box<dyn TypedArgsAndReply>>>) {
+    async fn expire(&mut self, arrived: &mut Vec<TargetResult<Box<dyn TypedPayload>>>) {
         let mut ready = async || {
             let results = &mut self.results;
             unconstrained(poll_fn(|task| Poll::Ready(results.poll_next_unpin(task)))).await
@@ -181,7 +181,7 @@ impl FanoutCall {
     fn accept(
         &mut self,
         (index, result): FanoutAttemptEnd,
-        arrived: &mut Vec<TargetResult<Box<dyn TypedArgsAndReply>>>,
+        arrived: &mut Vec<TargetResult<Box<dyn TypedPayload>>>,
     ) {
         self.deadlines.close(index);
         let elapsed = self.started.elapsed();
@@ -221,7 +221,7 @@ impl FanoutCall {
 
 /// Converts the results into typed replies, each with whether it counts as a success.
 fn votes<M: Method>(
-    arrived: Vec<TargetResult<Box<dyn TypedArgsAndReply>>>,
+    arrived: Vec<TargetResult<Box<dyn TypedPayload>>>,
     success: Option<&SuccessPredicate<'_, M>>,
 ) -> impl Iterator<Item = (TargetResult<Value<M>, Error<M>>, bool)> {
     arrived.into_iter().map(move |TargetResult { index, result, elapsed, headers }| {

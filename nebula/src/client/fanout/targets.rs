@@ -21,18 +21,18 @@ use crate::client::error::CallError;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::client::shared::ClientHome;
 use crate::cluster::Selector;
 use crate::service::info::Stragglers;
-use crate::service::payload::{ArgsAndReply, TypedArgsAndReply};
+use crate::service::payload::{CallPayload, TypedPayload};
 
 impl FanoutCall {
     /// Finds the targets of a call; for a `vote`, only those that count in it. Nothing is sent
     /// before the results are polled.
     pub(super) async fn begin(
         mut spec: CallSpec<'_>,
-        payload: Box<dyn TypedArgsAndReply>,
+        payload: Box<dyn TypedPayload>,
         vote: bool,
     ) -> Self {
         let (start, mut may_begin) = CallStart::now(&spec);
@@ -87,7 +87,7 @@ impl FanoutCall {
     /// each name once.
     fn set_targets(
         &mut self,
-        own_node: &CallingNodeState,
+        own_node: &CallingNode,
         plan: &CallPlan,
         found: Result<Candidates, NoCandidates>,
         vote: bool,
@@ -139,7 +139,7 @@ impl FanoutCall {
     }
 
     /// Starts one attempt on each target.
-    fn start(self, plan: &Arc<CallPlan>, mut payload: Box<dyn TypedArgsAndReply>) -> Self {
+    fn start(self, plan: &Arc<CallPlan>, mut payload: Box<dyn TypedPayload>) -> Self {
         let (mut args, mut deadlines) = (EncodedArgs::default(), Vec::new());
         let results: FuturesUnordered<BoxFuture<'static, FanoutAttemptEnd>> =
             FuturesUnordered::new();
@@ -153,7 +153,7 @@ impl FanoutCall {
                 moved: Some(moved.clone()),
                 task: None,
             };
-            let (own_node, values): (_, (_, &mut dyn ArgsAndReply)) =
+            let (own_node, values): (_, (_, &mut dyn CallPayload)) =
                 (self.own_node.as_ref(), (&mut args, &mut *payload));
             let mut deadline = AttemptDeadline::Remote(plan.term.deadline(), moved);
             results.push(match RunningAttempt::start(own_node, plan, node, values, options) {
@@ -178,7 +178,7 @@ impl FanoutCall {
 async fn ask(
     index: usize,
     mut attempt: RunningAttempt,
-    mut values: Box<dyn TypedArgsAndReply>,
+    mut values: Box<dyn TypedPayload>,
     plan: Arc<CallPlan>,
 ) -> FanoutAttemptEnd {
     let result = match poll_fn(|task| attempt.poll(&plan, &mut *values, task)).await {

@@ -10,7 +10,7 @@ use crate::client::reply::tests::node;
 use crate::service::codec::CallCodec;
 use crate::service::info::{MethodInfo, ServiceInfo};
 use crate::service::method::Service;
-use crate::service::payload::ArgsAndReply as _;
+use crate::service::payload::CallPayload as _;
 use crate::service::shape::Shape;
 
 pub(crate) struct Api;
@@ -91,7 +91,7 @@ async fn stragglers_are_cancelled_or_finish_before_the_deadline() {
 }
 
 /// Returns the indices of the attempts that ended by their deadline.
-fn late(came: &[TargetResult<Box<dyn TypedArgsAndReply>>]) -> Vec<usize> {
+fn late(came: &[TargetResult<Box<dyn TypedPayload>>]) -> Vec<usize> {
     let late = came.iter().filter(|came| matches!(came.result, Err(CallError::Deadline(_))));
     late.map(|came| came.index).collect()
 }

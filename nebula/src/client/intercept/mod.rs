@@ -97,9 +97,9 @@ pub(crate) fn any_interceptor() -> bool {
 
 /// The interceptors of a node, in their order.
 #[derive(Clone, Default)]
-pub(crate) struct NodeInterceptorChain(Arc<[Arc<dyn Interceptor>]>);
+pub(crate) struct InterceptorChain(Arc<[Arc<dyn Interceptor>]>);
 
-impl NodeInterceptorChain {
+impl InterceptorChain {
     /// Returns these interceptors with one more.
     pub(crate) fn with(&self, interceptor: impl Interceptor) -> Self {
         ANY_INTERCEPTOR.store(true, Relaxed);
@@ -140,7 +140,7 @@ impl NodeInterceptorChain {
     }
 }
 
-impl fmt::Debug for NodeInterceptorChain {
+impl fmt::Debug for InterceptorChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} interceptors", self.0.len())
     }
@@ -148,7 +148,7 @@ impl fmt::Debug for NodeInterceptorChain {
 
 /// A call that interceptors have seen, until it ends.
 pub(crate) struct InterceptedCall {
-    interceptors: NodeInterceptorChain,
+    interceptors: InterceptorChain,
     /// The number of interceptors that let it through.
     passed: usize,
     names: (Box<str>, Box<str>),

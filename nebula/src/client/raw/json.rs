@@ -8,8 +8,8 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::streams::source::OpenedStream;
 use crate::service::codec::CallCodec;
 use crate::service::description::ServiceDescription;
-use crate::service::payload::{ArgsAndReply, TypedArgsAndReply};
-use crate::service::types::MethodTypesFingerprint;
+use crate::service::payload::{CallPayload, TypedPayload};
+use crate::service::types::TypesKey;
 use crate::service::values::{Format, drop_deep};
 use crate::service::wire::{Malformed, Unencodable, Wire, decode, encode_json};
 
@@ -51,7 +51,7 @@ impl<V: Wire> JsonPayload<V> {
     }
 }
 
-impl<V: Wire> ArgsAndReply for JsonPayload<V> {
+impl<V: Wire> CallPayload for JsonPayload<V> {
     fn args(&mut self) -> Option<&mut dyn Any> {
         self.args.as_mut().map(|args| args as &mut dyn Any)
     }
@@ -61,8 +61,8 @@ impl<V: Wire> ArgsAndReply for JsonPayload<V> {
         encode_json(args, out).inspect_err(|error| self.is_deep.set(error.is_too_deep()))
     }
 
-    fn types(&self) -> MethodTypesFingerprint {
-        MethodTypesFingerprint::Json
+    fn types(&self) -> TypesKey {
+        TypesKey::Json
     }
 
     fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed> {
@@ -79,7 +79,7 @@ impl<V: Wire> ArgsAndReply for JsonPayload<V> {
         matches!(self.reply, Some(Err(_)))
     }
 
-    fn values(&mut self) -> Option<&mut dyn TypedArgsAndReply> {
+    fn values(&mut self) -> Option<&mut dyn TypedPayload> {
         None
     }
 

@@ -29,8 +29,8 @@ use crate::client::method::CalledMethod;
 use crate::client::options::Options;
 use crate::client::reply::FullReply;
 use crate::client::reply::metadata::ReplyMetadataSlot;
-use crate::client::runtime::CallingNodeState;
-use crate::client::shared::SharedHandleData;
+use crate::client::runtime::CallingNode;
+use crate::client::shared::ClientState;
 use crate::client::streams::streaming::Streaming;
 use crate::cluster::IntoSelector;
 use crate::service::codec::{ERRORS_HEADER, HEADER, JSON, PUBLIC, STATUS_KEY, STREAM_HEADER};
@@ -42,7 +42,7 @@ use crate::status::Status;
 /// [`Node::call_json`](crate::Node::call_json), whose arguments and results are JSON text.
 #[must_use = "a call does nothing until it is awaited"]
 pub struct RawCall<'a, V: Wire = Value> {
-    own_node: &'a Arc<CallingNodeState>,
+    own_node: &'a Arc<CallingNode>,
     method: CalledMethod,
     args: V,
     /// Whether the arguments are a list or have names.
@@ -53,7 +53,7 @@ pub struct RawCall<'a, V: Wire = Value> {
 
 impl<'a> RawCall<'a> {
     pub(crate) fn new(
-        own_node: &'a Arc<CallingNodeState>,
+        own_node: &'a Arc<CallingNode>,
         service: &str,
         method: &str,
         args: Value,
@@ -80,7 +80,7 @@ impl<'a> RawCall<'a> {
 
 impl<'a> RawCall<'a, Box<RawValue>> {
     pub(crate) fn text(
-        own_node: &'a Arc<CallingNodeState>,
+        own_node: &'a Arc<CallingNode>,
         service: &str,
         method: &str,
         args: Box<RawValue>,
@@ -92,7 +92,7 @@ impl<'a> RawCall<'a, Box<RawValue>> {
 
 impl<'a, V: Wire> RawCall<'a, V> {
     fn with(
-        own_node: &'a Arc<CallingNodeState>,
+        own_node: &'a Arc<CallingNode>,
         (service, method): (&str, &str),
         args: V,
         is_complete: bool,
@@ -222,7 +222,7 @@ impl<'a, V: Wire> RawCall<'a, V> {
             options = options.header(STREAM_HEADER, "items");
         }
         let metadata = options.ask_metadata();
-        let shared = SharedHandleData::by_name(own_node, &method);
+        let shared = ClientState::by_name(own_node, &method);
         let target = to.map_or(CallTarget::Unsaid, CallTarget::Node);
         let spec =
             CallSpec { options, target, wants_stream, ..CallSpec::new(&shared, method.clone()) };

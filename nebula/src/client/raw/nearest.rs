@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use macula::sorted::SortedMap;
 
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::cluster::closest;
 
 /// The known methods, by the names of their services.
@@ -14,7 +14,7 @@ type KnownMethodNames = SortedMap<String, BTreeSet<String>>;
 
 /// Returns the known name that is at most two letters away: of the method, or of the service if
 /// that has no such method.
-pub(super) fn nearest(own_node: &CallingNodeState, service: &str, method: &str) -> Option<String> {
+pub(super) fn nearest(own_node: &CallingNode, service: &str, method: &str) -> Option<String> {
     let mut known = KnownMethodNames::new();
     for info in own_node.contracts.all() {
         let names = info.methods().iter().map(|method| method.method_name().to_owned());

@@ -18,7 +18,7 @@ use crate::client::error::attempt_log::AttemptLog;
 use crate::client::method::CalledMethod;
 use crate::client::outside::enter;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNodeState;
+use crate::client::runtime::CallingNode;
 use crate::service::codec::CallCodec;
 use crate::service::failure::Failure;
 use crate::service::streams::idle::IdleTimer;
@@ -45,7 +45,7 @@ pub(crate) type SendingHandler = BoxFuture<'static, Result<(), Box<Failure>>>;
 
 /// The call that has opened a stream.
 pub(crate) struct StreamOrigin {
-    pub(crate) own_node: Option<Arc<CallingNodeState>>,
+    pub(crate) own_node: Option<Arc<CallingNode>>,
     pub(crate) method: CalledMethod,
     pub(crate) node: NodeRef,
     pub(crate) path: Path,

@@ -9,7 +9,7 @@ use macula::identity::{Cookie, SecretKey};
 use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits};
 
 use crate::boot::Roles;
-use crate::client::intercept::NodeInterceptorChain;
+use crate::client::intercept::InterceptorChain;
 use crate::cluster::{Policy, Topology};
 use crate::error::Error;
 use crate::error::Result;
@@ -49,7 +49,7 @@ pub(crate) struct NodeSettings {
     pub(crate) io: Io,
     pub(crate) topology: Option<Topology>,
     pub(crate) default_timeout: Option<Duration>,
-    pub(crate) interceptors: NodeInterceptorChain,
+    pub(crate) interceptors: InterceptorChain,
     pub(crate) policy: Option<Policy>,
     pub(crate) random_seed: Option<u64>,
     pub(crate) max_extensions: Option<u32>,

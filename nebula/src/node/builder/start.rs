@@ -16,13 +16,13 @@ use super::roles::is_generic;
 use super::start_services::start_services;
 use super::table::table;
 use crate::client::background::BackgroundCalls;
-use crate::client::candidates::routes::MethodProviderCache;
-use crate::client::history::LearnedMethodDataTable;
-use crate::client::runtime::{CallingNodeState, NodeCallDefaults};
+use crate::client::candidates::routes::ProviderCache;
+use crate::client::history::MethodHistories;
+use crate::client::runtime::{CallingNode, NodeCallDefaults};
 use crate::client::strategy::retry::RetryBudget;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::choices::CallRandomSource;
-use crate::cluster::live::{ClusterStateCache, follow};
+use crate::cluster::live::{LiveCluster, follow};
 use crate::context::Caller;
 use crate::diagnostics::{
     DiagnosticsService, FailedCallLog, HistoryRecorder, NodeCell, NodeHistory,
@@ -38,11 +38,11 @@ use crate::service::exported::{ExportOptions, export};
 use crate::service::extensions::Extensions;
 use crate::service::info::ServiceInfo;
 use crate::service::instance::Service;
-use crate::service::runtime::ServicesSharedState;
+use crate::service::runtime::ServingNode;
 use crate::service::serve::Serve as _;
 use crate::service::served::ServedService;
 use crate::service::services::LocalServiceRegistry;
-use crate::service::slot::{ServiceSlot, ServiceSlotMap};
+use crate::service::slot::{ServiceSlot, ServiceSlots};
 use crate::service::topology_cell::{self, TopologyCell, UncountedVotesWarning};
 
 /// The retry budget: retries per thousand calls, and the burst that an outage may need at once.
@@ -105,7 +105,7 @@ impl NodeBuilder {
             }
             let callers = CallerDirectory::default();
             let mut mesh = settings.mesh()?;
-            let slots = Arc::new(ServiceSlotMap::default());
+            let slots = Arc::new(ServiceSlots::default());
             for (name, served) in &services {
                 let slot = slots.slot(name);
                 slot.put(Arc::clone(served));
@@ -131,7 +131,7 @@ impl NodeBuilder {
             if let Some(warning) = warning {
                 warning.log(&settings.name);
             }
-            let live = Arc::new(ClusterStateCache::new());
+            let live = Arc::new(LiveCluster::new());
             live.refresh(&mesh, &callers);
             let contracts =
                 Arc::new(ContractRegistry::new(services.values().map(|served| served.info())));
@@ -156,7 +156,7 @@ impl NodeBuilder {
                 policy: settings.policy,
             };
             let changes = watch::Sender::new(());
-            let calls = Arc::new(CallingNodeState {
+            let calls = Arc::new(CallingNode {
                 mesh,
                 live,
                 services_here: changes.subscribe(),
@@ -170,8 +170,8 @@ impl NodeBuilder {
                 topology: TopologyCell::new(settings.topology),
                 retries: RetryBudget::new(RETRY_PERMILLE, RETRY_RESERVE),
                 choices: CallRandomSource::new(settings.random_seed),
-                routes: MethodProviderCache::default(),
-                histories: LearnedMethodDataTable::default(),
+                routes: ProviderCache::default(),
+                histories: MethodHistories::default(),
                 interceptors: settings.interceptors.clone(),
                 failed_calls: FailedCallLog::default(),
                 background: BackgroundCalls::new(Handle::current()),
@@ -180,7 +180,7 @@ impl NodeBuilder {
                 follower: follower.abort_handle(),
                 stopped: AtomicBool::new(false),
             });
-            let server = Arc::new(ServicesSharedState {
+            let server = Arc::new(ServingNode {
                 mesh: calls.mesh.clone(),
                 slots: Arc::clone(&calls.slots),
                 contracts: Arc::clone(&calls.contracts),

@@ -38,7 +38,7 @@ use super::lifecycle::managed::FailureReporter;
 use super::plugin::chain::PluginChain;
 use super::plugin::erased::{ErasedPlugin, HostedPlugin};
 use super::plugin::{Hooks, Host, HostedService};
-use super::runtime::ServicesSharedState;
+use super::runtime::ServingNode;
 use super::served::ServedService;
 use super::slot::ServiceSlot;
 use crate::service::instances::ServiceInstance;
@@ -52,7 +52,7 @@ pub(crate) struct Instance {
     name: Arc<str>,
     /// What [`ServiceHandle::info`] shows, except the status.
     profile: ServiceInstance,
-    node: Weak<ServicesSharedState>,
+    node: Weak<ServingNode>,
     /// Whether the service is advertised in the cluster.
     global: bool,
     /// The slot of the node through which calls reach the service.

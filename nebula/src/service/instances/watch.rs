@@ -9,19 +9,19 @@ use tokio::sync::watch;
 pub struct DiscoveryWatch<T> {
     /// Reads the current value, and whether the node had stopped before.
     read: Box<dyn Fn() -> (T, bool) + Send + Sync>,
-    changes: DiscoveryChangeReceiver,
+    changes: DiscoveryChanges,
     last: Option<T>,
 }
 
 /// The changes that may affect service discovery.
-pub(crate) struct DiscoveryChangeReceiver {
+pub(crate) struct DiscoveryChanges {
     pub(crate) cluster: watch::Receiver<u64>,
     pub(crate) here: watch::Receiver<()>,
 }
 
 impl<T: PartialEq> DiscoveryWatch<T> {
     pub(crate) fn new(
-        changes: DiscoveryChangeReceiver,
+        changes: DiscoveryChanges,
         read: impl Fn() -> (T, bool) + Send + Sync + 'static,
     ) -> Self {
         Self { read: Box::new(read), changes, last: None }
@@ -53,7 +53,7 @@ impl<T: PartialEq> DiscoveryWatch<T> {
     }
 }
 
-impl DiscoveryChangeReceiver {
+impl DiscoveryChanges {
     /// Marks all changes so far as seen.
     pub(crate) fn mark_seen(&mut self) {
         self.cluster.mark_unchanged();

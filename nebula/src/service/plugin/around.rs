@@ -17,10 +17,10 @@ use super::erased::HostedPlugin;
 use super::finished::Ended;
 use super::inbound::Inbound;
 use super::refusal::Refusal;
-use crate::context::HandlerReplyHeadersGuard;
+use crate::context::ReplyHeadersGuard;
 use crate::service::failure::Failure;
 use crate::service::handler::ErasedHandlerFuture;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::service::served::ServedService;
 use crate::util::panics::panic_message;
 
@@ -62,7 +62,7 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
         return Err(already_continued());
     }
     let mut cx = call.cx.local_clone();
-    let watched = HandlerReplyHeadersGuard::new(&mut cx, call.cx);
+    let watched = ReplyHeadersGuard::new(&mut cx, call.cx);
     let position = call.method.position();
     let Ok(mut handler) = service.dispatch().start_handler(position, cx, call.values) else {
         return Err(Refusal::Unavailable("takes no calls now".into()));
@@ -86,7 +86,7 @@ fn unanswered(plugin: &str) -> Refusal {
 /// A call while its `around` hooks run. It owns the values of the call until they have ended.
 pub(crate) struct AroundCall {
     pub(super) end: AfterHooksGuard,
-    pub(super) values: Box<dyn TypedArgsAndReply>,
+    pub(super) values: Box<dyn TypedPayload>,
     pub(super) progress: HookProgress,
 }
 
@@ -111,7 +111,7 @@ impl AroundCall {
     pub(super) fn ended(
         mut self,
         caught: thread::Result<Result<(), Refusal>>,
-    ) -> (Box<dyn TypedArgsAndReply>, Result<(), Box<Failure>>) {
+    ) -> (Box<dyn TypedPayload>, Result<(), Box<Failure>>) {
         let executed = self.progress.ran;
         let refusal = match caught {
             Ok(Ok(())) if self.values.reply().is_some() => None,
@@ -153,12 +153,12 @@ impl AroundCall {
 
 impl<F> ErasedHandlerFuture for AroundHandler<F>
 where
-    F: Future<Output = (Box<dyn TypedArgsAndReply>, Result<(), Box<Failure>>)> + Send,
+    F: Future<Output = (Box<dyn TypedPayload>, Result<(), Box<Failure>>)> + Send,
 {
     fn poll(
         self: Pin<&mut Self>,
         task: &mut task::Context<'_>,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
     ) -> Poll<Result<(), Box<Failure>>> {
         let (mut own, ended) = ready!(self.project().future.poll(task));
         values.swap(&mut *own);

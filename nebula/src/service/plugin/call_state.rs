@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::service::codec::CallCodec;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 
 /// What has happened to a call on its way through the plugins.
 pub(super) struct HookProgress {
@@ -23,14 +23,14 @@ impl HookProgress {
     }
 
     /// Saves the original arguments before the first plugin may change them.
-    pub(super) fn save_args(&mut self, values: &dyn TypedArgsAndReply) {
+    pub(super) fn save_args(&mut self, values: &dyn TypedPayload) {
         if std::mem::take(&mut self.must_save_args) {
             self.original_args = CallCodec::Cbor.write_args(values).ok();
         }
     }
 
     /// Restores the original arguments, if a plugin has looked at them.
-    pub(super) fn restore_args(&mut self, values: &mut dyn TypedArgsAndReply) {
+    pub(super) fn restore_args(&mut self, values: &mut dyn TypedPayload) {
         if let Some((codec, bytes)) = self.original_args.take() {
             // Bytes that were encoded here can be decoded.
             let _ = codec.read_args(&bytes, values);

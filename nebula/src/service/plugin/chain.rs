@@ -10,7 +10,7 @@ use super::inbound::Inbound;
 use super::refusal::Refusal;
 use crate::context::Context;
 use crate::service::info::MethodInfo;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::util::panics::panic_message;
 
 /// The plugins of a service in their order. A chain is immutable: if the plugins change, the
@@ -54,7 +54,7 @@ impl PluginChain {
         &self,
         method: &'static MethodInfo,
         cx: &mut Context,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
         progress: &mut HookProgress,
     ) -> Result<(), Refusal> {
         for HostedPlugin { plugin, host } in &self.before {

@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::service::failure::Failure;
 use crate::service::handler::ErasedHandlerFuture;
 use crate::service::info::MethodInfo;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::service::served::ServedService;
 use crate::util::panics::panic_message;
 
@@ -32,7 +32,7 @@ impl AfterHooksGuard {
     pub(crate) fn watch(
         &mut self,
         handler: Pin<&mut dyn ErasedHandlerFuture>,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
         task: &mut task::Context<'_>,
     ) -> Poll<Result<(), Box<Failure>>> {
         match catch_unwind(AssertUnwindSafe(|| handler.poll(task, values))) {
@@ -54,7 +54,7 @@ impl AfterHooksGuard {
     pub(super) fn report_result(
         &mut self,
         ended: &Result<(), Box<Failure>>,
-        values: &mut dyn TypedArgsAndReply,
+        values: &mut dyn TypedPayload,
     ) {
         if self.began.is_none() {
             return;
@@ -68,11 +68,7 @@ impl AfterHooksGuard {
     }
 
     /// Runs the `after` hooks, unless they have run.
-    pub(super) fn report(
-        &mut self,
-        ended: Ended<'_>,
-        mut values: Option<&mut dyn TypedArgsAndReply>,
-    ) {
+    pub(super) fn report(&mut self, ended: Ended<'_>, mut values: Option<&mut dyn TypedPayload>) {
         let Some(began) = self.began.take() else { return };
         let (method, cx, elapsed) = (self.method, &self.cx, began.elapsed());
         for HostedPlugin { plugin, host } in &self.service.chain().after {

@@ -10,7 +10,7 @@ use super::inbound::{encoded_reply, reply};
 use super::refusal::Refusal;
 use crate::context::{Caller, Context};
 use crate::service::info::MethodInfo;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::service::streams::output::HandlerOutput;
 
 /// How a call ended.
@@ -36,7 +36,7 @@ pub struct Finished<'c> {
     pub(super) host: &'c Host,
     pub(super) elapsed: Duration,
     pub(super) ended: Ended<'c>,
-    pub(super) values: Option<&'c mut dyn TypedArgsAndReply>,
+    pub(super) values: Option<&'c mut dyn TypedPayload>,
 }
 
 impl<'c> Finished<'c> {

@@ -10,7 +10,7 @@ use super::host::Host;
 use crate::context::{Caller, Context};
 use crate::service::codec::CallCodec;
 use crate::service::info::MethodInfo;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 
 /// A call on its way to the method. Plugins can inspect and change it.
 ///
@@ -20,7 +20,7 @@ pub struct Inbound<'c> {
     pub(super) method: &'static MethodInfo,
     pub(super) cx: &'c mut Context,
     pub(super) host: &'c Host,
-    pub(super) values: &'c mut dyn TypedArgsAndReply,
+    pub(super) values: &'c mut dyn TypedPayload,
     pub(super) progress: &'c mut HookProgress,
 }
 
@@ -148,7 +148,7 @@ const NAMED: &[u8] = &[0xd9, 0xd9, 0xf7];
 
 /// Encodes the reply in the form that [`Inbound::answer_encoded`] accepts. Returns `None` if there
 /// is no reply, or if it cannot be encoded.
-pub(super) fn encoded_reply(values: &dyn TypedArgsAndReply) -> Option<Bytes> {
+pub(super) fn encoded_reply(values: &dyn TypedPayload) -> Option<Bytes> {
     match CallCodec::of_types(values.types()).write_reply(values).ok()? {
         (CallCodec::Cbor, reply) => Some([NAMED, &reply].concat().into()),
         (_, reply) => Some(reply),
@@ -156,7 +156,7 @@ pub(super) fn encoded_reply(values: &dyn TypedArgsAndReply) -> Option<Bytes> {
 }
 
 /// Returns the reply, or the content of its `Ok`.
-pub(super) fn reply<T: 'static>(values: &mut dyn TypedArgsAndReply) -> Option<&mut T> {
+pub(super) fn reply<T: 'static>(values: &mut dyn TypedPayload) -> Option<&mut T> {
     if values.reply()?.is::<T>() {
         return values.reply()?.downcast_mut();
     }

@@ -10,7 +10,7 @@ use super::call_state::HookProgress;
 use super::end::AfterHooksGuard;
 use crate::context::Context;
 use crate::service::failure::Failure;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::service::running::HandlerExecution;
 use crate::service::served::ServedService;
 
@@ -23,7 +23,7 @@ pub(crate) fn begin_with_plugins(
     served: &Arc<ServedService>,
     position: u16,
     mut cx: Context,
-    (values, local): (&mut dyn TypedArgsAndReply, bool),
+    (values, local): (&mut dyn TypedPayload, bool),
 ) -> Result<(), Box<Failure>> {
     let (chain, info) = (served.chain(), served.info());
     let Some(method) = info.at(position) else { return Err(RpcError::UnknownMethod.into()) };

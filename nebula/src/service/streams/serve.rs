@@ -11,7 +11,7 @@ use macula::sync::Mutex;
 use super::idle::IdleTimer;
 use super::output::EncodedItems;
 use super::stop::StopRule;
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::service::running::RunningCall;
 
 /// After so many full buffers, other tasks of the thread have their turn.
@@ -21,7 +21,7 @@ const BUFFERS_PER_TURN: usize = 8;
 pub(crate) struct StreamingCall {
     pub(crate) control: CallControl,
     pub(crate) call: RunningCall,
-    pub(crate) values: Box<dyn TypedArgsAndReply>,
+    pub(crate) values: Box<dyn TypedPayload>,
     pub(crate) items: Arc<Mutex<EncodedItems>>,
     /// The time after which a caller that reads nothing is given up.
     pub(crate) idle: Option<Duration>,

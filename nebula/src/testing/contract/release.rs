@@ -9,24 +9,24 @@ use super::tree::{CborTree, FieldPaths};
 use crate::service::codec::CallCodec;
 use crate::service::info::MethodInfo;
 use crate::service::input::{DispatchResult, Input};
-use crate::service::payload::TypedArgsAndReply;
+use crate::service::payload::TypedPayload;
 use crate::service::serve::Dispatch;
 use crate::service::shorter_args::complete_args;
 use crate::service::signature_key::SignatureKey;
 use crate::service::wire::Malformed;
 
 /// Reads arguments or a reply of a method.
-type SampleReadFn<'f> = dyn Fn(&mut dyn TypedArgsAndReply, &[u8]) -> Result<(), Malformed> + 'f;
+type SampleReadFn<'f> = dyn Fn(&mut dyn TypedPayload, &[u8]) -> Result<(), Malformed> + 'f;
 
-fn read_args(values: &mut dyn TypedArgsAndReply, bytes: &[u8]) -> Result<(), Malformed> {
+fn read_args(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
     values.read_args(CallCodec::Cbor, bytes)
 }
 
-fn read_reply(values: &mut dyn TypedArgsAndReply, bytes: &[u8]) -> Result<(), Malformed> {
+fn read_reply(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
     values.read_reply(CallCodec::Cbor, bytes)
 }
 
-fn read_input(values: &mut dyn TypedArgsAndReply, bytes: &[u8]) -> Result<(), Malformed> {
+fn read_input(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
     values.read_input_sample(bytes)
 }
 
@@ -44,7 +44,7 @@ pub(super) fn describe(service: &dyn Dispatch, info: &MethodInfo) -> Option<Meth
 }
 
 /// An empty container for values in the types of a method.
-fn values(service: &dyn Dispatch, info: &MethodInfo) -> Option<Box<dyn TypedArgsAndReply>> {
+fn values(service: &dyn Dispatch, info: &MethodInfo) -> Option<Box<dyn TypedPayload>> {
     match service.dispatch(info.position(), &mut Input::make_values()).0 {
         DispatchResult::Values(values) => Some(values),
         _ => None,
@@ -57,7 +57,7 @@ fn keys(info: &MethodInfo) -> Vec<String> {
 }
 
 fn samples(
-    values: &dyn TypedArgsAndReply,
+    values: &dyn TypedPayload,
     mut samples: Vec<Vec<u8>>,
     read: &SampleReadFn<'_>,
 ) -> Samples {
@@ -114,7 +114,7 @@ pub(super) fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String
         }
         // Old callers may not know the last arguments.
         let key = method.keys.first().and_then(|key| from_hex(key)?.try_into().ok());
-        let read_old_args = |values: &mut dyn TypedArgsAndReply, args: &[u8]| {
+        let read_old_args = |values: &mut dyn TypedPayload, args: &[u8]| {
             let args = Bytes::copy_from_slice(args);
             let args = complete_args(today, key.unwrap_or_default(), CallCodec::Cbor, args)?;
             read_args(values, &args)
@@ -135,7 +135,7 @@ pub(super) fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String
 /// Lists the reasons why one side cannot read values of the other.
 fn compare_values(
     last: &Samples,
-    (values, today): (&dyn TypedArgsAndReply, Vec<Vec<u8>>),
+    (values, today): (&dyn TypedPayload, Vec<Vec<u8>>),
     read: &SampleReadFn<'_>,
 ) -> BTreeSet<String> {
     let (mut reasons, mut old) = (BTreeSet::new(), FieldPaths::default());

@@ -21,7 +21,7 @@ use crate::service::lifecycle::cell::StatusCell;
 use crate::service::lifecycle::handle::LifecycleHandle;
 use crate::service::lifecycle::{DesiredState, HookRunner, LifecycleError, ServiceStatus};
 use crate::service::plugin::order::resolve;
-use crate::service::runtime::ServicesSharedState;
+use crate::service::runtime::ServingNode;
 use crate::service::served::ServedService;
 use crate::util::panics::panic_message;
 
@@ -29,7 +29,7 @@ impl Service {
     /// See `start_on`.
     pub(crate) fn start(
         self,
-        node: &Arc<ServicesSharedState>,
+        node: &Arc<ServingNode>,
     ) -> BoxFuture<'_, Result<ServiceHandle, ServiceError>> {
         Box::pin(async move {
             let handle = self.launch(node)?;
@@ -54,7 +54,7 @@ impl Service {
     /// Creates the lifecycle of a service that the node already serves.
     pub(crate) async fn adopt(
         served: Arc<ServedService>,
-        node: &Arc<ServicesSharedState>,
+        node: &Arc<ServingNode>,
     ) -> Result<(), ServiceError> {
         let (info, contract) = (served.info(), served.contract());
         let service = Self::with_defaults(info, contract, ImplementationSource::Served(served));
@@ -62,10 +62,7 @@ impl Service {
     }
 
     /// See `launch_on`.
-    pub(crate) fn launch(
-        self,
-        node: &Arc<ServicesSharedState>,
-    ) -> Result<ServiceHandle, ServiceError> {
+    pub(crate) fn launch(self, node: &Arc<ServingNode>) -> Result<ServiceHandle, ServiceError> {
         if Handle::try_current().is_err() {
             return Err(ServiceError::NoRuntime);
         }
@@ -73,7 +70,7 @@ impl Service {
         launched.unwrap_or_else(|panic| Err(ServiceError::Panicked(panic_message(panic))))
     }
 
-    fn install(self, node: &Arc<ServicesSharedState>) -> Result<ServiceHandle, ServiceError> {
+    fn install(self, node: &Arc<ServingNode>) -> Result<ServiceHandle, ServiceError> {
         let info = self.info()?;
         let Self { make, version, class, metadata, plugins: requested, .. } = self;
         let name: Arc<str> = info.service_name().into();
@@ -168,7 +165,7 @@ impl Service {
 }
 
 /// Returns the start time of a service that is already in the node's record.
-fn recorded_start(node: &ServicesSharedState, service: &str) -> Option<u64> {
+fn recorded_start(node: &ServingNode, service: &str) -> Option<u64> {
     let record = node.mesh.record(&node.mesh.id())?;
     record.services.iter().find(|known| known.name == service).map(|known| known.started)
 }
