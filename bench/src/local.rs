@@ -81,7 +81,7 @@ pub async fn chained(before: usize, wraps: bool) -> Result<Node, Failure> {
     let service = names.into_iter().take(before);
     let service = service.fold(Service::new(Up), |service, name| service.plugin(Before(name)));
     let service = if wraps { service.plugin(Wraps) } else { service };
-    service.start_on(&node).await?;
+    node.serve(service).await?;
     Ok(node)
 }
 

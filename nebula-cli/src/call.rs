@@ -12,7 +12,7 @@ use crate::{CommandError, CommandResult, arguments};
 
 pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> CommandResult {
     let name = &call.method;
-    let service = match node.describe(&name.service).await {
+    let service = match node.cluster().describe(&name.service).await {
         Err(nobody @ CallError::NoProvider(_)) => {
             return Err(not_served(node, &name.service, &nobody).await);
         }

@@ -56,7 +56,7 @@ pub(crate) fn nodes() -> Vec<CompletionCandidate> {
 
 pub(crate) fn lost_nodes() -> Vec<CompletionCandidate> {
     from_cluster(async |node| {
-        let departures = node.cluster_history().await.departures.into_iter();
+        let departures = node.cluster().history().await.departures.into_iter();
         departures
             .filter(|gone| !gone.has_left && !gone.is_forgotten)
             .map(|gone| gone.name)

@@ -29,7 +29,7 @@ pub(crate) async fn drain(
             return Err(CommandError::NotRun(text));
         }
     }
-    let busy = node.drain(other.id(), options.timeout).await.map_err(not_done)?;
+    let busy = node.cluster().drain(other.id(), options.timeout).await.map_err(not_done)?;
     if !busy.is_empty() {
         let (name, busy) = (other.name(), some_of(&busy, 8));
         let text = format!(
@@ -54,7 +54,8 @@ async fn wait_until_shown(node: &Node, other: &NodeInfo, is_drained: bool) {
 
 /// The services that no other node serves or stands by for.
 async fn only_served_by(node: &Node, other: &NodeInfo) -> Vec<String> {
-    let is_alone = |name: &&str| node.instances(name).iter().all(|one| one.node == other.id());
+    let is_alone =
+        |name: &&str| node.cluster().instances(name).iter().all(|one| one.node == other.id());
     let services = other.services().filter(|name| !is_internal_service(name));
     let mut services: Vec<_> = services.filter(is_alone).map(str::to_owned).collect();
     if !services.is_empty() {
@@ -68,7 +69,7 @@ async fn only_served_by(node: &Node, other: &NodeInfo) -> Vec<String> {
 
 pub(crate) async fn resume(node: &Node, name: &str, output: Output) -> CommandResult {
     let other = find(node, name)?;
-    let failures = node.resume(other.id()).await.map_err(not_done)?;
+    let failures = node.cluster().resume(other.id()).await.map_err(not_done)?;
     wait_until_shown(node, &other, false).await;
     match failures.is_empty() {
         true => print(other.name(), "up", output),
@@ -81,12 +82,12 @@ pub(crate) async fn resume(node: &Node, name: &str, output: Output) -> CommandRe
 }
 
 pub(crate) async fn forget(node: &Node, names: &[String], output: Output) -> CommandResult {
-    let departures = node.cluster_history().await.departures;
+    let departures = node.cluster().history().await.departures;
     for name in names {
         if node.nodes().by_name(name).is_some() {
             return Err(CommandError::NotRun(format!("{name} is not lost: it runs")));
         }
-        if !node.forget(name).await {
+        if !node.cluster().forget(name).await {
             return Err(CommandError::NotRun(format!(
                 "no node called {name} was lost: see `nebula nodes`"
             )));

@@ -34,7 +34,7 @@ pub(crate) fn event_rows(
             row.publishers.push((*publisher).to_owned());
         }
     }
-    for service in node.services() {
+    for service in node.cluster().services() {
         let Some(name) = service.strip_prefix("event:") else { continue };
         // Groups of workers have their name behind an `@`.
         let name = name.split('@').next().unwrap_or(name);
@@ -43,7 +43,8 @@ pub(crate) fn event_rows(
             _ => (name, 1),
         };
         let row = rows.entry((name.to_owned(), version)).or_default();
-        row.subscribers.extend(node.instances(&service).into_iter().map(|one| one.node_name));
+        row.subscribers
+            .extend(node.cluster().instances(&service).into_iter().map(|one| one.node_name));
     }
     rows
 }
@@ -80,7 +81,7 @@ pub(crate) async fn follow(
     if let Some(Err(error)) = key.map(str::parse::<Pattern>) {
         return Err(CommandError::Usage(format!("--key: {error}")));
     }
-    let mut events = node.watch_events(name, key);
+    let mut events = node.cluster().watch_events(name, key);
     if !is_published(node, name).await {
         eprintln!("nebula: no node has published `{}` yet; waiting", output::escaped(name));
     }

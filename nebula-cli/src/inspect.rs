@@ -20,7 +20,7 @@ const MAX_NOTES: usize = 10;
 /// Nodes that have left in order are listed only with `all`: scripts wait until they are gone.
 pub(crate) async fn nodes(node: &Node, all: bool, output: Output) -> CommandResult {
     wait_for_figures(node).await;
-    let nodes = node_rows(node, &node.cluster_history().await.departures);
+    let nodes = node_rows(node, &node.cluster().history().await.departures);
     let (mut left, nodes): (Vec<_>, Vec<_>) =
         nodes.into_iter().partition(|node| node.state == MemberState::Left && !all);
     if output == Output::Json {
@@ -47,7 +47,7 @@ pub(crate) async fn nodes(node: &Node, all: bool, output: Output) -> CommandResu
 }
 
 pub(crate) async fn services(node: &Node, all: bool, output: Output) -> CommandResult {
-    let (answers, history) = tokio::join!(ask_all(node), node.cluster_history());
+    let (answers, history) = tokio::join!(ask_all(node), node.cluster().history());
     let mut services = service_rows(served_rows(node), &reports(&answers), &history.departures);
     services.retain(|row| all || !row.is_retired);
     if output == Output::Json {
@@ -71,7 +71,7 @@ pub(crate) async fn history(
     since: Duration,
     output: Output,
 ) -> CommandResult {
-    let (answers, history) = tokio::join!(ask_all(node), node.cluster_history());
+    let (answers, history) = tokio::join!(ask_all(node), node.cluster().history());
     let reports = reports(&answers);
     let mut incidents = incident_rows(&reports, &history);
     incidents.retain(|it| {
@@ -101,7 +101,7 @@ pub(crate) async fn history(
 }
 
 pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> CommandResult {
-    let description = match node.describe(service).await {
+    let description = match node.cluster().describe(service).await {
         Ok(description) => description,
         Err(error @ CallError::NoProvider(_)) => {
             return Err(not_served(node, service, &error).await);
@@ -116,7 +116,7 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
 
 /// The error for a service that no node serves, with the last one that did.
 pub(crate) async fn not_served(node: &Node, service: &str, error: &CallError) -> CommandError {
-    let departures = node.cluster_history().await.departures;
+    let departures = node.cluster().history().await.departures;
     let served = departures.iter().filter(|gone| gone.services.iter().any(|name| name == service));
     CommandError::NotRun(match served.min_by_key(|gone| gone.ago).map(NodeRow::gone) {
         Some(last) => {

@@ -79,7 +79,7 @@ async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, Comman
     let lock = if options.no_wait { request.try_now().await } else { request.await.map(Some) };
     let holder = match lock {
         Ok(Some(lock)) => return Ok(lock),
-        Ok(None) => node.leader(name).await.ok().flatten().map(|holder| holder.node),
+        Ok(None) => node.cluster().leader(name).await.ok().flatten().map(|holder| holder.node),
         Err(LockError::Timeout { holder: holder @ Some(_), .. }) => holder,
         Err(error @ LockError::NoVoters) => {
             let reason = absent_voters(node).await.unwrap_or_else(|| error.to_string());

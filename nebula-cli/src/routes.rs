@@ -20,7 +20,7 @@ const MAX_COLUMNS: usize = 16;
 
 /// The methods of the program, without those of nebula itself.
 fn routes_of_program(node: &Node) -> Routes {
-    node.routes().only(|route| !is_internal_service(&route.service))
+    node.cluster().routes().only(|route| !is_internal_service(&route.service))
 }
 
 pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {

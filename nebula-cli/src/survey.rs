@@ -92,7 +92,7 @@ impl Survey {
             }
         };
         let (mut answers, (voters, locks)) = tokio::join!(ask_nodes, ask_voters);
-        let history = node.cluster_history().await;
+        let history = node.cluster().history().await;
         answers.retain(|answer| node.nodes().get(answer.id).is_some());
         let view = node.mesh().view();
         let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
@@ -139,7 +139,7 @@ pub(crate) async fn ask_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<HeldLo
     if let Some(reason) = VoterRow::lacking_majority(&voters) {
         return (voters, Err(reason));
     }
-    let locks = match timeout(ELECTION_TIME, node.held_locks()).await {
+    let locks = match timeout(ELECTION_TIME, node.cluster().held_locks()).await {
         Ok(locks) => locks.map_err(|error| error.to_string()),
         Err(_) => Err("no voter leads".to_owned()),
     };
@@ -171,7 +171,7 @@ pub(crate) async fn ask(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportResponse
         let progress = &progress;
         async move {
             let (id, name, began) = (other.id(), other.name().to_owned(), Instant::now());
-            let report = node.report(id).await.map_err(|error| error.to_string());
+            let report = node.cluster().report(id).await.map_err(|error| error.to_string());
             progress.inc(1);
             ReportResponse { id, name, report, took: began.elapsed(), came: SystemTime::now() }
         }
@@ -189,7 +189,7 @@ pub(crate) fn follow_departures(node: &Node) -> watch::Receiver<Vec<Departure>> 
     tokio::spawn(async move {
         let mut changes = node.mesh().watch_view();
         while !sender.is_closed() {
-            let history = node.cluster_history().await;
+            let history = node.cluster().history().await;
             // Without an answer, what was known is better than nothing.
             if history.witnesses > 0 {
                 sender.send_replace(history.departures);

@@ -260,7 +260,7 @@ fn ask(node: &Node, id: &str, reports: &Arc<Mutex<BTreeMap<String, ReportResult>
     let Ok(id) = id.parse::<NodeId>() else { return };
     let (node, reports) = (node.clone(), Arc::clone(reports));
     tokio::spawn(async move {
-        let report = node.report(id).await.map_err(|error| error.to_string());
+        let report = node.cluster().report(id).await.map_err(|error| error.to_string());
         let mut reports = reports.lock();
         reports.retain(|known, _| *known == id.to_string());
         reports.insert(id.to_string(), report);

@@ -26,7 +26,7 @@ pub(crate) async fn voters(
         change(node, command).await?;
     }
     let (voters, locks) = ask_voters(node).await;
-    let voters = or_lost_voters(voters, &node.cluster_history().await.departures);
+    let voters = or_lost_voters(voters, &node.cluster().history().await.departures);
     let mut findings = check_voters(&voters, &locks);
     findings.retain(|finding| finding.remedy.is_some());
     match output {
@@ -77,7 +77,7 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
         (VotersCommand::Recover { force: true }, _) => {
             recover(node).await.map_err(command_error)?;
             // It returns when they have a leader.
-            let _ = node.held_locks().await;
+            let _ = node.cluster().held_locks().await;
             Ok(())
         }
         (_, Some(reason)) => Err(CommandError::NotRun(format!(
@@ -135,7 +135,7 @@ fn command_error(error: VoterError) -> CommandError {
 
 /// A sentence about the voters that have run in the last day, for a cluster in which none runs.
 pub(crate) async fn absent_voters(node: &Node) -> Option<String> {
-    let gone = or_lost_voters(Vec::new(), &node.cluster_history().await.departures);
+    let gone = or_lost_voters(Vec::new(), &node.cluster().history().await.departures);
     let names = Vec::from_iter(gone.iter().map(|voter| &voter.name));
     (!names.is_empty()).then(|| format!("no voter runs: start {} again", some_of(&names, 8)))
 }

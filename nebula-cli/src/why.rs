@@ -23,7 +23,7 @@ const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a method may be a typing error: no node serves it, but perhaps one that looks like it.
 pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<CommandError> {
-    let service = match node.describe(&name.service).await {
+    let service = match node.cluster().describe(&name.service).await {
         Ok(service) => service,
         Err(error @ CallError::NoProvider(_)) => {
             return Some(not_served(node, &name.service, &error).await);
@@ -40,7 +40,7 @@ pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<Com
 pub(crate) async fn why(node: &Node, method: &MethodName, output: Output) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
     let (answers, history) =
-        tokio::join!(timeout(REPORTS_TIMEOUT, ask_all(node)), node.cluster_history());
+        tokio::join!(timeout(REPORTS_TIMEOUT, ask_all(node)), node.cluster().history());
     let answers = answers.unwrap_or_default();
     let (mut asked, mut overloaded, mut rest) = (Vec::new(), Vec::new(), Vec::new());
     for (other, reason) in node.why(&method.service, &method.method).nodes() {

@@ -125,7 +125,7 @@ async fn doctor_names_both_places_once_when_two_contracts_have_one_name() {
     let cluster = TestCluster::start(&format!("cli-contracts-{}", std::process::id())).await;
     let other = cluster.join("forum-1").await;
     other.serve(forum::Forum).await.unwrap();
-    assert!(other.refresh(std::time::Duration::from_secs(30)).await.is_empty());
+    assert!(other.cluster().refresh(std::time::Duration::from_secs(30)).await.is_empty());
     let doctor = run(&cluster, &["doctor", "--table"]).await;
     let lines = text(&doctor.stdout).lines().filter(|line| line.contains("contracts: "));
     let [line] = lines.collect::<Vec<_>>()[..] else { panic!("{doctor:?}") };

@@ -54,7 +54,7 @@ impl DescriptionCache {
 
     /// Asks for the description now.
     pub(crate) async fn update(&self, service: &str) -> Option<Arc<ServiceDescription>> {
-        let described = timeout(DESCRIBE_TIMEOUT, self.node.describe(service)).await;
+        let described = timeout(DESCRIBE_TIMEOUT, self.node.cluster().describe(service)).await;
         let new = described.ok().and_then(Result::ok).map(Arc::new);
         let age = if new.is_some() { MAX_AGE } else { PAUSE };
         // The service may just be restarting.

@@ -71,7 +71,7 @@ impl EventFeed {
 
     /// Collects events until the node stops or nobody has wanted them for some time.
     async fn collect(self: Arc<Self>, running: Arc<RunningFeed>, changed: watch::Sender<()>) {
-        let mut events = self.node.watch_last_events(&*self.name);
+        let mut events = self.node.cluster().watch_last_events(&*self.name);
         let (mut ticks, mut wanted) = (interval(KEPT / 4), Instant::now());
         loop {
             tokio::select! {

@@ -291,9 +291,9 @@ async fn probes_tell_whether_the_node_takes_calls() {
     assert_eq!((status("/live").await, status("/ready").await), (200, 503));
     node.service("Users").unwrap().activate("a test").await.unwrap();
     assert_eq!(status("/ready").await, 200);
-    node.drain(node.id(), std::time::Duration::ZERO).await.unwrap();
+    node.cluster().drain(node.id(), std::time::Duration::ZERO).await.unwrap();
     assert_eq!((status("/live").await, status("/ready").await), (200, 503));
-    node.resume(node.id()).await.unwrap();
+    node.cluster().resume(node.id()).await.unwrap();
     assert_eq!(status("/ready").await, 200);
     node.shutdown().await.unwrap();
     assert_eq!(status("/ready").await, 503);
@@ -318,7 +318,7 @@ async fn process_lives_on_while_one_of_its_services_is_started_again() {
     let realm = format!("gateway-retried-{}", std::process::id());
     let node = Node::builder("server").realm(realm).start().await.unwrap();
     let users = Service::new(Store::default()).plugin(OneDisk::default());
-    let users = users.start_on(&node).await.unwrap();
+    let users = node.serve(users).await.unwrap();
     users.restart_plugin("OneDisk").await.unwrap_err();
     let failed = async {
         while users.is_live() {

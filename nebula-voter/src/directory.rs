@@ -27,7 +27,7 @@ pub(crate) fn knows_new_commands(voter: &ServiceInstance) -> bool {
 /// newer one counts.
 pub(crate) fn listed_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
     let mut voters = BTreeMap::<_, ServiceInstance>::new();
-    for one in node.instances(SERVICE) {
+    for one in node.cluster().instances(SERVICE) {
         let id = one.metadata.get(ID_METADATA).and_then(|id| u64::from_str_radix(id, 16).ok());
         let Some(id) = id else { continue };
         if voters.get(&id).is_none_or(|other| other.started < one.started) {

@@ -28,7 +28,9 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
     let client = VoterExchangeClient::new(&node);
     let began = Instant::now();
     let (mut logged, mut has_compared, mut is_expelled) = (None, false, false);
-    let mut listed = node.watch_nodes_serving(SERVICE);
+    let mut listed = node.cluster().watch(|cluster| {
+        cluster.instances(SERVICE).iter().map(|voter| voter.node).collect::<Vec<_>>()
+    });
     // The others are not known before that, if there are any.
     let _ = timeout(JOIN_TIMEOUT, joined(&node)).await;
     while !engine.stopped.is_cancelled() && engine.failure.get().is_none() {
@@ -105,7 +107,7 @@ async fn describe_others(
     among: &[String],
 ) -> FoundVoters {
     let mut found: FoundVoters = among.iter().map(|name| (name.clone(), Vec::new())).collect();
-    for voter in node.instances(SERVICE).into_iter().filter(|voter| !voter.local) {
+    for voter in node.cluster().instances(SERVICE).into_iter().filter(|voter| !voter.local) {
         let info = client.describe().to(voter.node).no_wait().await.ok();
         found.entry(voter.node_name.to_string()).or_default().push(info);
     }

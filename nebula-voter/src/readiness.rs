@@ -29,7 +29,7 @@ impl LocalVoter for ReadinessService {
 /// Starts the service.
 pub(crate) async fn announce(engine: &Arc<VoterEngine>, node: &Node) -> Result<(), ServiceError> {
     let votes = VotesAgain { engine: Arc::clone(engine), has_voted: AtomicBool::new(false) };
-    Service::new(ReadinessService).plugin(votes).start_on(node).await.map(drop)
+    node.serve(Service::new(ReadinessService).plugin(votes)).await.map(drop)
 }
 
 struct VotesAgain {

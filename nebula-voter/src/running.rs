@@ -47,7 +47,11 @@ impl RunningVoter {
                 None => {
                     let left = timeout.saturating_sub(began.elapsed());
                     // Any name will do: whoever leads has to confirm that it still does.
-                    match tokio::time::timeout(left, self.engine.node.leader("nebula.voters")).await
+                    match tokio::time::timeout(
+                        left,
+                        self.engine.node.cluster().leader("nebula.voters"),
+                    )
+                    .await
                     {
                         Ok(Ok(_)) => return Ok(()),
                         Ok(Err(error)) => error.to_string(),

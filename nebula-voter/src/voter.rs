@@ -134,13 +134,13 @@ impl Voter {
             .into_iter()
             .take(if is_old { 1 } else { 2 })
             .fold(Service::new(exchange), |service, (key, value)| service.metadata(key, value));
-        let exchange = exchange.plugin(StopVoting(Arc::clone(&engine))).start_on(node).await?;
+        let exchange = node.serve(exchange.plugin(StopVoting(Arc::clone(&engine)))).await?;
         tracing::info!(voters = among.join(", "), "this node votes on who has a lock");
         node.runtime().spawn(Arc::clone(&engine).run(queues));
         node.runtime().spawn(stop_after(exchange, Arc::clone(&engine)));
         node.runtime().spawn(watch_others(Arc::clone(&engine), node.clone(), among));
         node.runtime().spawn(monitor(Arc::clone(&engine), file));
-        Service::new(LockService(Arc::clone(&engine))).start_on(node).await?;
+        node.serve(Service::new(LockService(Arc::clone(&engine)))).await?;
         announce(&engine, node).await?;
         Ok(RunningVoter { engine })
     }

@@ -154,7 +154,7 @@ impl Voters {
         let mut may_have_run = false;
         while without_leader.elapsed() < FIND_LEADER && Instant::now() < until {
             // One of them leads. The others do nothing.
-            for voter in self.node.instances(SERVICE) {
+            for voter in self.node.cluster().instances(SERVICE) {
                 let asked = Instant::now();
                 let left = until.saturating_duration_since(asked);
                 match client.change(change.clone()).to(voter.node).no_wait().timeout(left).await {

@@ -38,7 +38,7 @@ pub use crate::client::call::Call;
 pub use crate::client::cast::Cast;
 pub use crate::client::cast::counts::CastCounts;
 pub use crate::client::error::CallError;
-pub use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
+pub use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 pub use crate::client::error::attempt_log::AttemptLog;
 pub use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 pub use crate::client::error::fanout_error::{FirstError, QuorumError};
@@ -58,6 +58,7 @@ pub use crate::client::strategy::threshold::{
 };
 pub use crate::client::targets::{AnyTarget, Configured, PickedTarget};
 pub use crate::client::with_metadata::CallWithMetadata;
+pub use crate::cluster::node_ref::Path;
 pub use crate::service::signature_key::SignatureKey;
 
 /// The former name of [`AttemptLog`].

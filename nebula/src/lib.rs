@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`Node`] | a running node, which serves services and makes calls |
 //! | [`NodeBuilder`] | the settings and services of a node before its start |
+//! | [`ClusterHandle`] | what a node knows of the others, and what it can ask them |
 //! | [`Service`] | a service with a configuration, plugins and a lifecycle |
 //! | [`Context`] | the call that a handler serves: its caller, deadline and headers |
 //! | [`Call`] | a call of a method, with its options and targets |
@@ -116,6 +117,8 @@ pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, event, on_nodes, plugin, roles, sel, service};
 pub use node::Node;
 pub use node::builder::NodeBuilder;
+pub use node::cluster::ClusterHandle;
+pub use node::services::Servable;
 pub use nodes::{
     BadVersion, MissingServices, NodeInfo, Nodes, Policy, Selector, ServiceInstance, Topology,
     VersionRequirement,

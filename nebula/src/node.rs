@@ -2,20 +2,22 @@
 
 pub(crate) mod builder;
 mod client;
+pub(crate) mod cluster;
+mod deprecated;
 mod diagnostics;
 mod events;
 #[cfg(feature = "metrics")]
 mod gauges;
 mod inspect;
-mod instances;
 mod lock;
 mod monitor;
 mod routes;
-mod services;
+pub(crate) mod services;
 mod shared;
 mod shutdown;
 mod signal;
 mod topology;
+mod wait;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -32,6 +34,7 @@ use crate::cluster::Nodes;
 use crate::cluster::live::LiveCluster;
 use crate::diagnostics::NodeHistory;
 use crate::node::builder::NodeBuilder;
+use crate::node::cluster::ClusterHandle;
 use crate::registry::Registry;
 use crate::service::contracts::ContractRegistry;
 use crate::service::events::Events;
@@ -81,6 +84,7 @@ impl Node {
     }
 
     pub(crate) fn of(shared: SharedNodeState) -> Self {
+        shared.extensions.insert(shared.registry.clone());
         let shared = Arc::new(shared);
         let node: Weak<SharedNodeState> = Arc::downgrade(&shared);
         // It is set only here, so this cannot fail.
@@ -146,14 +150,8 @@ impl Node {
         self.shared.calls.has_stopped()
     }
 
-    /// A registry of named values that all services on this node share. Names and keys last as long
-    /// as a registration is held, domains until the node is [shut down](Self::shutdown).
-    pub fn registry(&self) -> &Registry {
-        &self.shared.registry
-    }
-
-    /// One value of each type, for libraries that add something to a node. They last until the node is
-    /// [shut down](Self::shutdown).
+    /// One value of each type, which all code on this node shares. They last until the node is
+    /// [shut down](Self::shutdown). A [`Registry`] is there from the start.
     pub fn extensions(&self) -> &Extensions {
         &self.shared.extensions
     }
@@ -178,6 +176,11 @@ impl Node {
     /// the cluster and every second. Reading it takes no lock and sends nothing.
     pub fn nodes(&self) -> Nodes {
         self.shared.calls.live.nodes()
+    }
+
+    /// What this node knows of the cluster, and what it can ask the other nodes.
+    pub fn cluster(&self) -> ClusterHandle<'_> {
+        ClusterHandle(self)
     }
 
     pub(crate) fn live(&self) -> &LiveCluster {

@@ -101,7 +101,7 @@ async fn call_without_reply_headers_allocates_nothing_for_them() {
     assert_eq!(allocations(async |n| here.hear(n).await.unwrap()).await, 1);
     assert_eq!(allocations(async |n| here.say(n).await.unwrap()).await, 4);
     let node = self::node("four").start().await.unwrap();
-    Service::new(Up).plugin(Hears).start_on(&node).await.unwrap();
+    node.serve(Service::new(Up).plugin(Hears)).await.unwrap();
     let here = CounterClient::new(&node);
     assert_eq!(allocations(async |n| here.next(n).await.unwrap()).await, 1);
 }
@@ -174,7 +174,7 @@ async fn only_around_hooks_add_allocations_to_a_local_call() {
     let _alone = ONE_TEST.lock().await;
     let with = async |plugins: fn(Service) -> Service| {
         let node = node("two").start().await.unwrap();
-        plugins(Service::new(Up)).start_on(&node).await.unwrap();
+        node.serve(plugins(Service::new(Up))).await.unwrap();
         let here = CounterClient::new(&node);
         allocations(async |n| here.next(n).await.unwrap()).await
     };

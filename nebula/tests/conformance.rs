@@ -67,12 +67,13 @@ const MACULA_CASES: [(&str, &[u8]); 1] =
     [("CRDT", &[1, 2, 3, 4, 5, 6, 7, 8, 11, 12, 13, 15, 16, 17, 19])];
 
 /// The directories with the tests that the tables name.
-const ROOTS: [&str; 9] = [
+const ROOTS: [&str; 10] = [
     "nebula/tests",
     "nebula/src",
     "macula/src",
     "macula/tests",
     "macula-macros/src",
+    "macula-selector/src",
     "tests/tests",
     "tests",
     "examples/tests",

@@ -77,7 +77,7 @@ async fn boot_08_generic_node_serves_nothing_and_calls_others() {
     let network = MemoryNetwork::new(1);
     let db = builder(&network, 1, "db").serve(Books("db")).start().await.unwrap();
     let generic = builder(&network, 2, "shell").tag("web").generic_on_mismatch(true);
-    let generic = generic.serve(Books("shell")).service(Service::new(Papers));
+    let generic = generic.serve(Books("shell")).serve(Service::new(Papers));
     let generic = generic.start().await.unwrap();
     assert!(generic.is_generic());
     assert!(generic.local_services().is_empty());

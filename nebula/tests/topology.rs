@@ -173,8 +173,8 @@ async fn reload_changes_the_nodes_that_a_majority_counts() {
             assert_eq!(node.topology().as_deref(), Some(&replicas(count)));
         }
         let agree = || {
-            r1.topology_conflicts().is_empty()
-                && r2.topology_conflicts().is_empty()
+            r1.cluster().topology_conflicts().is_empty()
+                && r2.cluster().topology_conflicts().is_empty()
                 && r1.mesh().record(&r2.id()).unwrap().topology
                     == Some(replicas(count).hash().to_bytes())
         };
@@ -193,7 +193,7 @@ async fn reload_changes_the_nodes_that_a_majority_counts() {
 async fn topology_can_be_added_to_a_running_node() {
     let mut cluster = Cluster::new();
     let r1 = cluster.replica("r1", None).await;
-    assert_eq!((r1.topology(), r1.topology_conflicts()), (None, vec![]));
+    assert_eq!((r1.topology(), r1.cluster().topology_conflicts()), (None, vec![]));
     let ledger = LedgerClient::new(&r1);
     assert_eq!(ledger.write().quorum(majority()).await.unwrap().required(), 1);
     // The call comes from a thread without a runtime.
@@ -259,11 +259,11 @@ async fn majority_is_refused_until_all_nodes_have_the_same_topology() {
     for node in [&web, &r1] {
         node.reload_topology(replicas(4)).unwrap();
     }
-    until("the conflicts are known", || names(&web.topology_conflicts()) == ["r2"]).await;
-    let conflicts = web.topology_conflicts();
+    until("the conflicts are known", || names(&web.cluster().topology_conflicts()) == ["r2"]).await;
+    let conflicts = web.cluster().topology_conflicts();
     assert_eq!((conflicts[0].ours, conflicts[0].theirs), (new, old));
-    until("and there", || names(&r2.topology_conflicts()) == ["r1", "web"]).await;
-    assert_eq!(r3.topology_conflicts(), []);
+    until("and there", || names(&r2.cluster().topology_conflicts()) == ["r1", "web"]).await;
+    assert_eq!(r3.cluster().topology_conflicts(), []);
 
     let refused = ledger.write().quorum(majority()).await.unwrap_err();
     let QuorumError::TopologyMismatch { ours, theirs } = &refused else { panic!("{refused}") };
@@ -291,7 +291,7 @@ async fn majority_is_refused_until_all_nodes_have_the_same_topology() {
 
     r2.reload_topology(replicas(4)).unwrap();
     for node in all {
-        until("nobody differs", || node.topology_conflicts().is_empty()).await;
+        until("nobody differs", || node.cluster().topology_conflicts().is_empty()).await;
     }
     assert_eq!(ledger.write().quorum(majority()).await.unwrap().required(), 3);
     assert!(LedgerClient::new(&r3).write().quorum(majority()).await.is_ok());

@@ -86,8 +86,10 @@ async fn nodes_are_told_once_with_both_places_when_two_contracts_have_one_name()
         let parts = ["`Queue`", "`warnings::mail`", "`warnings::print`", "mail-1", "print-1"];
         assert!(parts.iter().all(|part| line.contains(part)), "{line}");
     }
-    assert!(web.instances("Queue").iter().all(|one| one.metadata.is_empty()));
-    let [conflict] = &web.report(mail.id()).await.unwrap().contract_conflicts[..] else { panic!() };
+    assert!(web.cluster().instances("Queue").iter().all(|one| one.metadata.is_empty()));
+    let [conflict] = &web.cluster().report(mail.id()).await.unwrap().contract_conflicts[..] else {
+        panic!()
+    };
     assert_eq!((&*conflict.other_module, conflict.is_served), ("warnings::print", true));
 
     let _client = mail::QueueClient::new(&web);
@@ -97,7 +99,7 @@ async fn nodes_are_told_once_with_both_places_when_two_contracts_have_one_name()
 
     cluster.shutdown(&print).await.unwrap();
     sleep(LOOK).await;
-    assert_eq!(web.report(mail.id()).await.unwrap().contract_conflicts, []);
+    assert_eq!(web.cluster().report(mail.id()).await.unwrap().contract_conflicts, []);
     let _print = cluster.restart_as_new(&print).await;
     cluster.settle().await;
     sleep(LOOK).await;
@@ -110,7 +112,7 @@ async fn nodes_are_told_nothing_when_they_share_a_trait_or_name_theirs_apart() {
     let mut cluster = cluster();
     let _one = cluster.node("mail-1").serve(mail::Empty).start().await;
     let two = cluster.node("mail-2").serve(mail::Empty).start().await;
-    Service::new(print::Empty).name("print-queue").start_on(&two).await.unwrap();
+    two.serve(Service::new(print::Empty).name("print-queue")).await.unwrap();
     let web = cluster.node("web").start().await;
     assert_eq!(print::QueueClient::new(&web).length().await.unwrap(), 0, "it is a copy");
     sleep(LOOK).await;
@@ -148,7 +150,7 @@ impl Printer for Laser {
 async fn withheld_status_is_logged_with_its_service_when_there_is_no_plugin() {
     let mut cluster = cluster();
     let server = cluster.node("office").serve(Laser).start().await;
-    Service::new(Laser).name("second-floor").start_on(&server).await.unwrap();
+    server.serve(Service::new(Laser).name("second-floor")).await.unwrap();
     let web = cluster.node("web").start().await;
     cluster.settle().await;
     let assert_names = |service: &str| {

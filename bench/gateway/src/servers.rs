@@ -46,7 +46,7 @@ impl Users for Store {
 #[tokio::main]
 pub async fn service() -> Result<(), Failure> {
     let node = Node::builder("service").realm(REALM);
-    let _node = node.service(Service::new(Store).name("Remote")).start().await?;
+    let _node = node.serve(Service::new(Store).name("Remote")).start().await?;
     println!("ready");
     std::future::pending().await
 }
@@ -55,7 +55,7 @@ pub async fn service() -> Result<(), Failure> {
 #[tokio::main]
 pub async fn gateway() -> Result<(), Failure> {
     let node = Node::builder("gateway").realm(REALM);
-    let node = node.service(Service::new(Store).name("Local")).start().await?;
+    let node = node.serve(Service::new(Store).name("Local")).start().await?;
     let plain = post(|Json(arguments): Json<Arguments>| async move { Json(user(arguments.id)) });
     let exposed = Gateway::new(&node).expose("Local", ["find"]).expose("Remote", ["find"]);
     let router = Router::new().route("/plain/find", plain).merge(exposed.router());

@@ -59,10 +59,10 @@ impl Market {
     /// Serves the shop on one node and the stock on the other.
     pub async fn open(front: NodeBuilder, back: NodeBuilder) -> nebula::Result<Self> {
         let stock = Service::new(Shelves).plugin(Metrics::new()).plugin(Tracing::new());
-        let back = back.service(stock).start().await?;
+        let back = back.serve(stock).start().await?;
         let front = front.intercept(ClientMetrics::new()).start().await?;
         let shop = Service::new(Counter(StockClient::new(&front)));
-        shop.plugin(Metrics::new()).plugin(Tracing::new()).start_on(&front).await?;
+        front.serve(shop.plugin(Metrics::new()).plugin(Tracing::new())).await?;
         let shop = ShopClient::new(&front);
         Ok(Self { front, back, shop })
     }

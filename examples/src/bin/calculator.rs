@@ -155,13 +155,15 @@ impl Plugin for Round {
 #[tokio::main]
 async fn main() -> nebula::Result<()> {
     let node = Node::builder("desk").realm("calculator").start().await?;
-    let service = Service::new(Bare)
-        .plugin(Guard)
-        .plugin(Float)
-        .plugin(Round)
-        .plugin(Knows("add", |a, b| a + b, |a, b| a + b))
-        .plugin(Knows("multiply", |a, b| a * b, |a, b| a * b))
-        .start_on(&node)
+    let service = node
+        .serve(
+            Service::new(Bare)
+                .plugin(Guard)
+                .plugin(Float)
+                .plugin(Round)
+                .plugin(Knows("add", |a, b| a + b, |a, b| a + b))
+                .plugin(Knows("multiply", |a, b| a * b, |a, b| a * b)),
+        )
         .await?;
     println!("plugins, the first one on top: {}", service.plugins().join(", "));
     let (six, seven) = (Number::Whole(6), Number::Whole(7));

@@ -61,7 +61,7 @@ async fn print_messages(mut messages: Subscription<Message>) {
 
 /// Prints who is in the chat, in any room, whenever that changes.
 async fn print_people(node: Node) {
-    let mut changes = node.watch_subscribers::<Message>();
+    let mut changes = node.cluster().watch(|cluster| cluster.subscribers::<Message>());
     while let Some(people) = changes.changed().await {
         let names: Vec<_> = people.iter().map(ToString::to_string).collect();
         println!("(in the chat: {})", names.join(", "));

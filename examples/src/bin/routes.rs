@@ -52,7 +52,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     // A client for a service makes its routes known to the node.
     let users = UsersClient::new(&web);
-    let mut maps = web.watch_routes();
+    let mut maps = web.cluster().watch_routes();
     let map = loop {
         let map = maps.next().await.ok_or("the node has stopped")?;
         // Wait until the records of the other nodes have arrived.

@@ -57,7 +57,7 @@ async fn main() -> nebula::Result<()> {
     let service = Service::new(English(name.clone())).plugin(Metrics::new());
     let node = Node::builder(name).config_env("NODE").intercept(ClientMetrics::new());
     let node = node.start().await?;
-    service.start_on(&node).await?;
+    node.serve(service).await?;
     if let Some(voters) = env::var("VOTERS").ok().filter(|names| !names.trim().is_empty()) {
         let voter = Voter::new(env::var_os("VOTES").unwrap_or_else(|| "votes".into()));
         voter.among(voters.split(',').map(str::trim)).start_on(&node).await?;

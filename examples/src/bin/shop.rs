@@ -183,7 +183,7 @@ async fn main() -> nebula::Result<()> {
         let own =
             (0..services).filter(|service| service % nodes.min(100) == number % nodes.min(100));
         let builder = own.fold(builder, |builder, service| {
-            builder.service(Service::new(Shelf).name(format!("Stock-{service}")))
+            builder.serve(Service::new(Shelf).name(format!("Stock-{service}")))
         });
         others.push(builder.join_timeout(Duration::from_secs(30)));
     }

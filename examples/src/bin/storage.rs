@@ -73,7 +73,7 @@ async fn serve(node: &Node, version: &str) -> nebula::Result<ServiceHandle> {
     let service = Service::build::<StorageClient, _>(|host| {
         Store::new(&host.extensions().unwrap_or_default())
     });
-    Ok(service.version(version).plugin(Keeper).start_on(node).await?)
+    Ok(node.serve(service.version(version).plugin(Keeper)).await?)
 }
 
 #[tokio::main]

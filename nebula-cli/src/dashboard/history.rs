@@ -65,7 +65,8 @@ impl CachedFigures {
 /// The figures of all nodes together, the newest first.
 async fn ask_all(node: &Node, span: Duration) -> Vec<PastFigures> {
     let ids = Vec::from_iter(others(node).iter().map(nebula::NodeInfo::id));
-    let answers = stream::iter(ids).map(|id| node.figures(id, span)).buffer_unordered(AT_ONCE);
+    let answers =
+        stream::iter(ids).map(|id| node.cluster().figures(id, span)).buffer_unordered(AT_ONCE);
     let add_answer = async |sums, answer: Result<Vec<_>, _>| add(sums, &answer.unwrap_or_default());
     answers.fold(Vec::new(), add_answer).await
 }
@@ -83,7 +84,7 @@ fn add(mut sums: Vec<PastFigures>, of_node: &[PastFigures]) -> Vec<PastFigures> 
 }
 
 pub(super) async fn of_node(node: &Node, id: NodeId) -> Result<Value, String> {
-    let steps = node.figures(id, SPAN).await.map_err(|error| error.to_string())?;
+    let steps = node.cluster().figures(id, SPAN).await.map_err(|error| error.to_string())?;
     Ok(to_json(&steps[steps.len().saturating_sub(KEPT)..]))
 }
 

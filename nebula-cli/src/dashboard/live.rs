@@ -39,7 +39,7 @@ pub(super) async fn events(
     State(dashboard): State<Arc<Dashboard>>,
     Path(name): Path<String>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
-    let watch = dashboard.node.watch_events(name, None);
+    let watch = dashboard.node.cluster().watch_events(name, None);
     let messages = stream::unfold(watch, |mut watch| async move {
         let event = watch.next().await?;
         let message = json!({

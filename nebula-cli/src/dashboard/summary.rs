@@ -73,9 +73,9 @@ pub(super) async fn of_service(node: &Node, name: &str, survey: &Survey) -> Valu
     instances.retain(|instance| instance.service == name);
     let incidents = survey.incidents.iter().filter(|incident| incident.is_about(name));
     // Without a node, the question would wait for one.
-    let description = match node.instances(name).is_empty() {
+    let description = match node.cluster().instances(name).is_empty() {
         true => None,
-        false => node.describe(name).await.ok(),
+        false => node.cluster().describe(name).await.ok(),
     };
     json!({
         "description": description,
@@ -87,7 +87,7 @@ pub(super) async fn of_service(node: &Node, name: &str, survey: &Survey) -> Valu
 }
 
 pub(super) async fn of_node(node: &Node, id: NodeId) -> Result<Value, String> {
-    let report = node.report(id).await.map_err(|error| error.to_string())?;
+    let report = node.cluster().report(id).await.map_err(|error| error.to_string())?;
     let name = node.nodes().get(id).map(|other| other.name().to_owned()).unwrap_or_default();
     let reports = [(&*name, &report)];
     Ok(json!({

@@ -89,8 +89,10 @@ fn instances<'r>(
 /// The services that nodes serve now, as the directory has them.
 pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
     let mut services = BTreeMap::<_, ServiceRow>::new();
-    for name in node.services().into_iter().filter(|name| !is_internal_service(name)) {
-        for instance in node.instances(&name).into_iter().filter(|instance| !instance.local) {
+    for name in node.cluster().services().into_iter().filter(|name| !is_internal_service(name)) {
+        for instance in
+            node.cluster().instances(&name).into_iter().filter(|instance| !instance.local)
+        {
             let key = (name.clone(), instance.version.clone());
             let row = services.entry(key).or_insert_with(|| ServiceRow {
                 service: name.clone(),

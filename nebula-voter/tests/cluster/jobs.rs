@@ -76,7 +76,7 @@ async fn start(node: &TestNode, data: &Path, singleton: &Runs, runs: &Runs) -> R
     let name = node.name().to_owned();
     let voter = Voter::new(data.join(&name)).among(NAMES).start_on(node).await.unwrap();
     let noted = Noted(name.clone(), singleton.clone());
-    Service::new(Plain).plugin(noted).start_on(node).await.unwrap();
+    node.serve(Service::new(Plain).plugin(noted)).await.unwrap();
     let runs = runs.clone();
     node.every("work", PERIOD * SECOND, move |_: FencingToken| {
         let (name, runs) = (name.clone(), runs.clone());

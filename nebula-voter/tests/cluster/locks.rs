@@ -22,7 +22,7 @@ fn lock_goes_from_one_node_to_the_next_with_a_greater_token() {
         assert!(job.lock("invoices").try_now().await.unwrap().is_none());
         let error = job.lock("invoices").timeout(SECOND).await.unwrap_err();
         assert!(matches!(&error, LockError::Timeout { holder: Some(node), .. } if node == "web"));
-        assert_eq!(job.leader("invoices").await.unwrap().unwrap().node, "web");
+        assert_eq!(job.cluster().leader("invoices").await.unwrap().unwrap().node, "web");
 
         let next = tokio::spawn(async move { job.lock("invoices").await.unwrap() });
         tokio::time::sleep(SECOND).await;

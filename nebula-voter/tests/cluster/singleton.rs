@@ -48,7 +48,7 @@ impl Billing for Accounts {
 async fn serve(node: &TestNode) -> (ServiceHandle, tokio::sync::watch::Receiver<bool>) {
     let (closing, is_closing) = tokio::sync::watch::channel(false);
     let accounts = Accounts { node: node.name().to_owned(), closing };
-    (Service::new(accounts).start_on(node).await.unwrap(), is_closing)
+    (node.serve(Service::new(accounts)).await.unwrap(), is_closing)
 }
 
 #[test]
@@ -89,14 +89,14 @@ fn singleton_moves_when_its_node_is_drained_and_may_return_when_it_is_resumed() 
         assert_eq!(client.runner().await.unwrap().0, "a");
         serve(&b).await;
         for (drained, other) in [(&a, &b), (&b, &a), (&a, &b)] {
-            assert!(a.drain(drained.id(), 10 * SECOND).await.unwrap().is_empty());
+            assert!(a.cluster().drain(drained.id(), 10 * SECOND).await.unwrap().is_empty());
             assert_eq!(client.runner().await.unwrap().0, other.name());
-            assert!(a.resume(drained.id()).await.unwrap().is_empty());
+            assert!(a.cluster().resume(drained.id()).await.unwrap().is_empty());
             sleep(10 * SECOND).await;
             assert_eq!(client.runner().await.unwrap().0, other.name());
         }
         // A node that only stands by does not take it over.
-        a.drain(a.id(), SECOND).await.unwrap();
+        a.cluster().drain(a.id(), SECOND).await.unwrap();
         cluster.shutdown(&b).await.unwrap();
         assert!(client.runner().timeout(20 * SECOND).await.is_err());
     });
@@ -188,7 +188,7 @@ fn calls_wait_while_a_singleton_moves_because_its_lock_is_lost() {
                 .collect();
             sleep(SECOND).await;
             let voters: Vec<_> = voters.iter().map(|(node, _)| node).collect();
-            let runner = nodes[2].leader("Desk").await.unwrap().unwrap().node;
+            let runner = nodes[2].cluster().leader("Desk").await.unwrap().unwrap().node;
             match seed {
                 // Its node does not reach the voters, and another one runs it.
                 5 => {
@@ -240,13 +240,13 @@ fn leader_is_watched_from_any_node() {
     run(4, async |mut cluster| {
         start_voters(&mut cluster).await;
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
-        let mut leaders = b.watch_leader("Billing");
+        let mut leaders = b.cluster().watch_leader("Billing");
         assert_eq!(leaders.changed().await, Some(None));
         let (service, _) = serve(&a).await;
         let leader = leaders.changed().await.unwrap().unwrap();
         assert_eq!(
             (&*leader.node, Some(leader.clone())),
-            ("a", b.leader("Billing").await.unwrap())
+            ("a", b.cluster().leader("Billing").await.unwrap())
         );
         service.stop().await.unwrap();
         assert_eq!(leaders.changed().await, Some(None));

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt as _;
 use nebula::call::NodeRef;
 use nebula::diagnostics::is_internal_service;
+use nebula::nodes::DiscoveryWatch;
 use nebula::plugin::{Host, Plugin};
 use nebula::{Node, ServiceError, ServiceInstance, plugin};
 use tokio::runtime::Handle;
@@ -49,6 +50,12 @@ pub(crate) async fn in_runtime<T>(node: &Node, work: impl Future<Output = T>) ->
     .await
 }
 
+/// Watches which nodes serve a service.
+pub(crate) fn watch_providers(node: &Node, service: String) -> DiscoveryWatch<Vec<NodeRef>> {
+    node.cluster()
+        .watch(move |cluster| cluster.instances(&service).into_iter().map(node_of).collect())
+}
+
 /// The node on which an instance runs.
 pub(crate) fn node_of(instance: ServiceInstance) -> NodeRef {
     NodeRef { id: instance.node, name: instance.node_name.into() }
@@ -56,7 +63,12 @@ pub(crate) fn node_of(instance: ServiceInstance) -> NodeRef {
 
 /// The other nodes that serve a service.
 pub(crate) fn others_serving(node: &Node, service: &str) -> Vec<NodeRef> {
-    node.instances(service).into_iter().filter(|instance| !instance.local).map(node_of).collect()
+    node.cluster()
+        .instances(service)
+        .into_iter()
+        .filter(|instance| !instance.local)
+        .map(node_of)
+        .collect()
 }
 
 /// The time from the Unix epoch to this one, or zero if it is earlier.

@@ -16,6 +16,7 @@ pub(crate) mod cast;
 pub(crate) mod defaults;
 pub(crate) mod driver;
 pub(crate) mod error;
+pub(crate) mod failed_calls;
 pub(crate) mod fanout;
 pub(crate) mod future;
 pub(crate) mod handle;

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::client::background::BackgroundCalls;
 use crate::client::candidates::routes::ProviderCache;
+use crate::client::failed_calls::FailedCallLog;
 use crate::client::history::MethodHistories;
 use crate::client::intercept::InterceptorChain;
 use crate::client::method::CalledMethod;
@@ -24,7 +25,6 @@ use crate::cluster::Policy;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::LiveCluster;
 use crate::context::Caller;
-use crate::diagnostics::FailedCallLog;
 use crate::service::contracts::ContractRegistry;
 use crate::service::served::ServedService;
 use crate::service::slot::ServiceSlots;

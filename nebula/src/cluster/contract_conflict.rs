@@ -7,15 +7,16 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use macula::directory::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeStatus, ServiceRecord, View};
 use macula::identity::NodeId;
 use macula::sorted::{SortedMap, SortedSet};
-use macula::text::is_hidden;
+use macula::text::{Safe, is_hidden};
+use serde::{Deserialize, Serialize};
 
-use crate::diagnostics::{ContractConflict, is_internal_service};
-use crate::service::info::ServiceInfo;
+use crate::service::info::{ServiceInfo, is_internal_service};
 
 /// The key in the metadata of a service for the module of its trait.
 pub(crate) const MODULE_METADATA: &str = "nebula.module";
@@ -122,6 +123,44 @@ fn find(view: &View, itself: &NodeId, contracts: &[OwnContract]) -> Vec<Contract
 /// Whether a service has a method for each name in the contract.
 fn has_methods(service: &ServiceRecord, info: &ServiceInfo) -> bool {
     info.methods().iter().all(|own| service.methods.iter().any(|it| it.id == own.wire_id()))
+}
+
+/// Two traits that have one name in the cluster, so that calls for one may go to the other. `Display` is one sentence with
+/// both places.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ContractConflict {
+    /// The name of the service.
+    pub service: String,
+    /// The module with the trait of the node that reports it, such as `billing::api`.
+    pub module: String,
+    /// Whether that node serves it. Otherwise it only has a client.
+    pub is_served: bool,
+    /// The module with the other trait.
+    pub other_module: String,
+    /// The name of a node that serves the other trait.
+    pub other_node: String,
+}
+
+impl ContractConflict {
+    /// What to do about it.
+    pub const REMEDY: &str = "give one of them another name with `#[service(name = \"…\")]`, or share one trait if they \
+                              are the same contract";
+}
+
+impl fmt::Display for ContractConflict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "two contracts are called `{}`, so calls may go to the wrong one: this node {} the one in `{}`, and `{}` \
+             serves the one in `{}`",
+            Safe(&self.service),
+            if self.is_served { "serves" } else { "calls" },
+            Safe(&self.module),
+            Safe(&self.other_node),
+            Safe(&self.other_module),
+        )
+    }
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use macula::identity::NodeId;
 
 use super::runtime::Runtime;
 use super::{Selector, short_name};
-use crate::client::error::attempt::Path;
+use crate::cluster::node_ref::Path;
 
 /// The known state of a node in a [`Nodes`](super::Nodes) snapshot.
 ///

@@ -20,9 +20,9 @@ use super::outliers::OutlierDetector;
 use super::sample::UsageSampler;
 use super::served_calls::{CallFigureSampler, ServedCallHistory};
 use super::{NodeFacts, NodeInfo, Nodes, Runtime, Selector};
-use crate::client::error::attempt::{Path, path_to};
+use crate::cluster::contract_conflict::ContractConflict;
+use crate::cluster::node_ref::{Path, path_to};
 use crate::context::Caller;
-use crate::diagnostics::ContractConflict;
 use crate::service::contracts::ContractRegistry;
 
 /// The interval in which the node samples its machine and refreshes the snapshot.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use macula::Mesh;
 use macula::identity::NodeId;
 use macula::text::Safe;
 
@@ -18,5 +19,32 @@ pub struct NodeRef {
 impl fmt::Display for NodeRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Safe(&self.name).fmt(f)
+    }
+}
+
+/// The path of a call to a node.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+#[non_exhaustive]
+pub enum Path {
+    /// The call stays in this process.
+    Local,
+    /// Over a connection between the two nodes.
+    Direct,
+    /// Through a third node that forwards the bytes, which it cannot read.
+    Relayed,
+}
+
+/// The way of the present connection to another node. Without one it would be direct.
+pub(crate) fn path_to(mesh: &Mesh, node: &NodeId) -> Path {
+    if mesh.is_relayed(node) { Path::Relayed } else { Path::Direct }
+}
+
+impl fmt::Display for Path {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Local => "local",
+            Self::Direct => "direct",
+            Self::Relayed => "relayed",
+        })
     }
 }

@@ -155,7 +155,7 @@ impl Routes {
     ///
     /// ```
     /// # fn example(node: &nebula::Node) {
-    /// let of_users = node.routes().only(|route| route.service == "Users");
+    /// let of_users = node.cluster().routes().only(|route| route.service == "Users");
     /// # }
     /// ```
     pub fn only(mut self, keep: impl FnMut(&Route) -> bool) -> Self {

@@ -62,7 +62,7 @@ pub struct Runtime {
     /// The name of the machine: the variable `NEBULA_MACHINE`, or else the host name, cut to 63 bytes or to the room that the
     /// sample has left. Empty from nodes of the release `88b674cd` and older ones.
     pub machine: Box<str>,
-    /// Whether an operator has [taken the node out of use](crate::Node::drain).
+    /// Whether an operator has [taken the node out of use](crate::ClusterHandle::drain).
     pub is_drained: bool,
     /// Nodes that know the same departures have the same number. 0 if it knows none.
     pub(crate) departures_digest: u16,

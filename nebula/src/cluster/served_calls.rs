@@ -9,7 +9,7 @@ use macula::{Mesh, MethodCalls};
 use tokio::time::Instant;
 
 use super::Runtime;
-use crate::diagnostics::is_internal_service;
+use crate::service::info::is_internal_service;
 
 /// The interval in which the counts of all methods are stored.
 const STORE_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,20 +1,17 @@
 //! The service through which a node answers operators, and its answers.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use macula::Incident;
 use macula::identity::NodeId;
-use macula::text::Safe;
 use nebula::{Stream, api, service};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterHistory, PastFigures};
-
-/// The name of the service. Nodes of `ec25fa9`, the first release, do not serve it.
-pub(crate) const SERVICE: &str = "nebula.node";
+use crate::client::failed_calls::FailedCall;
+use crate::cluster::contract_conflict::ContractConflict;
 
 /// Served by each node, unless it is hidden.
 #[service(global, name = "nebula.node", max_concurrent = 112)]
@@ -83,7 +80,7 @@ pub struct NodeReport {
     #[serde(default)]
     pub contract_conflicts: Vec<ContractConflict>,
     /// What has happened on it in the last day, the newest first. Nodes that came and went are in the
-    /// [history of the cluster](crate::Node::cluster_history) instead. `None` from older releases.
+    /// [history of the cluster](crate::ClusterHandle::history) instead. `None` from older releases.
     #[serde(default)]
     pub incidents: Option<Vec<Incident>>,
     /// The services that it has for other nodes, also those that take no calls now. Older releases do not tell them.
@@ -118,44 +115,6 @@ pub struct ServiceReport {
     pub queue: u32,
 }
 
-/// Two traits that have one name in the cluster, so that calls for one may go to the other. `Display` is one sentence with
-/// both places.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[non_exhaustive]
-pub struct ContractConflict {
-    /// The name of the service.
-    pub service: String,
-    /// The module with the trait of the node that reports it, such as `billing::api`.
-    pub module: String,
-    /// Whether that node serves it. Otherwise it only has a client.
-    pub is_served: bool,
-    /// The module with the other trait.
-    pub other_module: String,
-    /// The name of a node that serves the other trait.
-    pub other_node: String,
-}
-
-impl ContractConflict {
-    /// What to do about it.
-    pub const REMEDY: &str = "give one of them another name with `#[service(name = \"…\")]`, or share one trait if they \
-                              are the same contract";
-}
-
-impl fmt::Display for ContractConflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "two contracts are called `{}`, so calls may go to the wrong one: this node {} the one in `{}`, and `{}` \
-             serves the one in `{}`",
-            Safe(&self.service),
-            if self.is_served { "serves" } else { "calls" },
-            Safe(&self.module),
-            Safe(&self.other_node),
-            Safe(&self.other_module),
-        )
-    }
-}
-
 /// The calls of other nodes that a method has served.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
@@ -176,23 +135,6 @@ pub struct MethodReport {
     pub p50: Duration,
     /// The time that 99 of 100 of them took at most.
     pub p99: Duration,
-}
-
-/// A call that a node has made to one other node, and that failed.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[non_exhaustive]
-pub struct FailedCall {
-    /// The time since it failed.
-    pub age: Duration,
-    /// The name of the service.
-    pub service: String,
-    /// The name of the method.
-    pub method: String,
-    /// The error: why it failed, where, and whether the method has run.
-    pub error: String,
-    /// The kind of the error, such as `overloaded` or `no_provider`: the `outcome` of its span. Empty from older releases.
-    #[serde(default)]
-    pub cause: String,
 }
 
 /// A node that was not admitted.

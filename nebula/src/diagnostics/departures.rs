@@ -57,7 +57,7 @@ pub struct Departure {
     /// A node with a new name that has joined since, and has the same tags and a service of this one. If this one had no
     /// service, the new one has none either, and has run for a minute.
     pub replaced_by: Option<String>,
-    /// Whether an operator has said that it is [not expected back](crate::Node::forget).
+    /// Whether an operator has said that it is [not expected back](crate::ClusterHandle::forget).
     pub is_forgotten: bool,
 }
 

@@ -49,7 +49,7 @@ impl WatchedEvent {
     }
 }
 
-/// Copies of the events of one type: see [`Node::watch_events`].
+/// Copies of the events of one type: see [`ClusterHandle::watch_events`](crate::ClusterHandle::watch_events).
 pub struct EventWatch(mpsc::Receiver<WatchedEvent>);
 
 impl EventWatch {
@@ -79,7 +79,7 @@ impl fmt::Debug for EventWatch {
 
 /// Reads the events of each node that publishes, until nobody wants them any more.
 async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sender<WatchedEvent>) {
-    let mut publishers = node.watch_nodes_serving(PUBLISHER);
+    let mut publishers = crate::builtin::watch_providers(&node, PUBLISHER.into());
     let mut listed = SortedMap::<NodeId, NodeRef>::new();
     let (mut followed, mut streams) = (SortedMap::new(), JoinSet::new());
     loop {

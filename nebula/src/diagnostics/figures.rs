@@ -11,7 +11,7 @@ use crate::cluster::Runtime;
 /// The number of steps that are kept: four hours.
 const KEPT: u64 = 960;
 
-/// The figures of a node in one [step](Self::STEP) of time: see [`Node::figures`](crate::Node::figures). All are 0 if the
+/// The figures of a node in one [step](Self::STEP) of time: see [`ClusterHandle::figures`](crate::ClusterHandle::figures). All are 0 if the
 /// node stood still.
 #[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[non_exhaustive]

@@ -18,7 +18,7 @@ const MAX_INCIDENTS: usize = 512;
 /// Nodes notice within this time that another one has come or gone.
 const SAME_TIME: Duration = Duration::from_secs(15);
 
-/// Which nodes came and went in the last day: see [`Node::cluster_history`](crate::Node::cluster_history).
+/// Which nodes came and went in the last day: see [`ClusterHandle::history`](crate::ClusterHandle::history).
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct ClusterHistory {

@@ -7,7 +7,7 @@
 //! # async fn main() -> nebula::Result<()> {
 //! let node = Node::builder("web").realm("doc-diagnostics").start().await?;
 //! for other in &node.nodes() {
-//!     let report = node.report(other.id()).await?;
+//!     let report = node.cluster().report(other.id()).await?;
 //!     for failed in &report.failed_calls {
 //!         println!("{}: {}", other.name(), failed.error);
 //!     }
@@ -26,7 +26,6 @@ mod departures_file;
 mod drain;
 #[cfg(feature = "json")]
 mod event_watch;
-mod failed_calls;
 mod figures;
 mod history;
 #[cfg(feature = "json")]
@@ -34,10 +33,7 @@ mod json;
 mod recorder;
 mod service;
 
-pub use contract::{
-    ContractConflict, FailedCall, MethodReport, NodeReport, PublishedEvents, RefusedPeer,
-    ServiceReport,
-};
+pub use contract::{MethodReport, NodeReport, PublishedEvents, RefusedPeer, ServiceReport};
 pub use departures::Departure;
 #[cfg(feature = "json")]
 pub use event_watch::{EventWatch, WatchedEvent};
@@ -45,19 +41,10 @@ pub use figures::PastFigures;
 pub use history::ClusterHistory;
 pub use macula::{Incident, IncidentKind};
 
-/// Whether a service belongs to nebula itself, such as those that carry events and locks. Its calls
-/// are not counted in the [figures](crate::nodes::Runtime) of a node.
-///
-/// ```
-/// # use nebula::diagnostics::is_internal_service;
-/// assert!(is_internal_service("nebula.locks") && !is_internal_service("Users"));
-/// ```
-pub fn is_internal_service(name: &str) -> bool {
-    name.starts_with("nebula.") || name.starts_with("event:")
-}
+pub use crate::client::failed_calls::FailedCall;
+pub use crate::cluster::contract_conflict::ContractConflict;
+pub use crate::service::info::is_internal_service;
 
-pub(crate) use contract::SERVICE;
-pub(crate) use failed_calls::FailedCallLog;
 pub(crate) use history::NodeHistory;
 pub(crate) use recorder::HistoryRecorder;
 pub(crate) use service::{DiagnosticsService, NodeCell};

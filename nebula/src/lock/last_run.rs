@@ -89,7 +89,7 @@ impl LastRunStore {
 
     /// Whether all voters have a release that keeps runs.
     fn voters_keep_runs(&self) -> bool {
-        let voters = self.node.instances(SERVICE);
+        let voters = self.node.cluster().instances(SERVICE);
         voters.iter().all(|voter| voter.method("keep_run").is_some())
     }
 }

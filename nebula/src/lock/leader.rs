@@ -40,7 +40,7 @@ impl std::fmt::Display for Leader {
     }
 }
 
-/// A lock that somebody holds: see [`Node::held_locks`].
+/// A lock that somebody holds: see [`ClusterHandle::held_locks`](nebula::ClusterHandle::held_locks).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct HeldLock {
@@ -56,7 +56,7 @@ pub struct HeldLock {
 
 /// All locks that somebody holds.
 pub(super) async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
-    if !node.services().iter().any(|service| service == SERVICE) {
+    if !node.cluster().services().iter().any(|service| service == SERVICE) {
         // The question would wait for the first voter.
         return Ok(Vec::new());
     }
@@ -81,7 +81,7 @@ pub(super) async fn leader(node: &Node, name: String) -> Result<Option<Leader>, 
     Ok(run_in_task(node, ask).await?.map(Leader::new))
 }
 
-/// The changes of a lock's holder: see [`Node::watch_leader`].
+/// The changes of a lock's holder: see [`ClusterHandle::watch_leader`](nebula::ClusterHandle::watch_leader).
 #[derive(Debug)]
 pub struct LeaderWatch {
     leader: watch::Receiver<Option<Leader>>,

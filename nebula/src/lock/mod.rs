@@ -1,6 +1,6 @@
 //! Locks: one node of the cluster at a time, with a token that protects the data.
 //!
-//! [`node.lock(..)`](nebula::Node::lock) takes a [`Lock`]. [`node.leader(..)`](nebula::Node::leader) tells who holds
+//! [`node.lock(..)`](nebula::Node::lock) takes a [`Lock`]. [`node.cluster().leader(..)`](nebula::ClusterHandle::leader) tells who holds
 //! one, and [`Service::singleton`](nebula::Service::singleton) runs a service on the node that holds its lock.
 //!
 //! Some nodes of the cluster must be voters, by the crate `nebula-voter`. The page `docs/guide/locks.md` says what is
@@ -35,12 +35,14 @@ pub use every::RecurringJob;
 pub use held::{FencingToken, Lock};
 pub use leader::{HeldLock, Leader, LeaderWatch};
 
-/// Requests a lock. Short for [`Node::lock`].
+#[deprecated(note = "write `node.lock(..)`")]
+#[doc(hidden)]
 pub fn lock(node: &Node, name: impl Into<String>) -> Acquire<'_> {
     Acquire::new(node, name.into())
 }
 
-/// Runs a job on one node at a time. Short for [`Node::every`].
+#[deprecated(note = "write `node.every(..)`")]
+#[doc(hidden)]
 pub fn every<F, R>(node: &Node, name: impl Into<String>, period: Duration, job: F) -> RecurringJob
 where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
@@ -49,25 +51,20 @@ where
     every::every(node, name.into(), period, job)
 }
 
-/// Returns who holds a lock. Short for [`Node::leader`].
-///
-/// # Errors
-///
-/// As there.
+#[deprecated(note = "write `node.cluster().leader(..)`")]
+#[doc(hidden)]
 pub async fn leader(node: &Node, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
     leader::leader(node, name.into()).await
 }
 
-/// Returns all locks that somebody holds. Short for [`Node::held_locks`].
-///
-/// # Errors
-///
-/// As there.
+#[deprecated(note = "write `node.cluster().held_locks(..)`")]
+#[doc(hidden)]
 pub async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
     leader::held_locks(node).await
 }
 
-/// Watches who holds a lock. Short for [`Node::watch_leader`].
+#[deprecated(note = "write `node.cluster().watch_leader(..)`")]
+#[doc(hidden)]
 pub fn watch_leader(node: &Node, name: impl Into<String>) -> LeaderWatch {
     LeaderWatch::new(node, name.into())
 }

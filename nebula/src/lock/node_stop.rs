@@ -28,7 +28,7 @@ impl LockSession for LockSessionService {
 /// Keeps the sessions of a node until it stops.
 pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
     let stop = StopHook::new("CloseSessionOnStop", &hub, close_session);
-    let service = Service::new(LockSessionService).plugin(stop).start_on(&node).await;
+    let service = node.serve(Service::new(LockSessionService).plugin(stop)).await;
     let service = match service {
         Ok(service) => service,
         Err(error) => {

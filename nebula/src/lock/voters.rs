@@ -95,7 +95,7 @@ impl VoterClient {
     fn describe_failure(&self, voter: NodeId, failed: &CallError<NotLeading>) -> String {
         match failed {
             CallError::NoProvider(_) | CallError::Deadline(_) | CallError::Disconnected(_) => {
-                let mut voters = self.node.instances(SERVICE).into_iter();
+                let mut voters = self.node.cluster().instances(SERVICE).into_iter();
                 match voters.find(|one| one.node == voter) {
                     Some(voter) => {
                         format!("the voter on {} does not answer", Safe(&voter.node_name))
@@ -109,13 +109,13 @@ impl VoterClient {
 
     /// A voter that was not asked yet.
     fn next(&self, asked: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let voters = self.node.instances(SERVICE).into_iter().map(|voter| voter.node);
+        let voters = self.node.cluster().instances(SERVICE).into_iter().map(|voter| voter.node);
         voters.into_iter().find(|voter| !asked.contains(voter))
     }
 
     /// The voter on the node of this name.
     fn find(&self, name: Option<&str>) -> Option<NodeId> {
-        let mut voters = self.node.instances(SERVICE).into_iter();
+        let mut voters = self.node.cluster().instances(SERVICE).into_iter();
         voters.find(|voter| Some(&*voter.node_name) == name).map(|voter| voter.node)
     }
 

@@ -21,6 +21,7 @@ use macula::{Io, Limits, MemoryNetwork, Reach, RelayLimits};
 
 use crate::client::intercept::Interceptor;
 use crate::cluster::{Policy, Topology};
+use crate::node::services::Servable;
 use crate::service::instance::Service;
 use crate::service::serve::{Dispatch, Serve};
 use settings::{NodeSettings, Secret};
@@ -274,11 +275,17 @@ impl NodeBuilder {
         self
     }
 
-    /// Serves a value that implements a `#[service]` trait.
+    /// Serves a value that implements a `#[service]` trait, or a [`Service`] with plugins and other
+    /// settings. If it fails to start, so does the node.
     ///
-    /// If it implements several such traits, choose one with [`serve_as`](Self::serve_as).
-    pub fn serve<ServeAs, S: Serve<ServeAs>>(self, service: S) -> Self {
-        self.serve_erased(service.erase())
+    /// If the value implements several such traits, choose one with [`serve_as`](Self::serve_as).
+    pub fn serve<ServeAs, S: Servable<ServeAs>>(self, service: S) -> Self {
+        service.add_to(self)
+    }
+
+    pub(super) fn serve_after_start(mut self, service: Service) -> Self {
+        self.managed.push(service);
+        self
     }
 
     pub(crate) fn serve_erased(mut self, service: Arc<dyn Dispatch>) -> Self {
@@ -292,13 +299,6 @@ impl NodeBuilder {
     /// Serves a value as the service of the client `C`: `.serve_as::<UsersClient>(store)`.
     pub fn serve_as<C>(self, service: impl Serve<C>) -> Self {
         self.serve::<C, _>(service)
-    }
-
-    /// Serves a service with plugins, a configuration or other settings. It is started with the
-    /// node; if it fails to start, so does the node.
-    pub fn service(mut self, service: Service) -> Self {
-        self.managed.push(service);
-        self
     }
 }
 

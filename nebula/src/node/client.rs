@@ -5,14 +5,10 @@ use serde_json::Value;
 #[cfg(feature = "json")]
 use serde_json::value::RawValue;
 
-#[cfg(feature = "json")]
-use crate::client::error::CallError;
 use crate::client::handle::Handle;
 #[cfg(feature = "json")]
 use crate::client::raw::RawCall;
 use crate::node::Node;
-#[cfg(feature = "json")]
-use crate::service::description::ServiceDescription;
 use crate::service::info::BadServiceName;
 use crate::service::method::Service;
 
@@ -101,46 +97,5 @@ impl Node {
         args: Box<RawValue>,
     ) -> RawCall<'_, Box<RawValue>> {
         RawCall::text(self.calls(), &service.into(), &method.into(), args)
-    }
-
-    /// Describes the service of this wire name as its author wrote it: its methods with their
-    /// arguments, types, documentation and timeouts. If this node does not serve it, it asks one that
-    /// does. Nothing runs there.
-    ///
-    /// ```
-    /// # use nebula::prelude::*;
-    /// # #[service(global)]
-    /// # trait Greeter {
-    /// #     #[api]
-    /// #     async fn hello(&self, name: String) -> String;
-    /// # }
-    /// # struct English;
-    /// # impl Greeter for English {
-    /// #     async fn hello(&self, name: String) -> String {
-    /// #         format!("Hello, {name}!")
-    /// #     }
-    /// # }
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> nebula::Result<()> {
-    /// let node = Node::builder("tool").serve(English).start().await?;
-    /// let greeter = node.describe("Greeter").await?;
-    /// assert_eq!(greeter.methods[0].to_string(), "hello(name: String) -> String");
-    /// # node.shutdown().await
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of any call. A node of a release without descriptions gives
-    /// [`CallError::Protocol`](crate::CallError::Protocol).
-    pub async fn describe(&self, service: &str) -> Result<ServiceDescription, CallError> {
-        if let Some(served) = self.calls().slots.served(service) {
-            return Ok(ServiceDescription::of(served.info(), served.version()));
-        }
-        let instances = self.instances(service);
-        let method = instances.iter().flat_map(|instance| &instance.methods).next();
-        // Without a method, the call fails and says which services there are.
-        let method = method.map_or("", |method| &method.name);
-        RawCall::new(self.calls(), service, method, Value::Null).describe().await
     }
 }

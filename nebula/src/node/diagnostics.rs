@@ -13,104 +13,10 @@ use crate::client::outside::in_runtime;
 use crate::diagnostics::EventWatch;
 use crate::diagnostics::{ClusterHistory, NodeHistory, NodeReport, PastFigures, ask};
 use crate::node::Node;
+use crate::node::cluster::ClusterHandle;
 
 impl Node {
-    /// Asks a node what it has done lately: the calls that it has served, those of its own that failed, the events that it
-    /// has published, and what is wrong with it. If this node cannot connect to it, another one is asked to pass the report
-    /// on. See [`diagnostics`](crate::diagnostics).
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of any call. Nodes of the release `ec25fa9` do not answer.
-    pub async fn report(&self, node: NodeId) -> Result<NodeReport, CallError> {
-        ask::report(self, node).await
-    }
-
-    /// Returns which nodes came, left and were lost in the last day, as this node and up to three others know it. Those
-    /// that do not answer within 5 s, or have the release `88b674cd` or an older one, add nothing.
-    ///
-    /// ```no_run
-    /// # async fn example(node: &nebula::Node) {
-    /// for gone in node.cluster_history().await.departures {
-    ///     if gone.is_missed() {
-    ///         println!("{} was lost {:?} ago", gone.name, gone.ago);
-    ///     }
-    /// }
-    /// # }
-    /// ```
-    pub async fn cluster_history(&self) -> ClusterHistory {
-        self.on_own_runtime(ask::cluster_history(self).boxed()).await
-    }
-
-    /// Tells all nodes that the lost node of this name is not expected back, so that it is no longer
-    /// [missed](crate::diagnostics::Departure::is_missed). Returns whether any of them knew of its departure.
-    ///
-    /// ```no_run
-    /// # async fn example(node: &nebula::Node) {
-    /// assert!(node.forget("db-3").await);
-    /// # }
-    /// ```
-    pub async fn forget(&self, name: &str) -> bool {
-        ask::forget(self, name).await
-    }
-
-    /// Asks a node for its figures in this time before now, up to four hours: one value for each
-    /// [step](PastFigures::STEP), the oldest first. The last step has not ended yet.
-    ///
-    /// ```no_run
-    /// # use std::time::Duration;
-    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
-    /// let hour = node.figures(node.id(), Duration::from_secs(3600)).await?;
-    /// let failing = hour.iter().filter(|step| step.failed_per_second > 0.0).count();
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of any call. Nodes of the release `88b674cd` and older ones do not answer.
-    pub async fn figures(
-        &self,
-        node: NodeId,
-        span: Duration,
-    ) -> Result<Vec<PastFigures>, CallError> {
-        ask::figures(self, node, span).await
-    }
-
-    /// Takes a node out of use until it is [resumed](Self::resume) or restarted: its `global` services refuse new calls,
-    /// which go to other nodes, and its singletons move. Its own calls, events, shared state, locks, jobs and votes go on,
-    /// and so does a service that is started later.
-    ///
-    /// It waits until the running calls have ended, at most for `within` and for an hour, and returns the names of the
-    /// services that still have work then. It can be repeated.
-    ///
-    /// ```no_run
-    /// # use std::time::Duration;
-    /// # async fn example(node: &nebula::Node, other: nebula::NodeId) -> nebula::Result<()> {
-    /// let busy = node.drain(other, Duration::from_secs(30)).await?;
-    /// assert!(busy.is_empty());
-    /// node.resume(other).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of any call. Nodes of the release `88b674cd` and older ones cannot be drained.
-    pub async fn drain(&self, node: NodeId, within: Duration) -> Result<Vec<String>, CallError> {
-        self.on_own_runtime(ask::drain(self, node, within).boxed()).await
-    }
-
-    /// Puts a [drained](Self::drain) node back into use. Returns a sentence for each service that does not run again.
-    ///
-    /// # Errors
-    ///
-    /// As for `drain`.
-    pub async fn resume(&self, node: NodeId) -> Result<Vec<String>, CallError> {
-        self.on_own_runtime(ask::resume(self, node).boxed()).await
-    }
-
-    /// Whether this node is [drained](Self::drain). The probes of a gateway then say that it is not ready.
+    /// Whether this node is [drained](ClusterHandle::drain). The probes of a gateway then say that it is not ready.
     pub fn is_drained(&self) -> bool {
         self.history().is_drained()
     }
@@ -128,34 +34,131 @@ impl Node {
         &self.shared.history
     }
 
+    /// Returns a function that returns this node as long as it exists.
+    pub(crate) fn weak(&self) -> Box<dyn Fn() -> Option<Self> + Send + Sync> {
+        let shared = Arc::downgrade(&self.shared);
+        Box::new(move || shared.upgrade().map(|shared| Self { shared }))
+    }
+}
+
+impl ClusterHandle<'_> {
+    /// Asks a node what it has done lately: the calls that it has served, those of its own that failed, the events that it
+    /// has published, and what is wrong with it. If this node cannot connect to it, another one is asked to pass the report
+    /// on. See [`diagnostics`](crate::diagnostics).
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of any call. Nodes of the release `ec25fa9` do not answer.
+    pub async fn report(self, node: NodeId) -> Result<NodeReport, CallError> {
+        ask::report(self.0, node).await
+    }
+
+    /// Returns which nodes came, left and were lost in the last day, as this node and up to three others know it. Those
+    /// that do not answer within 5 s, or have the release `88b674cd` or an older one, add nothing.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) {
+    /// for gone in node.cluster().history().await.departures {
+    ///     if gone.is_missed() {
+    ///         println!("{} was lost {:?} ago", gone.name, gone.ago);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub async fn history(self) -> ClusterHistory {
+        self.0.on_own_runtime(ask::cluster_history(self.0).boxed()).await
+    }
+
+    /// Tells all nodes that the lost node of this name is not expected back, so that it is no longer
+    /// [missed](crate::diagnostics::Departure::is_missed). Returns whether any of them knew of its departure.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) {
+    /// assert!(node.cluster().forget("db-3").await);
+    /// # }
+    /// ```
+    pub async fn forget(self, name: &str) -> bool {
+        ask::forget(self.0, name).await
+    }
+
+    /// Asks a node for its figures in this time before now, up to four hours: one value for each
+    /// [step](PastFigures::STEP), the oldest first. The last step has not ended yet.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let hour = node.cluster().figures(node.id(), Duration::from_secs(3600)).await?;
+    /// let failing = hour.iter().filter(|step| step.failed_per_second > 0.0).count();
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of any call. Nodes of the release `88b674cd` and older ones do not answer.
+    pub async fn figures(
+        self,
+        node: NodeId,
+        span: Duration,
+    ) -> Result<Vec<PastFigures>, CallError> {
+        ask::figures(self.0, node, span).await
+    }
+
+    /// Takes a node out of use until it is [resumed](Self::resume) or restarted: its `global` services refuse new calls,
+    /// which go to other nodes, and its singletons move. Its own calls, events, shared state, locks, jobs and votes go on,
+    /// and so does a service that is started later.
+    ///
+    /// It waits until the running calls have ended, at most for `within` and for an hour, and returns the names of the
+    /// services that still have work then. It can be repeated.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(node: &nebula::Node, other: nebula::NodeId) -> nebula::Result<()> {
+    /// let busy = node.cluster().drain(other, Duration::from_secs(30)).await?;
+    /// assert!(busy.is_empty());
+    /// node.cluster().resume(other).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of any call. Nodes of the release `88b674cd` and older ones cannot be drained.
+    pub async fn drain(self, node: NodeId, within: Duration) -> Result<Vec<String>, CallError> {
+        self.0.on_own_runtime(ask::drain(self.0, node, within).boxed()).await
+    }
+
+    /// Puts a [drained](Self::drain) node back into use. Returns a sentence for each service that does not run again.
+    ///
+    /// # Errors
+    ///
+    /// As for `drain`.
+    pub async fn resume(self, node: NodeId) -> Result<Vec<String>, CallError> {
+        self.0.on_own_runtime(ask::resume(self.0, node).boxed()).await
+    }
+
     /// Follows the events of this name that other nodes publish from now on, as JSON. It is no subscription: publishers
     /// neither wait for it nor count it, and it misses events when it is read slowly. With a key, only events with that key
     /// are shown; for text keys it may be a [pattern](crate::pubsub::Pattern). Needs the feature `json`.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
-    /// let mut messages = node.watch_events("Message", Some("lobby"));
+    /// let mut messages = node.cluster().watch_events("Message", Some("lobby"));
     /// while let Some(message) = messages.next().await {
     ///     println!("{}: {}", message.publisher, message.value);
     /// }
     /// # }
     /// ```
     #[cfg(feature = "json")]
-    pub fn watch_events(&self, name: impl Into<String>, key: Option<&str>) -> EventWatch {
-        EventWatch::new(self, name.into(), key.map(str::to_owned), false)
+    pub fn watch_events(self, name: impl Into<String>, key: Option<&str>) -> EventWatch {
+        EventWatch::new(self.0, name.into(), key.map(str::to_owned), false)
     }
 
     /// Like [`watch_events`](Self::watch_events) for all keys, but begins with the last event of each key if the type
     /// [keeps](crate::pubsub::EventInfo::keep_last) them. If several nodes have published events of a key, each sends its
     /// last one, in any order. Nodes of the release `88b674cd` send none of them.
     #[cfg(feature = "json")]
-    pub fn watch_last_events(&self, name: impl Into<String>) -> EventWatch {
-        EventWatch::new(self, name.into(), None, true)
-    }
-
-    /// Returns a function that returns this node as long as it exists.
-    pub(crate) fn weak(&self) -> Box<dyn Fn() -> Option<Self> + Send + Sync> {
-        let shared = Arc::downgrade(&self.shared);
-        Box::new(move || shared.upgrade().map(|shared| Self { shared }))
+    pub fn watch_last_events(self, name: impl Into<String>) -> EventWatch {
+        EventWatch::new(self.0, name.into(), None, true)
     }
 }

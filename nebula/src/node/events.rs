@@ -1,8 +1,10 @@
 //! Publishing and subscribing through a node.
 
+#![expect(deprecated, reason = "only the methods here are to call these functions")]
+
 use crate::call::NodeRef;
 use crate::node::Node;
-use crate::nodes::DiscoveryWatch;
+use crate::node::cluster::ClusterHandle;
 use crate::pubsub::{self, Event, Publish, Subscribe};
 #[cfg(feature = "json")]
 use crate::pubsub::{RawEvent, SomeKeys};
@@ -60,17 +62,6 @@ impl Node {
     pub fn subscribe<E: Event>(&self) -> Subscribe<'_, E> {
         pubsub::subscribe(self)
     }
-
-    /// The nodes that receive events of this type, this node included. A node stays listed for 30 seconds
-    /// after its last subscription has ended.
-    pub fn subscribers<E: Event>(&self) -> Vec<NodeRef> {
-        pubsub::subscribers::<E>(self)
-    }
-
-    /// Watches the [`subscribers`](Self::subscribers).
-    pub fn watch_subscribers<E: Event>(&self) -> DiscoveryWatch<Vec<NodeRef>> {
-        pubsub::watch_subscribers::<E>(self)
-    }
 }
 
 /// Events with a text topic and a JSON value, for tools and programs that do not know the types.
@@ -116,5 +107,13 @@ impl Node {
     /// The pattern is invalid, or as for [`subscribe`](Self::subscribe).
     pub fn subscribe_raw(&self, pattern: &str) -> Subscribe<'_, RawEvent, SomeKeys> {
         pubsub::subscribe_raw(self, pattern)
+    }
+}
+
+impl ClusterHandle<'_> {
+    /// The nodes that receive events of this type, this node included. Groups are not counted. A node stays listed for 30 seconds
+    /// after its last subscription has ended.
+    pub fn subscribers<E: Event>(self) -> Vec<NodeRef> {
+        pubsub::subscribers::<E>(self.0)
     }
 }

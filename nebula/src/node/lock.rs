@@ -1,5 +1,7 @@
 //! Locks of the cluster.
 
+#![expect(deprecated, reason = "only the methods here are to call these functions")]
+
 use std::time::Duration;
 
 use crate::Outcome;
@@ -7,6 +9,7 @@ use crate::lock::{
     self, Acquire, FencingToken, HeldLock, Leader, LeaderWatch, LockError, RecurringJob,
 };
 use crate::node::Node;
+use crate::node::cluster::ClusterHandle;
 
 impl Node {
     /// Requests a lock that one node of the cluster has at a time. Awaiting it waits until this node has it. The name
@@ -52,12 +55,14 @@ impl Node {
     {
         lock::every(self, name, period, job)
     }
+}
 
+impl ClusterHandle<'_> {
     /// Returns who holds a lock, or runs the singleton of this name.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
-    /// match node.leader("invoices").await? {
+    /// match node.cluster().leader("invoices").await? {
     ///     Some(leader) => println!("{} does the invoices", leader.node),
     ///     None => println!("nobody does them"),
     /// }
@@ -68,8 +73,8 @@ impl Node {
     /// # Errors
     ///
     /// The voters cannot be asked.
-    pub async fn leader(&self, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
-        lock::leader(self, name).await
+    pub async fn leader(self, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
+        lock::leader(self.0, name).await
     }
 
     /// Returns all locks that somebody holds, and the singletons that run, by name. Without voters there are none.
@@ -77,15 +82,15 @@ impl Node {
     /// # Errors
     ///
     /// The voters cannot be asked, or run a release without this method.
-    pub async fn held_locks(&self) -> Result<Vec<HeldLock>, LockError> {
-        lock::held_locks(self).await
+    pub async fn held_locks(self) -> Result<Vec<HeldLock>, LockError> {
+        lock::held_locks(self.0).await
     }
 
     /// Watches who holds a lock, or runs the singleton of this name.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
-    /// let mut leaders = node.watch_leader("Billing");
+    /// let mut leaders = node.cluster().watch_leader("Billing");
     /// while let Some(leader) = leaders.changed().await {
     ///     match leader {
     ///         Some(leader) => println!("{leader} runs it"),
@@ -94,7 +99,7 @@ impl Node {
     /// }
     /// # }
     /// ```
-    pub fn watch_leader(&self, name: impl Into<String>) -> LeaderWatch {
-        lock::watch_leader(self, name)
+    pub fn watch_leader(self, name: impl Into<String>) -> LeaderWatch {
+        lock::watch_leader(self.0, name)
     }
 }

@@ -8,52 +8,52 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cluster::routes::build::{self, KnownMethod, LiveNode, LiveRoutesInput};
 use crate::cluster::{RouteMethod, Routes, RoutesWatch, Topology};
-use crate::diagnostics;
 use crate::node::Node;
-use crate::service::info::{MethodInfo, ServiceInfo};
+use crate::node::cluster::ClusterHandle;
+use crate::service::info::{DIAGNOSTICS_SERVICE, MethodInfo, ServiceInfo};
 
 /// The interval in which a watched map is updated without a change of the cluster: a node that stops
 /// responding is not reported as one.
 const PERIOD: Duration = Duration::from_secs(1);
 
-impl Node {
+impl ClusterHandle<'_> {
     /// The current routing map of this node: which node serves which method. Nothing is sent.
     ///
     /// It lists the methods that this node serves or has clients of, and those that other nodes
     /// announce. Missing instances of the former are shown if there is a topology and their
     /// attributes have a selector (`on = "…"`); for the latter they are shown on nodes that were
     /// known to serve them.
-    pub fn routes(&self) -> Routes {
-        let mesh = self.mesh();
+    pub fn routes(self) -> Routes {
+        let mesh = self.0.mesh();
         let view = mesh.view();
         let members = view.nodes().iter().map(|node| LiveNode {
             id: node.id,
             record: node.record.clone(),
-            silent: node.id != self.id() && mesh.peer(&node.id).suspect,
+            silent: node.id != self.0.id() && mesh.peer(&node.id).suspect,
         });
-        let topology = self.topology();
+        let topology = self.0.topology();
         let seen = match &topology {
-            Some(topology) => self.live().seen(mesh, |name| topology.contains(name)),
+            Some(topology) => self.0.live().seen(mesh, |name| topology.contains(name)),
             None => Default::default(),
         };
         let routes = build::live(&LiveRoutesInput {
-            node: self.name(),
-            itself: self.id(),
+            node: self.0.name(),
+            itself: self.0.id(),
             joined: mesh.joining().borrow().joined,
             topology: topology.as_ref().map(|topology| -> &Topology { topology }),
-            methods: methods(self).map(|(service, method)| known(service, method)).collect(),
-            here: here(self),
+            methods: methods(self.0).map(|(service, method)| known(service, method)).collect(),
+            here: here(self.0),
             nodes: members.collect(),
             seen,
         });
-        if mesh.is_hidden() { build::without_unlisted(routes, self.name()) } else { routes }
+        if mesh.is_hidden() { build::without_unlisted(routes, self.0.name()) } else { routes }
     }
 
     /// The expected routing map: the nodes of the topology, and the methods that this node serves
     /// or has clients of, each on the nodes that match its selector. It does not consider which
     /// nodes are live. Without a topology it has no nodes.
-    pub fn configured_routes(&self) -> Routes {
-        let methods = methods(self).filter(|(service, _)| service.is_global());
+    pub fn configured_routes(self) -> Routes {
+        let methods = methods(self.0).filter(|(service, _)| service.is_global());
         let methods = methods.map(|(service, method)| {
             let route = RouteMethod::new(service.service_name(), method.method_name());
             match service.default_selector(method) {
@@ -61,18 +61,18 @@ impl Node {
                 None => route,
             }
         });
-        let (topology, none) = (self.topology(), Topology::new());
+        let (topology, none) = (self.0.topology(), Topology::new());
         let topology: &Topology = match &topology {
             Some(topology) => topology,
             None => &none,
         };
-        build::configured(Some(self.name()), topology, methods.collect())
+        build::configured(Some(self.0.name()), topology, methods.collect())
     }
 
     /// Watches the routing map. A new map is available within a second of any change, mostly at
     /// once. The watch ends when the node has stopped. Must be called inside a tokio runtime.
-    pub fn watch_routes(&self) -> RoutesWatch {
-        RoutesWatch::new(maps(self.clone()))
+    pub fn watch_routes(self) -> RoutesWatch {
+        RoutesWatch::new(maps(self.0.clone()))
     }
 }
 
@@ -84,7 +84,7 @@ fn maps(node: Node) -> impl Stream<Item = Routes> + Send {
     stream::unfold(first, |(node, mut news, mut period, last)| async move {
         loop {
             let stopped = node.has_stopped();
-            let now = node.routes();
+            let now = node.cluster().routes();
             if last.as_ref() != Some(&now) {
                 return Some((now.clone(), (node, news, period, Some(now))));
             }
@@ -106,7 +106,7 @@ fn methods(
 ) -> impl Iterator<Item = (&'static ServiceInfo, &'static MethodInfo)> + use<> {
     // Each node serves that one, for operators.
     let all = node.contracts().all().into_iter();
-    let services = all.filter(|service| service.service_name() != diagnostics::SERVICE);
+    let services = all.filter(|service| service.service_name() != DIAGNOSTICS_SERVICE);
     services.flat_map(|service| service.methods().iter().map(move |method| (service, *method)))
 }
 

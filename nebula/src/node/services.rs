@@ -4,19 +4,70 @@ use std::sync::Arc;
 
 use crate::lock::singleton::{self, Election};
 use crate::node::Node;
+use crate::node::builder::NodeBuilder;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
 use crate::service::plugin::Host;
 use crate::service::serve::Serve;
 
+/// What a node can serve: a value that implements a `#[service]` trait (see [`Serve`]), or a
+/// [`Service`], which gives such a value a name, plugins and a configuration. `S` is inferred.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` implements no service",
+    label = "no `#[service]` trait is implemented for this type",
+    note = "write `impl YourService for {Self} {{ … }}` for a trait annotated with `#[service]`"
+)]
+pub trait Servable<S> {
+    #[doc(hidden)]
+    fn into_service(self) -> Service;
+
+    #[doc(hidden)]
+    fn add_to(self, node: NodeBuilder) -> NodeBuilder;
+}
+
+#[diagnostic::do_not_recommend]
+impl<S, T: Serve<S>> Servable<S> for T {
+    fn into_service(self) -> Service {
+        Service::new(self)
+    }
+
+    fn add_to(self, node: NodeBuilder) -> NodeBuilder {
+        node.serve_erased(self.erase())
+    }
+}
+
+#[diagnostic::do_not_recommend]
+impl Servable<Self> for Service {
+    fn into_service(self) -> Service {
+        self
+    }
+
+    fn add_to(self, node: NodeBuilder) -> NodeBuilder {
+        node.serve_after_start(self)
+    }
+}
+
 impl Node {
-    /// Starts another service on this node. Short for
-    /// [`Service::start_on`](crate::Service::start_on).
+    /// Starts another service on this node, and returns when it runs (or is paused, if that was
+    /// configured). It accepts calls then, unless a plugin is not
+    /// [ready](crate::plugin::Plugin::ready) yet, which is no error. The start goes on if this
+    /// future is dropped: [`Node::service`] returns the service.
     ///
     /// # Errors
     ///
-    /// Returns an error if the node already serves a service with this name, or has stopped.
-    pub async fn serve<S>(&self, service: impl Serve<S>) -> Result<ServiceHandle, ServiceError> {
-        Service::new(service).start_on(self).await
+    /// Returns an error if the node already serves a service with this name or has stopped, if the
+    /// settings are invalid, or if the start failed. The service is removed then. To retry a failed
+    /// start, use [`Service::launch_on`].
+    pub async fn serve<S>(&self, service: impl Servable<S>) -> Result<ServiceHandle, ServiceError> {
+        self.start_service(service.into_service()).await
+    }
+
+    async fn start_service(&self, service: Service) -> Result<ServiceHandle, ServiceError> {
+        let (election, service) = service.prepare_election()?;
+        let handle = service.start(self.server()).await?;
+        if let Some(election) = election {
+            election.begin(self, &handle);
+        }
+        Ok(handle)
     }
 
     /// The service with this name on this node.
@@ -31,24 +82,6 @@ impl Node {
 }
 
 impl Service {
-    /// Starts the service on this node, and returns when it runs (or is paused, if that was
-    /// configured). It accepts calls then, unless a plugin is not
-    /// [ready](crate::plugin::Plugin::ready) yet, which is no error. The start goes on if this
-    /// future is dropped: [`Node::service`] returns the service.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the settings are invalid or the start failed. The service is removed
-    /// then. To retry a failed start, use [`launch_on`](Self::launch_on).
-    pub async fn start_on(self, node: &Node) -> Result<ServiceHandle, ServiceError> {
-        let (election, service) = self.prepare_election()?;
-        let handle = service.start(node.server()).await?;
-        if let Some(election) = election {
-            election.begin(node, &handle);
-        }
-        Ok(handle)
-    }
-
     /// Starts the service on this node in the background. A failed start is retried after 1 s, 2 s
     /// and so on up to 60 s, until the service is stopped.
     ///
@@ -77,7 +110,7 @@ impl Service {
 }
 
 impl ServiceHandle {
-    /// Whether this is a [singleton](Service::singleton) that waits for its turn: another node runs it, or is about to.
+    /// Whether this is a singleton that waits for its turn: another node runs it, or is about to.
     /// Such a service accepts no calls here, and nothing is wrong with it. It is `false` while somebody has
     /// [deactivated](Self::deactivate) it on this node.
     pub fn stands_by(&self) -> bool {

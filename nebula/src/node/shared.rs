@@ -1,5 +1,7 @@
 //! Shared objects of a node.
 
+#![expect(deprecated, reason = "only the methods here are to call these functions")]
+
 use crate::node::Node;
 use crate::shared::{self, Key, SharedObject};
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::cluster::conflict::{TopologyConflict, conflicts};
 use crate::cluster::topology::Topology;
 use crate::error::Result;
 use crate::node::Node;
@@ -43,14 +42,5 @@ impl Node {
                 old.and_then(|old| UncountedVotesWarning::of(self.name(), serves, &old.topology));
             warning.filter(|warning| before != Some(*warning))
         })
-    }
-
-    /// The live nodes with another topology than this one, sorted by name, as known on this node.
-    /// Empty if this node has no topology. Nodes without a topology are not listed.
-    ///
-    /// Each is also logged once as a warning. Give all nodes the same topology, when they start or
-    /// by [`reload_topology`](Self::reload_topology).
-    pub fn topology_conflicts(&self) -> Vec<TopologyConflict> {
-        conflicts(&self.mesh().view(), &self.id())
     }
 }

@@ -40,9 +40,8 @@
 //! let greeter = Service::new(English)
 //!     .plugin(Tracing::new())
 //!     .plugin(RateLimit::per_second(500).per_caller())
-//!     .plugin(Timeout::new(Duration::from_secs(5)))
-//!     .start_on(&node)
-//!     .await?;
+//!     .plugin(Timeout::new(Duration::from_secs(5)));
+//! let greeter = node.serve(greeter).await?;
 //! greeter.reconfigure("plugins.rate_limit.per_second = 800").await?;
 //! # node.shutdown().await
 //! # }

@@ -16,7 +16,7 @@ use super::interest::{FilterUpdate, Interest};
 use super::receiving::{AnnouncedInterests, started};
 use super::subscribe::ANNOUNCE_TIMEOUT;
 use super::topic::Topic;
-use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, spawn};
+use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, spawn, watch_providers};
 
 /// The name of the service of all nodes that publish events.
 pub(crate) const PUBLISHER: &str = "nebula.publisher";
@@ -75,7 +75,7 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
 /// Returns when publishers know of a new worker of a group, or after a short time.
 pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     EventHub::of(node).follow_workers_here(node, worker.name());
-    node.refresh(DIRECTORY_TIMEOUT).await;
+    node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     let client = EventSourceClient::new(node);
     let update = FilterUpdate { since: started(worker), ..FilterUpdate::default() };
     // A publisher answers when it has the record of this node.
@@ -91,7 +91,7 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
 
 /// Tells publishers that come, or come back, what this node wants, and forgets those that have left.
 pub(super) async fn follow_publishers(hub: Arc<EventHub>, node: Node) {
-    let mut watch = node.watch_nodes_serving(PUBLISHER);
+    let mut watch = watch_providers(&node, PUBLISHER.into());
     while watch.changed().await.is_some() {
         for topic in hub.topics_where(|topic| topic.subscribers.read().len() > 0) {
             topic.forget_departed_publishers(&node);

@@ -48,7 +48,7 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
     let find = |workers: &mut WorkerBalancer| {
         let at_once = |one: &ServiceInstance| one.metadata.get(CONCURRENCY_METADATA)?.parse().ok();
         let id = |one: &ServiceInstance| WorkerId { node: one.node, started: one.started };
-        let found = node.instances(&service);
+        let found = node.cluster().instances(&service);
         workers.set(&found.iter().map(|one| (id(one), at_once(one))).collect());
     };
     let mut versions = node.mesh().watch_view();

@@ -143,7 +143,7 @@ impl<'n> IntoFuture for StartWorker<'n> {
             let service = Service::new(self.worker).name(self.name);
             let service = service.metadata(CONCURRENCY_METADATA, concurrency).plugin(stop);
             let start = async {
-                let worker = service.start_on(self.node).await?;
+                let worker = self.node.serve(service).await?;
                 announce_worker(self.node, &worker).await;
                 Ok(worker)
             };

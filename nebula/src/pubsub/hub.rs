@@ -126,14 +126,14 @@ pub(super) async fn begin_to_publish(
     if !*is_publishing {
         let source = PublisherService { hub: Arc::clone(&hub), node: node.clone() };
         let stop = StopHook::new("SendQueuedEventsOnStop", &hub, send_rest);
-        Service::new(source).plugin(stop).start_on(&node).await?;
+        node.serve(Service::new(source).plugin(stop)).await?;
         *is_publishing = true;
         spawn(&node, follow_directory(Arc::clone(&hub), node.clone()));
     }
     drop(is_publishing);
     if !cfg!(mutant = "first_event_trusts_the_directory") {
         // A subscriber may be ready whose record has not arrived yet. The first events of several types ask together.
-        node.refresh(DIRECTORY_TIMEOUT).await;
+        node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     }
     // Set twice: what changes before the topic counts as published is not followed.
     load_subscribing_nodes(&topic, &node);

@@ -92,6 +92,7 @@ pub use pattern::{BadPattern, Pattern};
 pub use publish::{Publish, Published, Publishing};
 pub use publish_error::{NotReceived, PublishError};
 #[cfg(feature = "json")]
+#[expect(deprecated)]
 pub use raw::{RawEvent, publish_raw, subscribe_raw};
 pub use subscribe::{AllKeys, SomeKeys, Subscribe};
 pub use subscribe_error::SubscribeError;
@@ -103,23 +104,26 @@ pub(crate) use announce::PUBLISHER;
 pub(crate) use tap::has_key;
 pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};
 
-/// Publishes an event. Short for [`Node::publish`].
+#[deprecated(note = "write `node.publish(..)`")]
+#[doc(hidden)]
 pub fn publish<E: Event>(node: &Node, event: E) -> Publish<'_, E> {
     Publish::new(node, event)
 }
 
-/// Subscribes to events. Short for [`Node::subscribe`].
+#[deprecated(note = "write `node.subscribe(..)`")]
+#[doc(hidden)]
 pub fn subscribe<E: Event>(node: &Node) -> Subscribe<'_, E> {
     Subscribe::new(node)
 }
 
-/// The nodes that receive events of this type, this node included. Groups are not counted. A node stays
-/// listed for 30 seconds after its last subscription has ended.
+#[deprecated(note = "write `node.cluster().subscribers::<E>()`")]
+#[doc(hidden)]
 pub fn subscribers<E: Event>(node: &Node) -> Vec<NodeRef> {
-    node.instances(&E::INFO.service()).into_iter().map(node_of).collect()
+    node.cluster().instances(&E::INFO.service()).into_iter().map(node_of).collect()
 }
 
-/// Watches the [`subscribers`].
+#[deprecated(note = "write `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]
+#[doc(hidden)]
 pub fn watch_subscribers<E: Event>(node: &Node) -> DiscoveryWatch<Vec<NodeRef>> {
-    node.watch_nodes_serving(E::INFO.service())
+    crate::builtin::watch_providers(node, E::INFO.service())
 }

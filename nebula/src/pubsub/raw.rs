@@ -31,7 +31,8 @@ impl Event for RawEvent {
 
 impl KeyedEvent for RawEvent {}
 
-/// Publishes a JSON value under a text topic. Short for [`Node::publish_raw`].
+#[deprecated(note = "write `node.publish_raw(..)`")]
+#[doc(hidden)]
 pub fn publish_raw(node: &Node, topic: impl Into<String>, value: Value) -> Publish<'_, RawEvent> {
     let event = RawEvent { topic: topic.into(), value };
     // A topic is a pattern without wildcards.
@@ -45,7 +46,8 @@ pub fn publish_raw(node: &Node, topic: impl Into<String>, value: Value) -> Publi
     Publish::checked(node, valid)
 }
 
-/// Subscribes to the JSON values of topics that match a pattern. Short for [`Node::subscribe_raw`].
+#[deprecated(note = "write `node.subscribe_raw(..)`")]
+#[doc(hidden)]
 pub fn subscribe_raw<'n>(node: &'n Node, pattern: &str) -> Subscribe<'n, RawEvent, SomeKeys> {
     Subscribe::new(node).matching(pattern)
 }

@@ -218,7 +218,7 @@ pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool
         // It is there in any case, and tells that this release knows it.
         let key = topic.types.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
         service = service.metadata(KEY_TYPE_METADATA, key);
-        let service = service.start_on(&node).await?;
+        let service = node.serve(service).await?;
         topic.receiving_since.store(started(&service), Ordering::SeqCst);
         *receiver = Some(service);
     }

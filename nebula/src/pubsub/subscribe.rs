@@ -186,7 +186,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         // Later, a node that begins to publish finds this one, and tells it.
         match has_started {
             true if !cfg!(mutant = "first_event_trusts_the_directory") => {
-                drop(node.refresh(DIRECTORY_TIMEOUT).await);
+                drop(node.cluster().refresh(DIRECTORY_TIMEOUT).await);
             }
             _ => wait_for_directory(node).await,
         }

@@ -21,7 +21,7 @@ use crate::util::panics::panic_message;
 /// use nebula::Registry;
 ///
 /// # fn main() -> nebula::Result<()> {
-/// let registry = Registry::default();             // of a node: `node.registry()`
+/// let registry = Registry::default();             // or that of a node
 /// let billing = registry.domain("billing");
 ///
 /// billing.put_new("invoices", 0_i64);             // nothing, if a service before this one did it

@@ -1,9 +1,9 @@
-//! Values that a node stores by name: [`Node::registry`](crate::Node::registry).
+//! Values that a node stores by name: each node has one among its [extensions](crate::Node::extensions).
 //!
 //! ```
 //! use nebula::Registry;
 //!
-//! let registry = Registry::default();             // of a node: `node.registry()`
+//! let registry = Registry::default();             // or that of a node
 //! registry.domain("billing").put("rate", 19_u32);
 //! assert_eq!(*registry.domain("billing").get_or("rate", 0_u32), 19);
 //! ```
@@ -48,7 +48,7 @@ use names::UniqueNameTable;
 pub use registered::Registered;
 use shared_values::DomainStore;
 
-/// Values by name, for all code that runs on a node: [`Node::registry`](crate::Node::registry). A
+/// Values by name, for all code that runs on a node: each node has one among its [extensions](crate::Node::extensions). A
 /// clone is another handle of the same registry; [`Registry::default`] creates one without a node,
 /// for tests.
 ///
@@ -59,7 +59,7 @@ use shared_values::DomainStore;
 /// use nebula::Registry;
 ///
 /// # fn main() -> nebula::Result<()> {
-/// let registry = Registry::default();             // of a node: `node.registry()`
+/// let registry = Registry::default();             // or that of a node
 ///
 /// // A name belongs to one value, until the guard that `register` returns is dropped.
 /// let pool = registry.register("pool", vec![1, 2, 3])?;

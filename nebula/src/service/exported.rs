@@ -29,7 +29,7 @@ use super::wire::encode as encode_value;
 use crate::cluster::callers::CallerDirectory;
 use crate::cluster::contract_conflict::add_module;
 use crate::context::Context;
-use crate::diagnostics::is_internal_service;
+use crate::service::info::is_internal_service;
 use crate::trace::wanted;
 
 /// Handles the calls of other nodes to the service in a slot. The plugins of the service may change

@@ -9,6 +9,8 @@ mod service;
 
 use crate::cluster::Selector;
 
+pub(crate) use self::service::DIAGNOSTICS_SERVICE;
+pub use self::service::is_internal_service;
 pub use method::MethodInfo;
 pub use named::BadServiceName;
 pub use service::ServiceInfo;

@@ -45,17 +45,15 @@ const MAX_BYTES: usize = 64 << 20;
 /// at the same time.
 const MAX_RECEIVED_BYTES: usize = 2 * MAX_BYTES;
 
-/// Keeps a copy on disk. Short for [`Node::persist_shared`].
-///
-/// # Errors
-///
-/// As there.
 #[cfg(feature = "persist")]
+#[deprecated(note = "write `node.persist_shared(..)`")]
+#[doc(hidden)]
 pub async fn persist(node: &Node, dir: impl Into<std::path::PathBuf>) -> Result<(), SharedError> {
     replicated::persist(node, dir.into()).await
 }
 
-/// Opens a shared object. Short for [`Node::shared`].
+#[deprecated(note = "write `node.shared(..)`")]
+#[doc(hidden)]
 pub fn open<T: SharedObject>(node: &Node, key: Key<T>) -> T {
     // A node takes part in all kinds of objects, so that it has what others write to objects that it opens later.
     presence::take_part(node);

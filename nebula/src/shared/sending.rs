@@ -46,7 +46,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         run: u64,
         client: impl PeerClient<S>,
     ) {
-        let service = service.metadata(RUN_METADATA, format!("{run:x}")).start_on(&node).await;
+        let service = node.serve(service.metadata(RUN_METADATA, format!("{run:x}"))).await;
         let service = match service {
             Ok(service) => service,
             Err(error) => {
@@ -72,7 +72,7 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
         service: &str,
         client: Arc<impl PeerClient<S>>,
     ) {
-        let mut instances = node.watch_instances(service);
+        let mut instances = node.cluster().watch(|cluster| cluster.instances(service));
         while let Some(instances) = instances.changed().await {
             let listed = instances.into_iter().filter(|one| !one.local).filter_map(listed_peer);
             let listed = listed.collect();

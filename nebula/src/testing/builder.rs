@@ -85,12 +85,12 @@ impl TestNodeBuilder {
     ///
     /// # Errors
     /// Those of [`NodeBuilder::start`]. A [`Service`](crate::Service) cannot be given to the builder,
-    /// since the node may be started more than once: start it with `service.start_on(&node)`.
+    /// since the node may be started more than once: start it with `node.serve(service)`.
     pub async fn try_start(self) -> Result<TestNode> {
         if self.builder.has_managed_services() {
             return Err(Error::msg(
                 "a node of a test cluster may start more than once, and a `Service` that is given to its \
-                 builder could not: start it with `service.start_on(&node)`",
+                 builder could not: start it with `node.serve(service)`",
             ));
         }
         self.shared.machine(self.place, |machine| {

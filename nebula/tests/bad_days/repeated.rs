@@ -82,5 +82,5 @@ async fn report_has_a_cast_that_fails_before_it_begins() {
     clock.now().cast().await.unwrap_err();
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     clock.now().timeout(std::time::Duration::ZERO).cast().await.unwrap_err();
-    assert_eq!(node.report(node.id()).await.unwrap().failed_calls.len(), 2);
+    assert_eq!(node.cluster().report(node.id()).await.unwrap().failed_calls.len(), 2);
 }

@@ -146,6 +146,6 @@ async fn waiting_call_finds_a_service_that_starts_on_its_own_node() {
     let here = LocalClockClient::new(&node);
     let early = tokio::spawn(async move { here.here().wait_for_provider().await });
     sleep(SECOND).await;
-    let _service = nebula::Service::new::<LocalClockClient>(Wall).start_on(&node).await.unwrap();
+    let _service = node.serve(nebula::Service::new::<LocalClockClient>(Wall)).await.unwrap();
     assert_eq!(early.await.unwrap(), Ok(1));
 }

@@ -189,7 +189,7 @@ async fn calls_to_all_return_every_result_or_an_error_without_targets() {
     let said: Vec<_> = all.iter().map(|one| (one.node.to_string(), one.result.clone())).collect();
     let ok = |name: &str| (name.to_owned(), Ok(name.to_owned()));
     assert_eq!(said, [ok("db"), ok("other")]);
-    for instance in web.instances("Users") {
+    for instance in web.cluster().instances("Users") {
         users.slow(1000).to(instance.node).cast().await.unwrap();
     }
     assert_eq!(counts(&web), (2, 0, 0));

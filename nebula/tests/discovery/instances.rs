@@ -18,26 +18,27 @@ async fn instance_list_follows_services_and_nodes_that_start_and_stop() {
     let b = cluster.node("b").start().await;
     let a = cluster.node("a").start().await;
     cluster.settle().await;
-    assert!(b.instances("Users").is_empty() && b.services().is_empty());
+    assert!(b.cluster().instances("Users").is_empty() && b.cluster().services().is_empty());
 
     let began = Instant::now();
-    let of_a = Service::new(Store::new("a")).start_on(&a).await.unwrap();
+    let of_a = a.serve(Service::new(Store::new("a"))).await.unwrap();
     b.wait_for_services(["Users"], SECOND).await.unwrap();
     assert!(began.elapsed() < 100 * MS, "DISC-1: {:?}", began.elapsed());
-    assert_eq!(names(&b.instances("Users")), ["a"]);
+    assert_eq!(names(&b.cluster().instances("Users")), ["a"]);
 
     let _of_b = b.serve(Store::new("b")).await.unwrap();
     let _diary = b.serve(Lines::default()).await.unwrap();
     cluster.settle().await;
-    assert_eq!(names(&b.instances("Users")), ["b", "a"], "DISC-6: its own comes first");
-    assert_eq!(names(&a.instances("Users")), ["a", "b"]);
+    assert_eq!(names(&b.cluster().instances("Users")), ["b", "a"], "DISC-6: its own comes first");
+    assert_eq!(names(&a.cluster().instances("Users")), ["a", "b"]);
     for _ in 0..10 {
-        assert_eq!(names(&b.instances("Users")), ["b", "a"], "DISC-7");
+        assert_eq!(names(&b.cluster().instances("Users")), ["b", "a"], "DISC-7");
     }
-    assert_eq!(b.services(), ["Diary", "Users"], "DISC-8");
-    assert_eq!(a.services(), ["Users"], "what is not global is listed on its own node");
-    assert_eq!(names(&b.instances("Diary")), ["b"]);
-    assert!(a.instances("Diary").is_empty());
+    assert_eq!(b.cluster().services(), ["Diary", "Users"], "DISC-8");
+    assert_eq!(a.cluster().services(), ["Users"], "what is not global is listed on its own node");
+    assert_eq!(names(&b.cluster().instances("Diary")), ["b"]);
+    assert!(a.cluster().instances("Diary").is_empty());
+    #[expect(deprecated)]
     let serving = b.nodes_serving("Users");
     assert_eq!(serving.iter().map(|node| node.name()).collect::<Vec<_>>(), ["b", "a"]);
     assert!(serving[0].is_self() && !serving[1].is_self());
@@ -46,31 +47,31 @@ async fn instance_list_follows_services_and_nodes_that_start_and_stop() {
     let late = cluster.node("late").start().await;
     late.wait_for_services(["Users"], SECOND).await.unwrap();
     assert!(began.elapsed() < SECOND, "DISC-12: {:?}", began.elapsed());
-    assert_eq!(names(&late.instances("Users")), ["a", "b"]);
+    assert_eq!(names(&late.cluster().instances("Users")), ["a", "b"]);
 
     of_a.pause("night").await.unwrap();
     cluster.settle().await;
-    assert_eq!(names(&late.instances("Users")), ["b"]);
-    assert_eq!(names(&a.instances("Users")), ["b"], "nor is it listed on its own node");
+    assert_eq!(names(&late.cluster().instances("Users")), ["b"]);
+    assert_eq!(names(&a.cluster().instances("Users")), ["b"], "nor is it listed on its own node");
     of_a.activate("morning").await.unwrap();
     cluster.settle().await;
-    assert_eq!(names(&late.instances("Users")), ["a", "b"]);
+    assert_eq!(names(&late.cluster().instances("Users")), ["a", "b"]);
     of_a.stop().await.unwrap();
     cluster.settle().await;
-    assert_eq!(names(&late.instances("Users")), ["b"]);
-    assert_eq!(names(&a.instances("Users")), ["b"]);
+    assert_eq!(names(&late.cluster().instances("Users")), ["b"]);
+    assert_eq!(names(&a.cluster().instances("Users")), ["b"]);
 
     cluster.kill(&b);
     cluster.settle().await;
-    assert!(late.instances("Users").is_empty(), "DISC-4");
-    assert!(late.nodes_serving("Users").is_empty() && late.services().is_empty());
+    assert!(late.cluster().instances("Users").is_empty(), "DISC-4");
+    assert!(late.cluster().services().is_empty());
 
     let other = cluster.node("other").serve(Store::new("other")).start().await;
     cluster.settle().await;
-    assert_eq!(names(&late.instances("Users")), ["other"]);
+    assert_eq!(names(&late.cluster().instances("Users")), ["other"]);
     cluster.shutdown(&other).await.unwrap();
     cluster.settle().await;
-    assert!(late.instances("Users").is_empty(), "one that left");
+    assert!(late.cluster().instances("Users").is_empty(), "one that left");
 }
 
 /// Returns an instance of a node as other nodes know it.
@@ -87,15 +88,17 @@ async fn instance_has_the_same_metadata_on_all_nodes() {
     let db = cluster.node("db@h1").start().await;
     let web = cluster.node("web").start().await;
     let before = SystemTime::now();
-    let service = Service::new(Store::new("db"))
-        .version("1.4.0")
-        .class("storage")
-        .metadata("zone", "eu-1")
-        .start_on(&db)
+    let service = db
+        .serve(
+            Service::new(Store::new("db"))
+                .version("1.4.0")
+                .class("storage")
+                .metadata("zone", "eu-1"),
+        )
         .await
         .unwrap();
     cluster.settle().await;
-    let there = web.instances("Users").remove(0);
+    let there = web.cluster().instances("Users").remove(0);
     assert_eq!((there.service.as_str(), there.node), ("Users", db.id()));
     assert_eq!((there.node_name.as_str(), there.local), ("db@h1", false));
     assert_eq!((there.version.as_str(), there.class.as_str()), ("1.4.0", "storage"));
@@ -117,7 +120,7 @@ async fn instance_has_the_same_metadata_on_all_nodes() {
     assert!(status.since + SECOND >= before);
     // Except for the status, the own node shows the same as other nodes.
     assert_eq!(as_told(here.clone()), there);
-    assert_eq!(db.instances("Users"), [here]);
+    assert_eq!(db.cluster().instances("Users"), [here]);
     service.pause("night").await.unwrap();
     let paused = service.info();
     assert_eq!(
@@ -135,15 +138,18 @@ async fn instance_without_metadata_has_defaults() {
     let db = cluster.node("db").serve(Store::new("db")).serve(Lines::default()).start().await;
     let web = cluster.node("web").start().await;
     cluster.settle().await;
-    let there = web.instances("Users").remove(0);
+    let there = web.cluster().instances("Users").remove(0);
     assert_eq!(there.version, "1.0.0", "that of the contract");
     assert!(there.class.is_empty() && there.metadata.is_empty());
     let here = db.service("Users").unwrap().info();
     assert_eq!(as_told(here), there);
     let diary = db.service("Diary").unwrap().info();
     assert!(diary.version.is_empty(), "META-3");
-    assert!(web.instances("Diary").is_empty(), "META-2: to nobody else unless it says `global`");
-    assert!(web.instances("").is_empty() && web.instances("users").is_empty());
+    assert!(
+        web.cluster().instances("Diary").is_empty(),
+        "META-2: to nobody else unless it says `global`"
+    );
+    assert!(web.cluster().instances("").is_empty() && web.cluster().instances("users").is_empty());
 }
 
 /// DISC-9: waiting for services. DISC-10, a default of ten tries, has no counterpart: there is a
@@ -212,11 +218,11 @@ async fn refreshed_node_knows_services_that_have_just_started() {
     let b = cluster.node("b").start().await;
     cluster.settle().await;
     cluster.link(&a, &b).delay(20 * MS);
-    Service::new(Store::new("b")).start_on(&b).await.unwrap();
-    assert!(a.instances("Users").is_empty());
-    assert_eq!(a.refresh(SECOND).await, []);
-    assert_eq!(names(&a.instances("Users")), ["b"]);
+    b.serve(Service::new(Store::new("b"))).await.unwrap();
+    assert!(a.cluster().instances("Users").is_empty());
+    assert_eq!(a.cluster().refresh(SECOND).await, []);
+    assert_eq!(names(&a.cluster().instances("Users")), ["b"]);
     cluster.partition(&[&a], &[&b]);
-    let missing = a.refresh(SECOND).await;
+    let missing = a.cluster().refresh(SECOND).await;
     assert_eq!(missing.iter().map(|node| &*node.name).collect::<Vec<_>>(), ["b"]);
 }

@@ -59,14 +59,14 @@ async fn calls_by_name_have_arguments_and_results_in_json() {
 async fn service_is_described_as_it_is_written_on_every_node() {
     let mut cluster = Cluster::new(1);
     let (db, tool, store) = pair(&mut cluster).await;
-    let there = tool.describe("Users").await.unwrap();
-    assert_eq!(db.describe("Users").await.unwrap(), there);
+    let there = tool.cluster().describe("Users").await.unwrap();
+    assert_eq!(db.cluster().describe("Users").await.unwrap(), there);
     let find = there.methods.iter().find(|method| method.name == "find").unwrap();
     assert_eq!(find.to_string(), "find(id: u64) -> Option<User>");
     assert_eq!((find.idempotent, find.timeout), (true, 5 * SECOND));
     let put = there.methods.iter().find(|method| method.name == "put").unwrap();
     assert_eq!(put.error.as_deref(), Some("UserError"));
-    let nobody = tool.describe("users").await.unwrap_err();
+    let nobody = tool.cluster().describe("users").await.unwrap_err();
     assert!(nobody.to_string().contains("users"), "{nobody}");
     assert_eq!(store.users(), 0);
 }
@@ -212,7 +212,7 @@ async fn plugins_apply_to_calls_by_name() {
     let tool = cluster.node("tool").start().await;
     let store = Store::new("db");
     UsersClient::local(store.clone()).put(user(2, "Ada")).await.unwrap();
-    Service::new(store).plugin(ReadOnly).start_on(&db).await.unwrap();
+    db.serve(Service::new(store).plugin(ReadOnly)).await.unwrap();
     cluster.settle().await;
     for node in [&tool, &db] {
         assert_eq!(raw(node, "find", json!([1])).await.unwrap()["name"], json!("Ada"));

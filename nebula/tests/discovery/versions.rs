@@ -11,7 +11,7 @@ use crate::site::{SECOND, Store, UsersClient, names};
 
 async fn serving(cluster: &mut Cluster, name: &str, version: &str) -> nebula::testing::TestNode {
     let node = cluster.node(name).start().await;
-    let service = Service::new(Store::new(name)).version(version).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Store::new(name)).version(version)).await.unwrap();
     assert_eq!(service.info().version, version);
     node
 }
@@ -88,7 +88,7 @@ async fn only_nodes_with_the_required_version_are_called() {
     let available = recent.whoami().available_nodes();
     assert_eq!(available.iter().map(|node| &*node.name).collect::<Vec<_>>(), ["new", "newer"]);
     let requirement: VersionRequirement = ">=1.2".parse().unwrap();
-    let instances = web.instances("Users").into_iter();
+    let instances = web.cluster().instances("Users").into_iter();
     let met: Vec<_> = instances.filter(|instance| instance.meets(&requirement)).collect();
     assert_eq!(names(&met), ["new", "newer"]);
 

@@ -16,22 +16,23 @@ async fn instance_and_node_watches_yield_only_changes_of_their_service() {
     let db = cluster.node("db").start().await;
     let web = cluster.node("web").start().await;
     cluster.settle().await;
-    let mut users = web.watch_instances("Users");
+    let mut users = web.cluster().watch(|cluster| cluster.instances("Users"));
+    #[expect(deprecated)]
     let mut nodes = web.watch_nodes_serving("Users");
-    let mut services = web.watch_services();
+    let mut services = web.cluster().watch(|cluster| cluster.services());
     assert!(users.changed().await.unwrap().is_empty(), "at once the first time");
     assert!(nodes.changed().await.unwrap().is_empty());
     assert!(services.changed().await.unwrap().is_empty());
     let told = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&told);
-    let mut others = web.watch_instances("Users");
+    let mut others = web.cluster().watch(|cluster| cluster.instances("Users"));
     tokio::spawn(async move {
         while others.changed().await.is_some() {
             counted.fetch_add(1, SeqCst);
         }
     });
 
-    let service = Service::new(Store::new("db")).version("1.1.0").start_on(&db).await.unwrap();
+    let service = db.serve(Service::new(Store::new("db")).version("1.1.0")).await.unwrap();
     assert_eq!(users.changed().await.unwrap()[0].version, "1.1.0");
     assert_eq!(&*nodes.changed().await.unwrap()[0].name, "db");
     assert_eq!(services.changed().await.unwrap(), ["Users"]);
@@ -48,7 +49,7 @@ async fn instance_and_node_watches_yield_only_changes_of_their_service() {
     assert_eq!(names(&users.changed().await.unwrap()), ["db", "third"]);
     service.stop().await.unwrap();
     assert_eq!(names(&users.changed().await.unwrap()), ["third"]);
-    assert_eq!(users.now(), web.instances("Users"));
+    assert_eq!(users.now(), web.cluster().instances("Users"));
     cluster.kill(&third);
     assert!(users.changed().await.unwrap().is_empty());
     assert_eq!(services.changed().await.unwrap(), ["Diary"]);
@@ -63,7 +64,7 @@ async fn instance_and_node_watches_yield_only_changes_of_their_service() {
 async fn non_global_service_can_be_watched_on_its_own_node() {
     let mut cluster = Cluster::new(1);
     let node = cluster.node("one").start().await;
-    let mut diary = node.watch_instances("Diary");
+    let mut diary = node.cluster().watch(|cluster| cluster.instances("Diary"));
     assert!(diary.changed().await.unwrap().is_empty());
     let service = node.serve(Lines::default()).await.unwrap();
     let mut seen = diary.changed().await.unwrap();

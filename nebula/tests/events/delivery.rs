@@ -30,10 +30,11 @@ async fn event_reaches_the_subscriptions_of_all_nodes_once() {
         assert_eq!(&*Received::publisher(&tick).name, "a");
         assert!(is_quiet(subscription).await);
     }
-    let mut names: Vec<_> = others[0].subscribers::<Tick>().into_iter().map(|n| n.name).collect();
+    let mut names: Vec<_> =
+        others[0].cluster().subscribers::<Tick>().into_iter().map(|n| n.name).collect();
     names.sort();
     assert_eq!(names, ["a".into(), "b".into(), Arc::<str>::from("c")]);
-    assert!(publisher.routes().to_string().contains("event:Tick"));
+    assert!(publisher.cluster().routes().to_string().contains("event:Tick"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -218,7 +219,7 @@ async fn watch_shows_subscribers_when_they_come_and_go() {
     let mut cluster = Cluster::new(12);
     let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
     cluster.settle().await;
-    let mut watch = a.watch_subscribers::<Tick>();
+    let mut watch = a.cluster().watch(|cluster| cluster.subscribers::<Tick>());
     assert_eq!(watch.changed().await.unwrap(), []);
     let _ticks = b.subscribe::<Tick>().await.unwrap();
     assert_eq!(&*watch.changed().await.unwrap()[0].name, "b");

@@ -43,23 +43,23 @@ async fn node_queries_by_method_name_follow_its_attributes_once_the_contract_is_
     let (web, [itself, ..]) = shop().await;
     let db = ["db2@h2", "db3@h3", "self@h1"];
     // No client or service of the contract exists here yet, so the attributes are unknown.
-    assert_eq!(web.configured_nodes("Shop", "put"), [""; 0]);
-    assert_eq!(names(web.available_nodes("Shop", "pin")), db);
+    assert_eq!(web.cluster().configured_nodes("Shop", "put"), [""; 0]);
+    assert_eq!(names(web.cluster().available_nodes("Shop", "pin")), db);
     ShopClient::new(&web);
     for node in [&web, &itself] {
         // INT-01
-        assert_eq!(node.configured_nodes("Shop", "put"), db);
+        assert_eq!(node.cluster().configured_nodes("Shop", "put"), db);
         // INT-02
         let all = ["db2@h2", "db3@h3", "self@h1", "web@h4"];
-        assert_eq!(node.configured_nodes("Shop", "any"), all);
+        assert_eq!(node.cluster().configured_nodes("Shop", "any"), all);
         // INT-04
-        assert_eq!(node.configured_nodes("Shop", "pin"), ["db2@h2"]);
-        assert_eq!(names(node.available_nodes("Shop", "pin")), ["db2@h2"]);
-        assert_eq!(names(node.available_nodes("Shop", "any")), db);
+        assert_eq!(node.cluster().configured_nodes("Shop", "pin"), ["db2@h2"]);
+        assert_eq!(names(node.cluster().available_nodes("Shop", "pin")), ["db2@h2"]);
+        assert_eq!(names(node.cluster().available_nodes("Shop", "any")), db);
         // INT-03, INT-07
         for (service, method) in [("Shop", "shut"), ("Shot", "put"), ("", ""), ("Shop/put", "")] {
-            assert_eq!(node.configured_nodes(service, method), [""; 0]);
-            assert_eq!(node.available_nodes(service, method), []);
+            assert_eq!(node.cluster().configured_nodes(service, method), [""; 0]);
+            assert_eq!(node.cluster().available_nodes(service, method), []);
             let why = node.why(service, method);
             assert_eq!((why.askable(), why.nodes().len()), (0, 4), "{why:#}");
         }
@@ -67,8 +67,8 @@ async fn node_queries_by_method_name_follow_its_attributes_once_the_contract_is_
     // INT-05: calls and tools read the same list.
     let call = ShopClient::new(&web);
     let call = call.put();
-    assert_eq!(call.configured_nodes(), web.configured_nodes("Shop", "put"));
-    assert_eq!(call.available_nodes(), web.available_nodes("Shop", "put"));
+    assert_eq!(call.configured_nodes(), web.cluster().configured_nodes("Shop", "put"));
+    assert_eq!(call.available_nodes(), web.cluster().available_nodes("Shop", "put"));
     assert_eq!(call.why(), web.why("Shop", "put"));
     assert_eq!(
         reasons(&call.why()),
@@ -147,7 +147,7 @@ async fn method_is_unavailable_until_a_node_serves_it() {
     let itself = cluster.builder("self@h1");
     let itself = itself.serve_as::<ShopClient>(Counter).start().await.unwrap();
     assert_eq!(names(ShopClient::new(&itself).any().available_nodes()), ["self@h1"]);
-    assert_eq!(names(itself.available_nodes("Shop", "any")), ["self@h1"]);
+    assert_eq!(names(itself.cluster().available_nodes("Shop", "any")), ["self@h1"]);
     assembled(&web, 2).await;
     assert_eq!(names(shop.any().available_nodes()), ["self@h1"]);
     assert_eq!(
@@ -157,7 +157,7 @@ async fn method_is_unavailable_until_a_node_serves_it() {
     );
     // Without a topology the expected nodes are unknown.
     assert_eq!(shop.any().configured_nodes(), [""; 0]);
-    assert_eq!(web.configured_nodes("Shop", "any"), [""; 0]);
+    assert_eq!(web.cluster().configured_nodes("Shop", "any"), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,12 +183,12 @@ async fn why_distinguishes_nodes_that_serve_another_shape_or_another_contract() 
         [("old", "can be asked"), ("new", "serves another contract of this name")]
     );
     // For queries by name, a node uses the contract that it serves.
-    assert_eq!(names(new.available_nodes("Shop", "any")), ["new"]);
-    assert_eq!(names(new.available_nodes("Shop", "put")), ["old"]);
+    assert_eq!(names(new.cluster().available_nodes("Shop", "any")), ["new"]);
+    assert_eq!(names(new.cluster().available_nodes("Shop", "put")), ["old"]);
     // A node that knows neither contract lists both nodes.
     let third = cluster.builder("third").start().await.unwrap();
     assembled(&third, 3).await;
-    assert_eq!(names(third.available_nodes("Shop", "any")), ["new", "old"]);
+    assert_eq!(names(third.cluster().available_nodes("Shop", "any")), ["new", "old"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -198,8 +198,8 @@ async fn non_global_service_is_available_only_on_its_own_node() {
     let itself = itself.start().await.unwrap();
     let web = cluster.builder("web").start().await.unwrap();
     assembled(&web, 2).await;
-    assert_eq!(names(itself.available_nodes("Private", "look")), ["self@h1"]);
-    assert_eq!(web.available_nodes("Private", "look"), []);
+    assert_eq!(names(itself.cluster().available_nodes("Private", "look")), ["self@h1"]);
+    assert_eq!(web.cluster().available_nodes("Private", "look"), []);
     assert_eq!(PrivateClient::new(&web).look().available_nodes(), []);
 
     let alone = PrivateClient::local(Counter);

@@ -66,7 +66,7 @@ async fn report_of_a_node_has_its_calls_and_failures() {
     let nobody = web.call_raw("Work", "nothing", json!([])).await.unwrap_err();
     assert!(matches!(nobody, CallError::NoProvider(_)));
 
-    let served = web.report(worker.id()).await.unwrap();
+    let served = web.cluster().report(worker.id()).await.unwrap();
     let counts = |name: &str| {
         let method = served.methods.iter().find(|method| method.method == name).unwrap();
         assert_eq!(method.service, "Work");
@@ -77,8 +77,8 @@ async fn report_of_a_node_has_its_calls_and_failures() {
     assert!(served.failed_calls.is_empty());
 
     for failures in [
-        web.report(web.id()).await.unwrap().failed_calls,
-        worker.report(web.id()).await.unwrap().failed_calls,
+        web.cluster().report(web.id()).await.unwrap().failed_calls,
+        worker.cluster().report(web.id()).await.unwrap().failed_calls,
     ] {
         // The newest is first. A method's own error is no failure.
         let names: Vec<_> = failures.iter().map(|failed| &*failed.method).collect();
@@ -98,7 +98,7 @@ async fn report_of_a_node_has_its_calls_and_failures() {
     };
     let runtime = timeout(PATIENCE, worker_runtime).await.unwrap();
     assert!(runtime.latency_p99 > Duration::ZERO);
-    assert!(!web.services().contains(&"nebula.node".into()));
+    assert!(!web.cluster().services().contains(&"nebula.node".into()));
     worker.shutdown().await.unwrap();
     web.shutdown().await.unwrap();
 }
@@ -114,15 +114,15 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
     let work = WorkClient::new(&tool);
     assert_eq!(work.echo("hello".into()).await.unwrap(), "hello");
     assert_eq!(work.echo("to all".into()).all().await.unwrap().len(), 2);
-    let routes = tool.routes();
+    let routes = tool.cluster().routes();
     assert_eq!(
         routes.nodes().iter().map(|node| &*node.name).collect::<Vec<_>>(),
         ["other", "server"]
     );
     assert!(routes.methods().iter().all(|route| route.service == "Work"), "{routes}");
 
-    let mut said = tool.watch_events("Said", Some("lobby"));
-    let mut ticks = tool.watch_events("Tick", None);
+    let mut said = tool.cluster().watch_events("Said", Some("lobby"));
+    let mut ticks = tool.cluster().watch_events("Tick", None);
     let publish = async {
         for number in 0.. {
             for room in ["kitchen", "lobby"] {
@@ -145,7 +145,7 @@ async fn hidden_node_calls_services_and_watches_events_without_a_trace() {
         () = publish => {}
         read = timeout(PATIENCE, read) => read.unwrap(),
     }
-    let report = tool.report(server.id()).await.unwrap();
+    let report = tool.cluster().report(server.id()).await.unwrap();
     assert!(report.events[0].published > 0 && report.events[0].name == "Said");
 
     let refused = tool.subscribe::<Tick>().await.unwrap_err().to_string();

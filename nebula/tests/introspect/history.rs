@@ -33,7 +33,7 @@ async fn start_desk(cluster: &mut Cluster, name: &'static str) -> TestNode {
 }
 
 async fn departure(node: &TestNode, name: &str) -> Option<Departure> {
-    node.cluster_history().await.departures.into_iter().find(|gone| gone.name == name)
+    node.cluster().history().await.departures.into_iter().find(|gone| gone.name == name)
 }
 
 fn incidents(node: &TestNode, kind: IncidentKind) -> Vec<Incident> {
@@ -84,7 +84,9 @@ fn lost_node_is_remembered_when_all_that_saw_it_are_restarted_one_by_one() {
         let lost = departure(&nodes[1], "db").await.unwrap();
         assert!(lost.is_missed() && lost.ago > MINUTE, "{lost:?}");
 
-        assert!(nodes[0].forget("db").await && !nodes[0].forget("nobody").await);
+        assert!(
+            nodes[0].cluster().forget("db").await && !nodes[0].cluster().forget("nobody").await
+        );
         cluster.kill(&nodes[0]);
         assert!(!departure(&nodes[1], "db").await.unwrap().is_missed());
     });
@@ -128,7 +130,7 @@ async fn departure_is_remembered_when_the_only_node_that_saw_it_restarts() {
     web.shutdown().await.unwrap();
 
     let web = start().await;
-    let [gone] = &web.cluster_history().await.departures[..] else { panic!("one departure") };
+    let [gone] = &web.cluster().history().await.departures[..] else { panic!("one departure") };
     assert_eq!((&*gone.name, gone.id), ("db", db.id()));
     web.shutdown().await.unwrap();
 }
@@ -145,8 +147,8 @@ fn drained_node_ends_its_calls_and_gets_no_more_until_it_is_resumed() {
         let running = tokio::spawn(async move { caller.place(10).to(id).await });
         sleep(SECOND).await;
 
-        assert_eq!(web.drain(id, 2 * SECOND).await.unwrap(), ["Orders"]);
-        assert_eq!(web.drain(id, MINUTE).await.unwrap(), [""; 0]);
+        assert_eq!(web.cluster().drain(id, 2 * SECOND).await.unwrap(), ["Orders"]);
+        assert_eq!(web.cluster().drain(id, MINUTE).await.unwrap(), [""; 0]);
         assert_eq!(running.await.unwrap().unwrap(), "db-1");
         for _ in 0..20 {
             assert_eq!(orders.place(0).await.unwrap(), "db-2");
@@ -154,7 +156,7 @@ fn drained_node_ends_its_calls_and_gets_no_more_until_it_is_resumed() {
         sleep(3 * SECOND).await;
         assert!(web.nodes().get(id).unwrap().runtime().unwrap().is_drained);
 
-        assert_eq!(web.resume(id).await.unwrap(), [""; 0]);
+        assert_eq!(web.cluster().resume(id).await.unwrap(), [""; 0]);
         assert_eq!(orders.place(0).to(id).await.unwrap(), "db-1");
     });
 }
@@ -169,7 +171,7 @@ fn refused_calls_count_for_their_method_and_are_one_incident() {
         let failed = calls.await.iter().filter(|result| result.is_err()).count() as u64;
         sleep(2 * SECOND).await;
 
-        let report = web.report(db.id()).await.unwrap();
+        let report = web.cluster().report(db.id()).await.unwrap();
         let method = report.methods.iter().find(|method| method.method == "place").unwrap();
         assert!(failed > 0 && method.refused >= failed, "{failed}: {method:?}");
         assert_eq!(method.failed, method.refused);
@@ -187,7 +189,7 @@ fn figures_tell_when_calls_were_made() {
             OrdersClient::new(&web).place(1).await.unwrap();
         }
         sleep(2 * MINUTE).await;
-        let figures = web.figures(db.id(), 4 * MINUTE).await.unwrap();
+        let figures = web.cluster().figures(db.id(), 4 * MINUTE).await.unwrap();
         let step = PastFigures::STEP.as_secs_f32();
         let calls = |steps: &[PastFigures]| -> f32 {
             steps.iter().map(|figures| figures.calls_per_second * step).sum()
@@ -204,10 +206,10 @@ fn report_is_passed_on_when_only_other_nodes_reach_a_node() {
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
         cluster.node("between").start().await;
         cluster.settle().await;
-        assert_eq!(a.report(b.id()).await.unwrap().through, None);
+        assert_eq!(a.cluster().report(b.id()).await.unwrap().through, None);
         cluster.partition(&[&a], &[&b]);
         sleep(20 * SECOND).await;
-        assert_eq!(a.report(b.id()).await.unwrap().through.as_deref(), Some("between"));
+        assert_eq!(a.cluster().report(b.id()).await.unwrap().through.as_deref(), Some("between"));
     });
 }
 

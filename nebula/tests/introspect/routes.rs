@@ -36,7 +36,7 @@ async fn live_and_configured_routes_are_displayed_as_tables() {
     let _stranger = stranger.start().await.unwrap();
     assembled(&itself, 3).await;
     assert_eq!(
-        itself.routes().to_string(),
+        itself.cluster().routes().to_string(),
         "\
 Routes, live
 4 methods on 5 nodes, as self@h1 knows them
@@ -57,7 +57,7 @@ served
 "
     );
     assert_eq!(
-        itself.configured_routes().sorted(RouteOrder::Locality).to_string(),
+        itself.cluster().configured_routes().sorted(RouteOrder::Locality).to_string(),
         "\
 Routes, as configured
 3 methods on 4 nodes, as self@h1 knows them
@@ -81,10 +81,10 @@ async fn routes_watch_yields_the_current_table_and_each_change() {
     let mut cluster = Cluster::new();
     let web = cluster.builder("web@h4").tag("web").topology(topology()).start().await.unwrap();
     ShopClient::new(&web);
-    let mut maps = web.watch_routes();
+    let mut maps = web.cluster().watch_routes();
     let begun = Instant::now();
     let first = next(&mut maps).await.unwrap();
-    assert_eq!((&first, begun.elapsed()), (&web.routes(), Duration::ZERO));
+    assert_eq!((&first, begun.elapsed()), (&web.cluster().routes(), Duration::ZERO));
     assert_eq!(first.cell("Shop", "put", "db2@h2"), Some(RouteCell::Down));
     // Without changes the watch yields nothing, although nodes exchange samples.
     assert!(timeout(Duration::from_secs(60), StreamExt::next(&mut maps)).await.is_err());
@@ -135,7 +135,7 @@ async fn gracefully_stopped_node_is_not_shown_as_down_in_routes() {
     let web = cluster.builder("web@h4").tag("web").topology(topology()).start().await.unwrap();
     let db2 = cluster.builder("db2@h2").tag("db").topology(topology());
     let db2 = db2.serve_as::<ShopClient>(Counter).start().await.unwrap();
-    let mut maps = web.watch_routes();
+    let mut maps = web.cluster().watch_routes();
     // The attributes are unknown here, but the serving nodes are known.
     let any = |map: &Routes| map.cell("Shop", "any", "db2@h2");
     wanted(&mut maps, |map| any(map) == Some(RouteCell::Available)).await;
@@ -152,7 +152,7 @@ async fn routes_show_other_nodes_as_unknown_before_the_join() {
     let builder = builder.join_timeout(Duration::from_millis(1));
     let lost = builder.serve_as::<PrivateClient>(Counter).start().await.unwrap();
     ShopClient::new(&lost);
-    let map = lost.routes();
+    let map = lost.cluster().routes();
     assert!(!map.joined());
     assert_eq!(map.cell("Shop", "put", "db2@h2"), Some(RouteCell::Unknown));
     assert_eq!(map.cell("Private", "look", "web@h4"), Some(RouteCell::Local));
@@ -180,7 +180,7 @@ async fn json_of_live_routes_equals_their_serialization() {
     let mut cluster = Cluster::new();
     let builder = cluster.builder("self@h1").tags(["db", "cache"]).topology(topology());
     let itself = builder.serve_as::<ShopClient>(Counter).start().await.unwrap();
-    let map = itself.routes();
+    let map = itself.cluster().routes();
     let read: serde_json::Value = serde_json::from_str(&map.to_json()).unwrap();
     assert_eq!(read, serde_json::to_value(&map).unwrap());
     assert_eq!(read["node"], "self@h1");

@@ -68,7 +68,7 @@ async fn both(service: impl Fn(Notes) -> Service) -> [(SumsClient, Notes); 2] {
     let mut site = Site::new();
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let notes = Notes::default();
-    service(notes.clone()).start_on(&server).await.unwrap();
+    server.serve(service(notes.clone())).await.unwrap();
     let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
     until("it is known", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
     [(near, notes.clone()), (far, notes)]
@@ -263,7 +263,7 @@ async fn undeclared_hook_is_not_called() {
     let mut site = Site::new();
     let node = site.node("server").await;
     let notes = Notes::default();
-    Service::new(Plain::new()).plugin(Quiet(notes.clone())).start_on(&node).await.unwrap();
+    node.serve(Service::new(Plain::new()).plugin(Quiet(notes.clone()))).await.unwrap();
     SumsClient::new(&node).add(1.0, 1.0).await.unwrap();
     assert_eq!(notes.take(), ["after"]);
 }
@@ -296,7 +296,7 @@ async fn required_plugins_are_added_below_and_cannot_be_removed_while_needed() {
     }
     let mut site = Site::new();
     let node = site.node("server").await;
-    let service = Service::new(Plain::new()).plugin(Upper).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new()).plugin(Upper)).await.unwrap();
     assert_eq!(service.plugins(), ["Upper", "Lower"]);
     let refused = service.remove_plugin("Lower").await.unwrap_err();
     assert_eq!(refused.to_string(), "the plugin `Lower` is needed by `Upper`: remove that first");

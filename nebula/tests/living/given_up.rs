@@ -107,7 +107,7 @@ async fn cancellation_ends_a_call_in_the_queue_in_plugins_and_in_the_method() {
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let (place, notes) = (Arc::new(AtomicU8::new(NOWHERE)), Notes::default());
     let way = Way(place.clone(), notes.clone());
-    Service::new::<ErrandsClient>(way.clone()).plugin(way).start_on(&server).await.unwrap();
+    server.serve(Service::new::<ErrandsClient>(way.clone()).plugin(way)).await.unwrap();
     let far = ErrandsClient::new(&caller);
     until("it is known", || !far.run().available_nodes().is_empty()).await;
     let noted = || {

@@ -71,7 +71,7 @@ async fn removed_plugin_keeps_its_configuration_for_running_calls() {
     let round =
         |decimals, fails| Round { notes: notes.clone(), go: Arc::clone(&go), decimals, fails };
     let service = Service::new(Plain::new()).plugin(round(2, false));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let client = SumsClient::new(&node);
     let call = || {
         let client = client.clone();
@@ -127,7 +127,7 @@ async fn extensions_of_a_stopped_service_are_dropped_before_its_name_is_free() {
 async fn configuration_watch_ends_with_the_service() {
     let node = Site::new().node("server").await;
     let service = Service::new(Plain::new()).config(Rounding { decimals: 2 });
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let mut watched = service.watch_config::<Rounding>().unwrap();
     service.reconfigure("decimals = 3").await.unwrap();
     service.stop().await.unwrap();

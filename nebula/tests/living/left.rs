@@ -90,7 +90,7 @@ async fn value_attached_by_a_plugin_is_visible_to_lower_plugins_and_the_method()
     let mut site = Site::new();
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let notes = Notes::default();
-    let service = Service::new(Plain).plugin(Door).start_on(&server).await.unwrap();
+    let service = server.serve(Service::new(Plain).plugin(Door)).await.unwrap();
     for with_desk in [false, true] {
         if with_desk {
             assert!(service.add_plugin(Desk(notes.clone())).await.unwrap());

@@ -105,7 +105,7 @@ async fn plugins_start_bottom_up_and_are_stopped_and_notified_top_down() {
     let notes = Notes::default();
     let upper = Noted { child: true, ..Noted::new("upper", &notes) };
     let service = Service::new(Plain::new()).plugin(upper).plugin(Noted::new("lower", &notes));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     until("the child runs", || service.accepts_calls()).await;
     sleep(SECOND).await;
     assert_eq!(
@@ -164,7 +164,7 @@ async fn service_reaches_the_requested_state() {
     assert!(node.service("Sums").is_none(), "LC-16");
     let notes = Notes::default();
     let plugin = Noted::new("p", &notes);
-    let service = Service::new(Plain::new()).plugin(plugin).paused().start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new()).plugin(plugin).paused()).await.unwrap();
     let state = |service: &ServiceHandle| {
         let status = service.status();
         (status.admin, status.running, service.is_live())
@@ -206,7 +206,7 @@ async fn failed_start_stops_started_plugins_and_is_retried_for_a_launched_servic
         let lower = Noted { child: true, ..Noted::new("lower", &notes) };
         Service::new(Plain::new()).plugin(upper).plugin(lower)
     };
-    let error = make(1).start_on(&node).await.unwrap_err();
+    let error = node.serve(make(1)).await.unwrap_err();
     assert!(
         error.to_string().contains("the plugin `upper` failed at attempt 1: the disk is full"),
         "{error}"
@@ -242,7 +242,7 @@ async fn service_that_is_not_ready_or_drains_is_unavailable() {
     let plugin = Noted::new("cache", &notes);
     let (ready, busy) = (plugin.ready.clone(), plugin.busy.clone());
     ready.store(false, SeqCst);
-    let service = Service::new(Plain::new()).plugin(plugin).start_on(&server).await.unwrap();
+    let service = server.serve(Service::new(Plain::new()).plugin(plugin)).await.unwrap();
     let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
     let offered = || !far.add(1.0, 1.0).available_nodes().is_empty();
     sleep(5 * SECOND).await;
@@ -339,7 +339,7 @@ async fn started_service_takes_calls_at_once() {
     let mut site = Site::new();
     let node = site.node("server").await;
     let client = SumsClient::new(&node);
-    let service = Service::new(Plain::new()).plugin(Any(true)).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new()).plugin(Any(true))).await.unwrap();
     assert!(service.accepts_calls());
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
     service.pause("night").await.unwrap();
@@ -348,7 +348,7 @@ async fn started_service_takes_calls_at_once() {
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
     service.stop().await.unwrap();
 
-    let cold = Service::new(Plain::new()).plugin(Any(false)).start_on(&node).await.unwrap();
+    let cold = node.serve(Service::new(Plain::new()).plugin(Any(false))).await.unwrap();
     assert!(cold.status().accepts_calls() && !cold.accepts_calls());
     refused(&client).await;
 }
@@ -358,11 +358,11 @@ async fn singleton_stands_by_unless_it_is_deactivated() {
     let mut site = Site::new();
     let node = site.node("web").await;
     // Without voters, it runs nowhere.
-    let service = Service::new(Plain::new()).singleton().start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new()).singleton()).await.unwrap();
     let paused = Service::new(Plain::new()).name("paused").singleton().paused();
-    let paused = paused.start_on(&node).await.unwrap();
+    let paused = node.serve(paused).await.unwrap();
     let ordinary = Service::new(Plain::new()).name("ordinary").paused();
-    let ordinary = ordinary.start_on(&node).await.unwrap();
+    let ordinary = node.serve(ordinary).await.unwrap();
     sleep(5 * SECOND).await;
     assert!(service.stands_by() && !service.accepts_calls());
     assert!(!paused.stands_by() && !ordinary.stands_by());

@@ -88,7 +88,7 @@ impl Plugin for Slow {
 
 async fn failed(service: Service) -> String {
     let node = Site::new().node("server").await;
-    service.start_on(&node).await.unwrap_err().to_string()
+    node.serve(service).await.unwrap_err().to_string()
 }
 
 /// Plugins that were started before the failure are stopped completely, however long the start
@@ -116,7 +116,7 @@ async fn each_start_hook_has_its_own_time_limit() {
     let notes = Notes::default();
     let slow = |name| Slow { start: Some(50 * SECOND), ..Slow::new(name, &notes) };
     let service = Service::new(Plain::new()).plugin(slow("upper")).plugin(slow("lower"));
-    let service = service.start_limit(51 * SECOND).start_on(&node).await.unwrap();
+    let service = node.serve(service.start_limit(51 * SECOND)).await.unwrap();
     let late = Slow { start: Some(52 * SECOND), ..slow("late") };
     let refused = service.add_plugin(late).await.unwrap_err().to_string();
     assert!(refused.contains("longer than 51s"), "{refused}");
@@ -128,7 +128,7 @@ async fn each_status_hook_has_its_own_time_limit() {
     let notes = Notes::default();
     let slow = |name| Slow { status: 4 * SECOND, ..Slow::new(name, &notes) };
     let service = Service::new(Plain::new()).plugin(slow("upper")).plugin(slow("lower"));
-    service.start_on(&node).await.unwrap();
+    node.serve(service).await.unwrap();
     assert_eq!(
         notes.take(),
         ["upper starting", "lower starting", "upper running", "lower running"]
@@ -145,7 +145,7 @@ async fn readiness_names_each_plugin_that_is_not_ready() {
         .plugin(slow("hangs", Some(Duration::MAX)))
         .plugin(slow("panics", None))
         .plugin(slow("waits", Some(SECOND / 2)));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let said: Vec<_> = service.readiness().await.iter().map(ToString::to_string).collect();
     let hangs = "hangs: it took longer than 1s and was given up";
     assert_eq!(said, [hangs, "panics: it panicked: oh", "waits: cold"]);
@@ -158,7 +158,7 @@ async fn children_keep_their_grace_periods_after_a_slow_stop_hook() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
     let plugin = Slow { stop: 59 * SECOND, children: 4, ..Slow::new("many", &notes) };
-    let service = Service::new(Plain::new()).plugin(plugin).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new()).plugin(plugin)).await.unwrap();
     notes.take();
     let began = Instant::now();
     timeout(1000 * SECOND, service.deactivate("rest")).await.unwrap().unwrap();
@@ -188,7 +188,7 @@ async fn plugin_can_be_removed_while_the_restart_of_another_fails() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new()).plugin(Once(false.into()));
-    let service = service.plugin(Slow::new("other", &notes)).start_on(&node).await.unwrap();
+    let service = node.serve(service.plugin(Slow::new("other", &notes))).await.unwrap();
     let (restarted, removed) =
         tokio::join!(service.restart_plugin("Once"), service.remove_plugin("other"));
     assert!(matches!(restarted, Err(ServiceError::NotRestarted { .. })), "{restarted:?}");

@@ -66,7 +66,7 @@ impl Plugin for Names {
 }
 
 async fn serve(node: &Node, name: &str, part: Part) -> nebula::ServiceHandle {
-    Service::new(part).name(name).start_on(node).await.unwrap()
+    node.serve(Service::new(part).name(name)).await.unwrap()
 }
 
 fn on(node: &Node, name: &str) -> ShardClient {
@@ -124,9 +124,9 @@ async fn calls_of_every_kind_reach_the_service_that_the_client_names() {
         assert!(nobody.to_string().contains(meant), "{nobody}");
         let gone = on(node, "shard-asia").which().await.unwrap_err().to_string();
         assert!(gone.contains("shard-asia"), "{gone}");
-        assert_eq!(node.services(), ["shard-eu", "shard-us"]);
-        assert_eq!(node.instances("shard-us").len(), 2);
-        let routes = node.routes().to_string();
+        assert_eq!(node.cluster().services(), ["shard-eu", "shard-us"]);
+        assert_eq!(node.cluster().instances("shard-us").len(), 2);
+        let routes = node.cluster().routes().to_string();
         assert!(routes.contains("shard-eu") && routes.contains("shard-us"), "{routes}");
     }
 }
@@ -136,7 +136,7 @@ async fn calls_of_every_kind_reach_the_service_that_the_client_names() {
 async fn service_without_a_name_has_that_of_its_contract() {
     let mut site = Site::new();
     let node = site.builder("one").serve(part("plain"));
-    let node = NodeBuilder::service(node, Service::new(part("other")).name("other"));
+    let node = NodeBuilder::serve(node, Service::new(part("other")).name("other"));
     let (node, tool) = (node.start().await.unwrap(), site.node("tool").await);
     for node in [&node, &tool] {
         knows(node, "Shard", 1).await;
@@ -157,7 +157,7 @@ async fn services_with_one_contract_are_independent() {
     let ends = Arc::new(Semaphore::new(0));
     let b = Part { notes: notes.clone(), ends: ends.clone(), ..part("b") };
     let b = Service::new(b).name("b").plugin(Names(notes.clone()));
-    let b = b.start_on(&server).await.unwrap();
+    let b = server.serve(b).await.unwrap();
     for node in [&server, &tool] {
         knows(node, "a", 1).await;
         knows(node, "b", 1).await;
@@ -221,14 +221,14 @@ async fn invalid_or_duplicate_service_name_is_refused() {
     let node = Site::new().node("one").await;
     for name in ["", "a/b", "a b", &"x".repeat(129)] {
         let refused: BadServiceName = ShardClient::named(&node, name).unwrap_err();
-        let started = Service::new(part("x")).name(name).start_on(&node).await;
+        let started = node.serve(Service::new(part("x")).name(name)).await;
         let Err(ServiceError::Name(same)) = started else { panic!("{started:?}") };
         assert_eq!(refused, same);
     }
     serve(&node, "a", part("a")).await;
-    let twice = Service::new(part("x")).name("a").start_on(&node).await;
+    let twice = node.serve(Service::new(part("x")).name("a")).await;
     assert!(matches!(twice, Err(ServiceError::NameTaken(_))), "{twice:?}");
-    assert!(node.services() == ["a"]);
+    assert!(node.cluster().services() == ["a"]);
 }
 
 /// Notes the service names of the calls that its node makes.
@@ -253,7 +253,7 @@ async fn interceptors_see_the_service_name() {
     let _ = on(&tool, "a").which().all().await.unwrap();
     assert_eq!(notes.take(), ["one a/which", "all a/which"]);
     // No client was made for the name of the contract.
-    let routes = tool.routes().to_string();
+    let routes = tool.cluster().routes().to_string();
     assert!(routes.contains("a.which") && !routes.contains("Shard"), "{routes}");
 }
 
@@ -278,7 +278,7 @@ impl Inner for Alone {
 async fn error_of_an_unnamed_client_lists_the_service_names_of_its_contract() {
     let node = Site::new().node("one").await;
     let inner = Service::new(Alone).name("inner-1");
-    inner.start_on(&node).await.unwrap();
+    node.serve(inner).await.unwrap();
     serve(&node, "shard-1", part("x")).await;
     assert_eq!(InnerClient::named(&node, "inner-1").unwrap().inside().await.unwrap(), 7);
     let inner = InnerClient::new(&node).inside().await.unwrap_err().to_string();

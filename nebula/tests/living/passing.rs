@@ -53,7 +53,7 @@ async fn queued_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let (notes, ends) = (Notes::default(), Arc::new(Semaphore::new(0)));
     let service = Service::new(Gate(ends.clone())).plugin(Counts(notes.clone()));
-    let service = service.start_on(&server).await.unwrap();
+    let service = server.serve(service).await.unwrap();
     let (near, far) = (TurnsClient::new(&server), TurnsClient::new(&caller));
     until("it is known", || !far.turn().available_nodes().is_empty()).await;
 
@@ -96,9 +96,9 @@ async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let (notes, may) = (Notes::default(), Arc::new(Semaphore::new(0)));
     let ends = Arc::new(Semaphore::new(9));
     let busy = Service::new(Gate(ends.clone())).plugin(Refuses(may.clone()));
-    busy.start_on(&there).await.unwrap();
+    there.serve(busy).await.unwrap();
     let service = Service::new(Gate(ends)).plugin(Counts(notes.clone()));
-    let service = service.start_on(&here).await.unwrap();
+    let service = here.serve(service).await.unwrap();
     let client = TurnsClient::new(&here);
     until("both are known", || client.turn().available_nodes().len() == 2).await;
     let call = || {
@@ -156,7 +156,7 @@ async fn plugin_hook_of_a_nested_call_has_the_context_of_the_inner_call() {
     let node = Site::new().node("server").await;
     let kept = Arc::default();
     let service = Service::new(Plain::new()).plugin(Keeps(Arc::clone(&kept)));
-    service.start_on(&node).await.unwrap();
+    node.serve(service).await.unwrap();
     node.serve(Asks(SumsClient::new(&node))).await.unwrap();
     let call = tokio::spawn({
         let front = FrontClient::new(&node);
@@ -194,7 +194,7 @@ async fn failure_in_a_plugin_does_not_count_as_a_run_of_the_method() {
     for panics in [true, false] {
         let mut site = Site::new();
         let (server, caller) = (site.node("server").await, site.node("caller").await);
-        Service::new(Plain::new()).plugin(Stuck { panics }).start_on(&server).await.unwrap();
+        server.serve(Service::new(Plain::new()).plugin(Stuck { panics })).await.unwrap();
         let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
         until("it is known", || !far.whoami().available_nodes().is_empty()).await;
         let by_name =
@@ -220,7 +220,7 @@ async fn failure_in_a_plugin_does_not_count_as_a_run_of_the_method() {
 #[tokio::test(start_paused = true)]
 async fn error_tells_that_a_paused_service_takes_no_calls() {
     let node = Site::new().node("server").await;
-    let service = Service::new(Plain::new()).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new())).await.unwrap();
     let client = SumsClient::new(&node);
     service.pause("lunch").await.unwrap();
     let refused = client.add(1.0, 1.0).await.unwrap_err().to_string();

@@ -97,7 +97,7 @@ async fn refused_plugin_operation_changes_nothing() {
     let node = site.node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new()).plugin(Positive(notes.clone())).plugin(Yang);
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let client = SumsClient::new(&node);
     let before = service.plugins();
     let failed = service.add_plugin(Broken("fails")).await.unwrap_err().to_string();
@@ -135,8 +135,7 @@ async fn running_call_still_passes_a_plugin_that_is_removed_meanwhile() {
     let mut site = Site::new();
     let node = site.node("server").await;
     let left = Arc::new(AtomicU32::new(0));
-    let service =
-        Service::new(Plain::new()).plugin(Slow(left.clone())).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new()).plugin(Slow(left.clone()))).await.unwrap();
     let client = SumsClient::new(&node);
     let call = tokio::spawn(async move { client.add(1.0, 2.0).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
@@ -167,7 +166,7 @@ async fn hook_cannot_wait_for_its_own_service() {
     let node = site.node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new()).plugin(Selfish(notes.clone()));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let refused = "a hook cannot wait for its own service: spawn a task that does";
     assert_eq!(notes.take(), [refused; 3]);
     assert!(service.accepts_calls());
@@ -190,7 +189,7 @@ async fn plugin_can_refuse_calls_by_their_request_headers() {
     }
     let mut site = Site::new();
     let (server, caller) = (site.node("server").await, site.node("caller").await);
-    Service::new(Plain::new()).plugin(Tenant).start_on(&server).await.unwrap();
+    server.serve(Service::new(Plain::new()).plugin(Tenant)).await.unwrap();
     for node in [&server, &caller] {
         let client = SumsClient::new(node);
         let code = async |call: Call<'_, _>| match call.await {

@@ -72,9 +72,7 @@ async fn call_of_a_spawned_method_goes_to_another_node_when_its_own_refuses() {
     let (here, there) = (site.node("here").await, site.node("there").await);
     let at_once = Arc::new(AtomicBool::new(true));
     let office = |name| Office(name, Notes::default());
-    Service::new::<LettersClient>(office("here"))
-        .plugin(Closed(at_once.clone()))
-        .start_on(&here)
+    here.serve(Service::new::<LettersClient>(office("here")).plugin(Closed(at_once.clone())))
         .await
         .unwrap();
     there.serve(office("there")).await.unwrap();
@@ -104,7 +102,7 @@ async fn context_is_cancelled_when_the_reply_is_refused() {
     let (here, there) = (site.node("here").await, site.node("there").await);
     let notes = Notes::default();
     let service = Service::new::<LettersClient>(Office("here", notes.clone()));
-    service.plugin(DeniesReply).start_on(&here).await.unwrap();
+    here.serve(service.plugin(DeniesReply)).await.unwrap();
     let far = LettersClient::new(&there);
     until("it is known", || !far.read(true).available_nodes().is_empty()).await;
     for (letters, waits) in [
@@ -184,7 +182,7 @@ async fn idempotent_call_whose_method_is_stopped_goes_to_another_node() {
     let (old, new, web) = (site.node("old").await, site.node("new").await, site.node("web").await);
     let began = Notes::default();
     let clerk = |node, moves| Clerk { node, moves, began: began.clone() };
-    Service::new(clerk("old", true)).plugin(Moves).start_on(&old).await.unwrap();
+    old.serve(Service::new(clerk("old", true)).plugin(Moves)).await.unwrap();
     new.serve(clerk("new", false)).await.unwrap();
     for from in [&old, &web] {
         let desk = DeskClient::new(from);

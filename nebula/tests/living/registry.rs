@@ -5,6 +5,10 @@ use nebula::{Extensions, Node, Registry, Service};
 
 use super::site::{Notes, Plain, Site, Sums, SumsClient};
 
+fn registry_of(node: &Node) -> Registry {
+    node.extensions().get::<Registry>().unwrap().as_ref().clone()
+}
+
 /// Counts its starts and its calls in a registry domain.
 struct Counted(Registry);
 
@@ -41,7 +45,7 @@ impl Sums for Counted {
 }
 
 fn number(node: &Node, key: &str) -> Option<i64> {
-    node.registry().domain("sums").get(key).map(|number| *number)
+    registry_of(node).domain("sums").get(key).map(|number| *number)
 }
 
 /// KV.2, KV.4: a name lives as long as its holder, a domain as long as the node. Other nodes see
@@ -50,29 +54,29 @@ fn number(node: &Node, key: &str) -> Option<i64> {
 async fn registry_domain_outlives_its_services() {
     let mut site = Site::new();
     let (here, there) = (site.node("here").await, site.node("there").await);
-    here.registry().domain("sums").put("calls", 0_i64);
+    registry_of(&here).domain("sums").put("calls", 0_i64);
 
     for life in 1..=3 {
-        let service = Service::new(Counted::new(here.registry())).start_on(&here).await.unwrap();
+        let service = here.serve(Service::new(Counted::new(&registry_of(&here)))).await.unwrap();
         assert_eq!(number(&here, "lives"), Some(life));
-        let leader: Registered<&str> = here.registry().register("leader", "ada").unwrap();
+        let leader: Registered<&str> = registry_of(&here).register("leader", "ada").unwrap();
         service.extensions().insert(leader);
-        assert_eq!(here.registry().get::<&str>("leader").as_deref(), Some(&"ada"));
+        assert_eq!(registry_of(&here).get::<&str>("leader").as_deref(), Some(&"ada"));
         let sums = SumsClient::new(&here);
         sums.add(1.0, 2.0).await.unwrap();
         assert_eq!(number(&here, "calls"), Some(life));
         // A value held by a call is dropped with it, even if it panics.
         assert!(sums.fail().await.is_err());
-        assert!(!here.registry().contains("of a call"));
+        assert!(!registry_of(&here).contains("of a call"));
 
         service.deactivate("for a test").await.unwrap();
-        assert!(here.registry().contains("leader"));
+        assert!(registry_of(&here).contains("leader"));
         service.stop().await.unwrap();
-        assert!(!here.registry().contains("leader"), "life {life}");
+        assert!(!registry_of(&here).contains("leader"), "life {life}");
     }
 
-    assert!(!there.registry().domain("sums").contains("lives"));
-    let registry = here.registry().clone();
+    assert!(!registry_of(&there).domain("sums").contains("lives"));
+    let registry = registry_of(&here);
     here.shutdown().await.unwrap();
     assert!(!registry.domain("sums").contains("lives"));
     there.shutdown().await.unwrap();
@@ -83,7 +87,7 @@ async fn registry_domain_outlives_its_services() {
 async fn node_in_its_own_registry_is_dropped_after_the_shutdown() {
     let node = Site::new().node("alone").await;
     let witness = std::sync::Arc::new(());
-    node.registry().domain("nodes").put("self", (node.clone(), witness.clone()));
+    registry_of(&node).domain("nodes").put("self", (node.clone(), witness.clone()));
     node.shutdown().await.unwrap();
     drop(node);
     assert_eq!(std::sync::Arc::strong_count(&witness), 1);
@@ -95,7 +99,7 @@ async fn extensions_live_as_long_as_the_service() {
     #[derive(Debug, PartialEq)]
     struct Hits(u32);
     let node = Site::new().node("alone").await;
-    let service = Service::new(Plain(Notes::default(), node.id())).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain(Notes::default(), node.id()))).await.unwrap();
     let hits = |extensions: &Extensions| extensions.get::<Hits>().map(|hits| hits.0);
 
     assert_eq!(hits(service.extensions()), None);

@@ -117,7 +117,7 @@ fn headers(said: &[(&str, &str)]) -> Headers {
 /// Starts a node that serves, and one that knows the service.
 async fn pair(site: &mut Site, service: Service) -> [Node; 2] {
     let (server, caller) = (site.node("server").await, site.node("caller").await);
-    service.start_on(&server).await.unwrap();
+    server.serve(service).await.unwrap();
     let far = DeskClient::new(&caller);
     until("it is known", || !far.count().available_nodes().is_empty()).await;
     [server, caller]

@@ -107,7 +107,7 @@ impl Default for Pool {
 async fn rounding(notes: &Notes) -> (Node, ServiceHandle) {
     let node = Site::new().node("server").await;
     let service = Service::new(Plain::new()).config(Store::default()).plugin(Round::new(notes));
-    (node.clone(), service.start_on(&node).await.unwrap())
+    (node.clone(), node.serve(service).await.unwrap())
 }
 
 /// CFG-14: a new number of decimals applies from the next call on.
@@ -155,10 +155,10 @@ async fn refused_configuration_changes_nothing() {
     assert_eq!(SumsClient::new(&node).divide(2.0, 3.0).await.unwrap(), 0.67);
     let seven = Service::new(Plain::new()).plugin(Round::new(&notes));
     let other = Site::new().node("other").await;
-    let refused = seven.start_with("plugins.round.decimals = 7").start_on(&other).await;
+    let refused = other.serve(seven.start_with("plugins.round.decimals = 7")).await;
     assert!(matches!(refused, Err(ServiceError::Lifecycle(_))), "{refused:?}");
     let unknown = Service::new(Plain::new()).plugin(Round::new(&notes));
-    let refused = unknown.start_with("plugins.round.x = 7").start_on(&other).await;
+    let refused = other.serve(unknown.start_with("plugins.round.x = 7")).await;
     assert!(matches!(refused, Err(ServiceError::Config(_))), "{refused:?}");
     assert!(other.service("Sums").is_none());
 }
@@ -174,7 +174,7 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_refused() {
         other => panic!("{other:?}"),
     };
     assert_eq!(
-        said(sums().start_with("path = \"/\"\n[plugins.rond]\ndecimals = 3").start_on(&node).await),
+        said(node.serve(sums().start_with("path = \"/\"\n[plugins.rond]\ndecimals = 3")).await),
         "`plugins.rond` in what was given at the start, line 2 is for an unknown plugin: the service \
          has none of this name that is configured, did you mean `round`? (plugins: `round`)"
     );
@@ -183,7 +183,7 @@ async fn start_and_runtime_configuration_of_an_unknown_plugin_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("store.toml");
     std::fs::write(&file, "plugins.others.size = 1\nplugins.round.decimals = 4").unwrap();
-    let service = sums().config_file(&file).start_on(&node).await.unwrap();
+    let service = node.serve(sums().config_file(&file)).await.unwrap();
     let divided = async || SumsClient::new(&node).divide(2.0, 3.0).await.unwrap();
     let patch = "plugins.round.decimals = 1\nplugins.others.size = 2";
     assert_eq!(
@@ -249,7 +249,7 @@ async fn service_built_by_a_factory_sees_its_merged_and_updated_configuration() 
         Sized(host.watch_config().unwrap(), host.extensions().unwrap())
     });
     let service = service.config(Store::default()).config_file(&file).start_with("pool.idle = 3");
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let client = SumsClient::new(&node);
     assert_eq!(client.add(0.0, 0.0).await.unwrap(), 8.0);
     let pool = Pool { size: 8, idle: 3 };

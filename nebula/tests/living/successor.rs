@@ -60,7 +60,7 @@ async fn queued_call_does_not_run_on_the_next_service() {
     let notes = Notes::default();
     let slow = Slow { notes: notes.clone(), ends: Arc::new(Semaphore::new(0)) };
     let ends = Arc::clone(&slow.ends);
-    let service = Service::new(slow).grace(SECOND).start_on(&server).await.unwrap();
+    let service = server.serve(Service::new(slow).grace(SECOND)).await.unwrap();
     let client = VaultClient::new(&caller);
     until("it is offered", || !client.get(0).available_nodes().is_empty()).await;
     let get = |id| {

@@ -149,7 +149,7 @@ async fn cancelled_start_completes_in_the_background() {
         let node = Site::new().node("server").await;
         let counts = Counts::default();
         let slow = Slow { counts: counts.clone(), fails };
-        let start = Service::new(Plain::new()).plugin(slow).start_on(&node);
+        let start = node.serve(Service::new(Plain::new()).plugin(slow));
         timeout(SECOND / 2, start).await.unwrap_err();
         sleep(100 * SECOND).await;
         assert_eq!(counts.starts.load(SeqCst), 1);
@@ -188,7 +188,7 @@ async fn service_does_not_start_on_a_node_that_leaves() {
     assert!(SumsClient::new(&node).add(1.0, 1.0).await.is_err());
     sleep(10 * SECOND).await;
     assert_eq!(counts.starts.load(SeqCst), 0);
-    let late = Service::new(Plain::new()).start_on(&node).await;
+    let late = node.serve(Service::new(Plain::new())).await;
     assert!(matches!(late, Err(ServiceError::NodeStopped)), "{late:?}");
 }
 
@@ -200,7 +200,7 @@ async fn started_plugins_are_stopped_when_their_node_leaves() {
         let counts = Counts::default();
         let starting = tokio::spawn({
             let (node, slow) = (node.clone(), Slow { counts: counts.clone(), fails: 0 });
-            async move { Service::new(Plain::new()).plugin(slow).start_on(&node).await }
+            async move { node.serve(Service::new(Plain::new()).plugin(slow)).await }
         });
         sleep(Duration::from_millis(wait)).await;
         node.shutdown().await.unwrap();
@@ -221,7 +221,7 @@ async fn crash_ends_all_tasks_of_the_services_without_stop_hooks() {
         (cluster.node("server").start().await, cluster.node("caller").start().await);
     let counts = Counts::default();
     let slow = || Slow { counts: counts.clone(), fails: 0 };
-    let service = Service::new(Plain::new()).plugin(slow()).start_on(&server).await.unwrap();
+    let service = server.serve(Service::new(Plain::new()).plugin(slow())).await.unwrap();
     cluster.settle().await;
     assert_eq!(SumsClient::new(&caller).add(1.0, 1.0).await.unwrap(), 2.0);
     assert!(ticks(&counts).await);
@@ -257,7 +257,7 @@ fn service_needs_a_runtime_to_start() {
     assert!(node.service("Sums").is_none());
     runtime.block_on(async {
         assert!(SumsClient::new(&node).add(1.0, 2.0).await.is_err());
-        Service::new(Plain::new()).start_on(&node).await.unwrap();
+        node.serve(Service::new(Plain::new())).await.unwrap();
         until("it is offered", || !far.add(1.0, 2.0).available_nodes().is_empty()).await;
         assert_eq!(far.add(1.0, 2.0).await.unwrap(), 3.0);
     });

@@ -93,7 +93,7 @@ async fn hanging_stop_hook_does_not_prevent_other_stops() {
         .plugin(Odd::new("upper", Bad::HangsInStop, &notes))
         .plugin(Odd::new("middle", Bad::HangsInStop, &notes))
         .plugin(Odd::new("lower", Bad::Never, &notes));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     notes.take();
     service.deactivate("rest").await.unwrap();
     assert_eq!(notes.take(), ["upper stops", "middle stops", "lower stops"]);
@@ -109,7 +109,7 @@ async fn hanging_status_hook_does_not_block_other_status_hooks() {
     let service = Service::new(Plain::new())
         .plugin(Odd::new("upper", Bad::HangsInStatus, &notes))
         .plugin(Odd::new("lower", Bad::Never, &notes));
-    service.start_on(&node).await.unwrap();
+    node.serve(service).await.unwrap();
     assert_eq!(notes.take(), ["lower starts", "upper starts", "lower hears"]);
 }
 
@@ -158,7 +158,7 @@ async fn deactivation_also_stops_plugins_that_are_still_being_added() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new()).plugin(Odd::new("first", Bad::Never, &notes));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let adding = tokio::spawn({
         let (service, notes) = (service.clone(), notes.clone());
         async move { service.add_plugin(Above(Odd::new("above", Bad::SlowToStart, &notes))).await }
@@ -194,7 +194,7 @@ async fn plugin_that_panics_in_name_order_or_config_is_refused() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new()).plugin(Odd::new("first", Bad::Never, &notes));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let client = SumsClient::new(&node);
     for bad in [Bad::PanicsInName, Bad::PanicsInOrder, Bad::PanicsInConfig] {
         let refused = service.add_plugin(Odd::new("odd", bad, &notes)).await.unwrap_err();
@@ -209,7 +209,7 @@ async fn plugin_that_panics_in_name_order_or_config_is_refused() {
     for bad in [Bad::PanicsInName, Bad::PanicsInOrder, Bad::PanicsInConfig] {
         let other = Site::new().node("other").await;
         let made = Service::new(Plain::new()).plugin(Odd::new("odd", bad, &notes));
-        let refused = made.start_on(&other).await.unwrap_err();
+        let refused = other.serve(made).await.unwrap_err();
         assert!(refused.to_string().contains("panicked"), "{bad:?}: {refused}");
         other.serve(Plain::new()).await.unwrap();
     }
@@ -275,7 +275,7 @@ async fn configuration_is_rolled_back_when_its_plugin_does_not_restart() {
     let notes = Notes::default();
     let pool = Pool::new(&notes);
     let broken = Arc::clone(&pool.broken);
-    let service = Service::new(Plain::new()).plugin(pool).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new()).plugin(pool)).await.unwrap();
     let size = || service.plugin_config::<Size>("Pool").unwrap().size;
     let client = SumsClient::new(&node);
     service.reconfigure("plugins.Pool.size = 2").await.unwrap();
@@ -338,7 +338,7 @@ async fn child_failure_during_the_removal_of_its_plugin_does_not_affect_the_serv
     }
     let node = Site::new().node("server").await;
     let service = Service::new(Plain::new()).plugin(Line(Arc::default()));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     let watch = service.watch();
     service.remove_plugin("Line").await.unwrap();
     assert!(!watch.has_changed().unwrap(), "{}", service.status());
@@ -351,7 +351,7 @@ async fn duplicate_plugin_does_not_change_the_configuration() {
     let node = Site::new().node("server").await;
     let notes = Notes::default();
     let service = Service::new(Plain::new()).plugin(Pool::new(&notes));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     assert!(!service.add_plugin_with(Pool::new(&notes), "size = 5").await.unwrap());
     assert_eq!(service.plugin_config::<Size>("Pool").unwrap().size, 1);
     assert!(!service.add_plugin_with(Pool::new(&notes), "size = 50").await.unwrap());
@@ -398,7 +398,7 @@ async fn retried_call_has_its_original_arguments() {
     crate::site::until("it is offered", || !client.add(1.0, 1.0).available_nodes().is_empty())
         .await;
     let service = Service::new(Plain::new()).plugin(Doubles).plugin(Busy);
-    let service = service.start_on(&here).await.unwrap();
+    let service = here.serve(service).await.unwrap();
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 2.0);
     service.remove_plugin("Busy").await.unwrap();
     assert_eq!(client.add(1.0, 1.0).await.unwrap(), 4.0);
@@ -455,7 +455,7 @@ async fn configuration_is_rolled_back_by_a_restart_when_the_plugin_requires_it()
     let pool = Pool::new(&notes);
     let broken = Arc::clone(&pool.broken);
     let service = Service::new(Plain::new()).plugin(Stiff).plugin(Tank(pool));
-    let service = service.start_on(&node).await.unwrap();
+    let service = node.serve(service).await.unwrap();
     assert_eq!(notes.take(), ["starts with 1"]);
     let both = "plugins.Tank.size = 2\nplugins.Stiff.size = 2";
     let refused = service.reconfigure(both).await.unwrap_err();

@@ -92,7 +92,7 @@ async fn no_call_runs_while_a_plugin_restarts() {
     let mut site = Site::new();
     let (node, caller) = (site.node("server").await, site.node("caller").await);
     let slow = Service::new(Plain::new()).plugin(Slow::default());
-    let service = slow.start_on(&node).await.unwrap();
+    let service = node.serve(slow).await.unwrap();
     let (near, far) = (SumsClient::new(&node), SumsClient::new(&caller));
     until("it is offered", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
     let both = async |serves: bool| {
@@ -143,7 +143,7 @@ async fn calls_go_to_another_node_while_a_plugin_restarts() {
         let node = site.node(name).await;
         let plain = Plain(Notes::default(), node.id());
         let slow = Service::new(plain).plugin(Slow::default());
-        services.push(slow.start_on(&node).await.unwrap());
+        services.push(node.serve(slow).await.unwrap());
         nodes.push(node);
     }
     let client = SumsClient::new(&nodes[0]);
@@ -182,7 +182,7 @@ async fn plugin_can_be_added_while_another_fails_to_start() {
     let node = site.node("server").await;
     let near = SumsClient::new(&node);
     let once = Service::new(Plain::new()).plugin(Once::default());
-    let service = once.start_on(&node).await.unwrap();
+    let service = node.serve(once).await.unwrap();
     is_served(&near).await;
     let (restarted, added) =
         tokio::join!(service.restart_plugin("Once"), service.add_plugin(Slow::default()));
@@ -252,7 +252,7 @@ async fn readiness_is_checked_before_calls_pass_a_restarted_plugin() {
     let mut site = Site::new();
     let node = site.node("server").await;
     let near = SumsClient::new(&node);
-    let service = Service::new(Plain::new()).start_on(&node).await.unwrap();
+    let service = node.serve(Service::new(Plain::new())).await.unwrap();
     let calling = tokio::spawn({
         let near = near.clone();
         async move {
@@ -328,7 +328,7 @@ async fn service_fails_and_recovers_when_the_restart_of_a_plugin_panics() {
     let node = site.node("server").await;
     let near = SumsClient::new(&node);
     let crowd = Service::new(Plain::new()).plugin(Crowd::default());
-    let service = crowd.start_on(&node).await.unwrap();
+    let service = node.serve(crowd).await.unwrap();
     let restarted = service.restart_plugin("Crowd").await;
     assert!(matches!(restarted, Err(ServiceError::Panicked(_))), "{restarted:?}");
     is_refused(&near).await;

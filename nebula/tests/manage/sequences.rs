@@ -229,7 +229,7 @@ impl Fixture {
             0..=100 => Ok(()),
             _ => Err(Invalid::new("limit", "at most 100")),
         });
-        let service = service.schema(limits).start_on(&self.server).await.expect("a service");
+        let service = self.server.serve(service.schema(limits)).await.expect("a service");
         world.seen().service = Some(service.clone());
         let (ends, called) = (AtomicBool::new(false), world.clone());
         let calls = |who, jobs| call(who, jobs, &called, &ends, &self.served);

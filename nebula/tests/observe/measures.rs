@@ -238,7 +238,7 @@ async fn retries_and_the_refused_attempts_before_them_are_counted() {
     let (first, second) = (site.node("first").await, site.node("second").await);
     let caller = site.node("caller").await;
     first.serve::<InnerClient>(Seeing).await.unwrap();
-    Service::new::<InnerClient>(Seeing).plugin(Busy).start_on(&second).await.unwrap();
+    second.serve(Service::new::<InnerClient>(Seeing).plugin(Busy)).await.unwrap();
     let serving = |node: &NodeInfo| node.services().any(|name| name == "Inner");
     until("both serve", || caller.nodes().iter().filter(|node| serving(node)).count() == 2).await;
     let client = InnerClient::new(&caller);

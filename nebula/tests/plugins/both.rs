@@ -26,7 +26,7 @@ impl Fixture {
         let caller = site.builder("caller").tag("web").start().await.unwrap();
         let notes = Notes::default();
         let plain = Plain(notes.clone(), NodeId::from_bytes([0; 32]));
-        let service = plugins(Service::new(plain)).start_on(&server).await.unwrap();
+        let service = server.serve(plugins(Service::new(plain))).await.unwrap();
         let (near, far) = (SumsClient::new(&server), SumsClient::new(&caller));
         until("it is known", || !far.add(1.0, 1.0).available_nodes().is_empty()).await;
         Self { service, near, far, notes, nodes: [server, caller] }
@@ -41,7 +41,7 @@ impl Fixture {
 /// Starts a service with these plugins, which must fail, and returns the error.
 pub(crate) async fn refused(plugins: impl FnOnce(Service) -> Service) -> String {
     let node = Site::new().node("server").await;
-    plugins(Service::new(Plain::new())).start_on(&node).await.unwrap_err().to_string()
+    node.serve(plugins(Service::new(Plain::new()))).await.unwrap_err().to_string()
 }
 
 /// Returns the `retry_after` of an overloaded call.

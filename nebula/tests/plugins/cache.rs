@@ -167,7 +167,7 @@ async fn single_flight_runs_equal_concurrent_calls_once_unless_the_first_fails()
     let (server, caller) = (site.node("server").await, site.node("caller").await);
     let cache = Cache::ttl(60 * SECOND).method("slow").single_flight();
     let (count, handle) = (Count::default(), cache.clone());
-    Service::new(count.clone()).plugin(cache).start_on(&server).await.unwrap();
+    server.serve(Service::new(count.clone()).plugin(cache)).await.unwrap();
     let far = SlowClient::new(&caller);
     until("it is known", || !far.slow(0).available_nodes().is_empty()).await;
     for client in [SlowClient::new(&server), far] {
@@ -198,7 +198,7 @@ async fn reply_is_not_cached_when_the_cache_was_cleared_during_its_call() {
     let node = site.node("server").await;
     let cache = Cache::ttl(60 * SECOND).method("slow");
     let handle = cache.clone();
-    Service::new(Count::default()).plugin(cache).start_on(&node).await.unwrap();
+    node.serve(Service::new(Count::default()).plugin(cache)).await.unwrap();
     let client = SlowClient::new(&node);
     let clear = async {
         tokio::time::sleep(SECOND / 2).await;
@@ -228,7 +228,7 @@ async fn reply_headers_are_not_cached() {
     let mut site = Site::new();
     let node = site.node("server").await;
     let service = Service::new(Says).plugin(Cache::ttl(SECOND).method("count"));
-    service.start_on(&node).await.unwrap();
+    node.serve(service).await.unwrap();
     let rows = RowsClient::new(&node);
     for said in [Some("12"), None] {
         let reply = rows.count().reply().await.unwrap();

@@ -141,7 +141,7 @@ async fn everything_is_stored_as_soon_as_the_disk_is_not_full_any_more() {
         texts.insert(number, "x".repeat(10_000)).unwrap();
     }
     sleep(Duration::from_secs(300)).await;
-    let problems = a.report(a.id()).await.unwrap().problems;
+    let problems = a.cluster().report(a.id()).await.unwrap().problems;
     assert!(problems.iter().any(|problem| problem.contains("shared.redb")), "{problems:?}");
 
     let pid = std::process::id().to_string();
@@ -150,7 +150,7 @@ async fn everything_is_stored_as_soon_as_the_disk_is_not_full_any_more() {
     texts.remove(1).unwrap();
     texts.insert(200, "after".into()).unwrap();
     sleep(Duration::from_secs(20)).await;
-    assert_eq!(a.report(a.id()).await.unwrap().problems, [""; 0]);
+    assert_eq!(a.cluster().report(a.id()).await.unwrap().problems, [""; 0]);
     cluster.kill(&a);
     sleep(Duration::from_secs(1)).await;
     let b = start(&mut cluster, "b", dir.as_ref()).await;

@@ -293,7 +293,7 @@ async fn plugins_limits_and_deadlines_hold_for_streams() {
     let service = nebula::Service::new(Disk::default()).plugin(watch).plugin(limit);
     let server = cluster.node("server").start().await;
     let caller = cluster.node("caller").start().await;
-    let _service = service.start_on(&server).await.unwrap();
+    let _service = server.serve(service).await.unwrap();
     cluster.settle().await;
     for node in [&caller, &server] {
         let files = FilesClient::new(node);

@@ -76,7 +76,7 @@ async fn try_start_returns_the_error_of_a_node() {
     let db = db.try_start().await.unwrap();
     assert_eq!(db.topology().unwrap().len(), 1);
     let service = nebula::Service::new(Book::new());
-    let refused = cluster.node("web").with(|node| node.service(service)).try_start().await;
+    let refused = cluster.node("web").with(|node| node.serve(service)).try_start().await;
     assert!(refused.unwrap_err().to_string().contains("`service.start_on(&node)`"));
 }
 

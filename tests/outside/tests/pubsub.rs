@@ -1,5 +1,7 @@
 //! Runs the copy of the folder `pubsub` that was compiled outside of nebula.
 
+#![expect(deprecated, reason = "the methods of `Node` call the folder inside of nebula")]
+
 use nebula::testing::TestRealm;
 use outside::pubsub::{self, Event, EventInfo, NoKey};
 use serde::{Deserialize, Serialize};

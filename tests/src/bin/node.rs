@@ -47,7 +47,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (book, desk) = (Book::open(&dir.join("books"), name)?, Desk::new());
     node = match env::var("NODE_VERSION") {
         Ok(version) => {
-            node.service(Service::new::<LedgerClient>(book).version(version)).serve(desk.clone())
+            node.serve(Service::new::<LedgerClient>(book).version(version)).serve(desk.clone())
         }
         Err(_) => node.serve(book),
     };

@@ -54,8 +54,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     if VOTERS.contains(&&**name) {
         Voter::new(dir.join("votes").join(name)).among(VOTERS).start_on(&node).await?;
     }
-    Service::new(SharedNotes(node.clone())).start_on(&node).await?;
-    Service::new(Accounts).start_on(&node).await?;
+    node.serve(Service::new(SharedNotes(node.clone()))).await?;
+    node.serve(Service::new(Accounts)).await?;
     for (job, period) in JOBS {
         let log = Arc::new(JobLog::open(dir, job)?);
         node.every(job, period, move |_| std::future::ready(log.begin()));

@@ -83,7 +83,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Voter::new(dir.join("votes").join(name)).among(VOTERS).start_on(&node).await?;
     }
     let body = Body { dir: dir.to_owned(), name: name.clone() };
-    Service::new(Accounts).plugin(body).start_on(&node).await?;
+    node.serve(Service::new(Accounts).plugin(body)).await?;
     writeln!(stdout(), "ready {} {}", node.local_addr(), node.id())?;
     lifeline.closed().await;
     Ok(node.shutdown().await?)

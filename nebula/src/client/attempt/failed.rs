@@ -7,12 +7,13 @@ use std::time::Duration;
 use macula::rpc::{self, DeadlineBudget, RpcError};
 
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
+use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::client::strategy::retry::RetryFacts;
+use crate::cluster::node_ref::Path;
 use crate::service::failure::Failure;
 use crate::service::plugin::Refusal;
 use crate::service::signature_key::SignatureKey;

@@ -7,7 +7,8 @@
 
 use std::future::{pending, ready};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context as Task, Poll, ready};
 
 use bytes::Bytes;
@@ -22,7 +23,6 @@ use super::failed::{FailedAttempt, FailureContext};
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalEnd};
 use super::local_streams::LocalStreams;
 use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
-use crate::client::error::attempt::Path;
 use crate::client::method::CalledMethod;
 use crate::client::outside::enter;
 use crate::client::plan::{CallPlan, StreamOptions};
@@ -30,6 +30,7 @@ use crate::client::reply::{IN_PROCESS, NodeRef};
 use crate::client::runtime::CallingNode;
 use crate::client::span::record_attempt;
 use crate::client::streams::source::{OpenedStream, StreamOrigin};
+use crate::cluster::node_ref::Path;
 use crate::context::Context;
 use crate::service::codec::{CallCodec, STREAM_HEADER};
 use crate::service::failure::Failure;

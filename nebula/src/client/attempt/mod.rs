@@ -25,10 +25,11 @@ use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::attempt::failed::FailedAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::{AttemptOptions, RemoteAttempt};
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
+use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNode;
+use crate::cluster::node_ref::Path;
 use crate::service::payload::CallPayload;
 
 /// An attempt that is under way. Dropping it cancels it.

@@ -12,11 +12,11 @@ use rand::rngs::SmallRng;
 use rand::seq::index::sample;
 use tokio::time::Instant;
 
-use crate::client::error::attempt::{Path, path_to};
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNode;
 use crate::cluster::Policy;
 use crate::cluster::choices::CallRandom;
+use crate::cluster::node_ref::{Path, path_to};
 use crate::cluster::policy::Candidate;
 use crate::service::served::ServedService;
 

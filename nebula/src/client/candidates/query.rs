@@ -16,7 +16,7 @@ use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNode;
 use crate::cluster::VersionRequirement;
-use crate::diagnostics;
+use crate::service::info::DIAGNOSTICS_SERVICE;
 use crate::service::served::ServedService;
 use crate::service::signature_key::SignatureKey;
 
@@ -88,7 +88,7 @@ impl ProviderQuery<'_> {
         if plan.open_local().is_some() {
             named.extend(matching(&own_node.id()));
         }
-        if plan.method.names().0 == diagnostics::SERVICE {
+        if plan.method.names().0 == DIAGNOSTICS_SERVICE {
             let others = view.nodes().iter().filter(|node| node.id != own_node.id());
             named.extend(others.filter_map(|node| matching(&node.id)));
         }

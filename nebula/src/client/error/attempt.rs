@@ -6,12 +6,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::Mesh;
 use macula::identity::NodeId;
 use macula::rpc::STREAMING_CALLS;
 use macula::text::Safe;
 
 use crate::client::reply::NodeRef;
+use crate::cluster::node_ref::Path;
 use crate::status::Status;
 
 /// One attempt of a call on one node.
@@ -75,33 +75,6 @@ impl fmt::Display for Attempt {
         let Self { path, phase, elapsed, outcome, executed, .. } = self;
         let name = Safe(&self.name);
         write!(f, "{name} ({path}), {phase} phase, after {elapsed:.1?}: {outcome}; {executed}")
-    }
-}
-
-/// The path of a call to a node.
-#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-#[non_exhaustive]
-pub enum Path {
-    /// The call stays in this process.
-    Local,
-    /// Over a connection between the two nodes.
-    Direct,
-    /// Through a third node that forwards the bytes, which it cannot read.
-    Relayed,
-}
-
-/// The way of the present connection to another node. Without one it would be direct.
-pub(crate) fn path_to(mesh: &Mesh, node: &NodeId) -> Path {
-    if mesh.is_relayed(node) { Path::Relayed } else { Path::Direct }
-}
-
-impl fmt::Display for Path {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Local => "local",
-            Self::Direct => "direct",
-            Self::Relayed => "relayed",
-        })
     }
 }
 

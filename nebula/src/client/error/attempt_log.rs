@@ -156,7 +156,8 @@ pub(crate) mod tests {
     use macula::identity::NodeId;
 
     use super::*;
-    use crate::client::error::attempt::{Outcome, Path, Phase};
+    use crate::client::error::attempt::{Outcome, Phase};
+    use crate::cluster::node_ref::Path;
 
     pub(crate) fn attempt(name: &str, executed: Executed) -> Attempt {
         Attempt {

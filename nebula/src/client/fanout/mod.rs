@@ -30,7 +30,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::client::call_spec::UnsentCall;
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Path, Phase};
+use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::fanout::deadlines::OpenDeadlines;
@@ -40,6 +40,7 @@ use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNode;
 use crate::client::span::{span_of, within};
 use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
+use crate::cluster::node_ref::Path;
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::{CallValues, TypedPayload};

@@ -13,12 +13,13 @@ use tokio::time::Instant;
 
 use crate::client::attempt::failed::{FailedAttempt, FailureContext};
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Executed, Path};
+use crate::client::error::attempt::Executed;
 use crate::client::error::attempt_log::AttemptLog;
 use crate::client::method::CalledMethod;
 use crate::client::outside::enter;
 use crate::client::reply::NodeRef;
 use crate::client::runtime::CallingNode;
+use crate::cluster::node_ref::Path;
 use crate::service::codec::CallCodec;
 use crate::service::failure::Failure;
 use crate::service::streams::idle::IdleTimer;

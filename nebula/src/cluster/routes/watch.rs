@@ -6,7 +6,7 @@ use futures_util::stream::{BoxStream, Stream, StreamExt};
 
 use super::Routes;
 
-/// A stream of the routing maps of a node: see [`Node::watch_routes`](crate::Node::watch_routes).
+/// A stream of the routing maps of a node: see [`ClusterHandle::watch_routes`](crate::ClusterHandle::watch_routes).
 ///
 /// It also implements `Stream`. Intermediate maps may be skipped: a slow reader gets the current
 /// one.

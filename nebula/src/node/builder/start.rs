@@ -17,6 +17,7 @@ use super::start_services::start_services;
 use super::table::table;
 use crate::client::background::BackgroundCalls;
 use crate::client::candidates::routes::ProviderCache;
+use crate::client::failed_calls::FailedCallLog;
 use crate::client::history::MethodHistories;
 use crate::client::runtime::{CallingNode, NodeCallDefaults};
 use crate::client::strategy::retry::RetryBudget;
@@ -24,11 +25,8 @@ use crate::cluster::callers::CallerDirectory;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::{LiveCluster, follow};
 use crate::context::Caller;
-use crate::diagnostics::{
-    DiagnosticsService, FailedCallLog, HistoryRecorder, NodeCell, NodeHistory,
-};
-use crate::error::Error;
-use crate::error::Result;
+use crate::diagnostics::{DiagnosticsService, HistoryRecorder, NodeCell, NodeHistory};
+use crate::error::{Error, Result};
 use crate::node::monitor::NodeMonitor;
 use crate::node::signal::ReceivedSignals;
 use crate::node::{Node, SharedNodeState};

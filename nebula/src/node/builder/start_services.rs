@@ -25,7 +25,7 @@ pub(super) async fn start_services(
     }
     let mut hold = node.mesh().hold_services();
     for service in managed {
-        let mut start = pin!(service.start_on(node));
+        let mut start = pin!(node.serve(service));
         if let Ok(started) = timeout(ANNOUNCE_DELAY, &mut start).await {
             started?;
             continue;

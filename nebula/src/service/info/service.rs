@@ -176,3 +176,17 @@ impl ServiceInfo {
         found
     }
 }
+
+/// Whether a service belongs to nebula itself, such as those that carry events and locks. Its calls
+/// are not counted in the [figures](crate::nodes::Runtime) of a node.
+///
+/// ```
+/// # use nebula::diagnostics::is_internal_service;
+/// assert!(is_internal_service("nebula.locks") && !is_internal_service("Users"));
+/// ```
+pub fn is_internal_service(name: &str) -> bool {
+    name.starts_with("nebula.") || name.starts_with("event:")
+}
+
+/// The name of the service. Nodes of `ec25fa9`, the first release, do not serve it.
+pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";

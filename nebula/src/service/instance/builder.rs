@@ -39,7 +39,7 @@ use crate::service::served::ServedService;
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> nebula::Result<()> {
 /// let node = Node::builder("server").start().await?;
-/// let greeter = Service::new(English).version("1.4.0").start_on(&node).await?;
+/// let greeter = node.serve(Service::new(English).version("1.4.0")).await?;
 /// assert!(greeter.status().accepts_calls());
 /// greeter.pause("lunch").await?;
 /// assert!(GreeterClient::new(&node).hello("Ada".into()).await.is_err());
@@ -48,7 +48,7 @@ use crate::service::served::ServedService;
 /// # node.shutdown().await
 /// # }
 /// ```
-#[must_use = "a service does nothing until it is started: `.start_on(&node).await?`"]
+#[must_use = "a service does nothing until it is started: `node.serve(service).await?`"]
 pub struct Service {
     pub(super) make: ImplementationSource,
     /// The contract, under its own name.
@@ -181,8 +181,8 @@ impl Service {
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> nebula::Result<()> {
     /// let node = Node::builder("server").start().await?;
-    /// Service::new(Says("Hello")).name("greeter-en").start_on(&node).await?;
-    /// Service::new(Says("Salut")).name("greeter-fr").start_on(&node).await?;
+    /// node.serve(Service::new(Says("Hello")).name("greeter-en")).await?;
+    /// node.serve(Service::new(Says("Salut")).name("greeter-fr")).await?;
     /// let french = GreeterClient::named(&node, "greeter-fr")?;
     /// assert_eq!(french.hello().await?, "Salut");
     /// # node.shutdown().await
@@ -286,7 +286,7 @@ impl Service {
     /// }
     ///
     /// # async fn example(node: &Node) -> nebula::Result<()> {
-    /// nebula::Service::new(Accounts).singleton().start_on(node).await?;
+    /// node.serve(nebula::Service::new(Accounts).singleton()).await?;
     /// # Ok(())
     /// # }
     /// ```

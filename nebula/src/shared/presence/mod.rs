@@ -178,7 +178,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
             missing.retain(|other| !hub.with(|state| state.is_synced(other.id)));
             (!missing.is_empty()).then_some(missing)
         };
-        self.node.refresh(DIRECTORY_TIMEOUT).await;
+        self.node.cluster().refresh(DIRECTORY_TIMEOUT).await;
         Arc::clone(&self.object.hub).synced(&self.node, missing).await
     }
 }

@@ -101,7 +101,7 @@ fn nodes_leaving(node: &Node) -> Vec<NodeRef> {
 async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaExchangeClient) {
     // A node may leave meanwhile.
     let mut leaving = nodes_leaving(node);
-    node.refresh(DIRECTORY_TIMEOUT).await;
+    node.cluster().refresh(DIRECTORY_TIMEOUT).await;
     leaving.extend(nodes_leaving(node));
     hub.with(|state| leaving.into_iter().for_each(|one| state.sources.add(one, true)));
     while hub.check_open().is_ok() {

@@ -58,7 +58,7 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
     }
     let silent = match cfg!(mutant = "shutdown_trusts_the_directory") {
         true => Vec::new(),
-        false => node.refresh(DIRECTORY_TIMEOUT).await,
+        false => node.cluster().refresh(DIRECTORY_TIMEOUT).await,
     };
     hub.notify_changed();
     let began = Instant::now();

@@ -26,7 +26,7 @@ use crate::service::served::ServedService;
 use crate::util::panics::panic_message;
 
 impl Service {
-    /// See `start_on`.
+    /// See `Node::serve`.
     pub(crate) fn start(
         self,
         node: &Arc<ServingNode>,

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use macula::sync::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::contract::FailedCall;
 use crate::client::error::CallError;
 use crate::client::span::outcome_of_error;
 
@@ -43,7 +43,7 @@ impl FailedCallLog {
     }
 
     /// The calls, the newest first.
-    pub(super) fn read(&self) -> Vec<FailedCall> {
+    pub(crate) fn read(&self) -> Vec<FailedCall> {
         let failures = self.0.lock();
         let aged = |(at, failed): &(Instant, FailedCall)| FailedCall {
             age: at.elapsed(),
@@ -51,4 +51,21 @@ impl FailedCallLog {
         };
         failures.iter().rev().map(aged).collect()
     }
+}
+
+/// A call that a node has made to one other node, and that failed.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct FailedCall {
+    /// The time since it failed.
+    pub age: Duration,
+    /// The name of the service.
+    pub service: String,
+    /// The name of the method.
+    pub method: String,
+    /// The error: why it failed, where, and whether the method has run.
+    pub error: String,
+    /// The kind of the error, such as `overloaded` or `no_provider`: the `outcome` of its span. Empty from older releases.
+    #[serde(default)]
+    pub cause: String,
 }

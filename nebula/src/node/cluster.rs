@@ -1,0 +1,218 @@
+//! What a node knows of its cluster: [`ClusterHandle`].
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::directory::{NodeRecord, NodeStatus, View};
+#[cfg(feature = "json")]
+use serde_json::Value;
+
+#[cfg(feature = "json")]
+use crate::client::error::CallError;
+use crate::client::outside::in_runtime;
+#[cfg(feature = "json")]
+use crate::client::raw::RawCall;
+use crate::cluster::conflict::{TopologyConflict, conflicts};
+use crate::cluster::node_ref::NodeRef;
+use crate::context::limits::TIMEOUT_MAX;
+use crate::node::Node;
+#[cfg(feature = "json")]
+use crate::service::description::ServiceDescription;
+use crate::service::instances::watch::DiscoveryChanges;
+use crate::service::instances::{DiscoveryWatch, ServiceInstance};
+
+/// The cluster as one node sees it: who serves what, who holds which lock, and what has happened.
+/// [`Node::cluster`] returns it.
+///
+/// Methods that are not `async` read what the node knows: they send nothing and do not wait. Names
+/// of services and methods are wire names.
+///
+/// ```no_run
+/// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+/// let cluster = node.cluster();
+/// for instance in cluster.instances("Users") {
+///     let report = cluster.report(instance.node).await?;
+///     println!("{}: {} calls failed lately", instance.node_name, report.failed_calls.len());
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterHandle<'n>(pub(super) &'n Node);
+
+impl ClusterHandle<'_> {
+    /// The instances of the service that can be called now: first the one on this node, if it
+    /// accepts calls, then those on other nodes, sorted by node name. On this node, services that
+    /// are not announced to other nodes are included.
+    ///
+    /// It does not tell which instance a call would choose: see
+    /// [`available_nodes`](Self::available_nodes) and [`Call::why`](crate::Call::why), which
+    /// consider the types of the method, the selector and the required version.
+    pub fn instances(self, service: &str) -> Vec<ServiceInstance> {
+        let here = self.here(service);
+        let view = self.0.mesh().view();
+        let mut others: Vec<_> = self
+            .others(&view)
+            .flat_map(|record| {
+                let services = record.services.iter().filter(|known| known.name == service);
+                services.map(|known| ServiceInstance::of(record, known, false))
+            })
+            .collect();
+        others.sort_by(|a, b| (&a.node_name, a.node).cmp(&(&b.node_name, b.node)));
+        here.into_iter().chain(others).collect()
+    }
+
+    /// The names of all services with an instance that can be called now, sorted.
+    pub fn services(self) -> Vec<String> {
+        let view = self.0.mesh().view();
+        let others = self.others(&view).flat_map(|record| &record.services);
+        let mut names: BTreeSet<String> = others.map(|service| service.name.clone()).collect();
+        names.extend(self.names_here());
+        names.into_iter().collect()
+    }
+
+    /// The live nodes with another topology than this one, sorted by name, as known on this node.
+    /// Empty if this node has no topology. Nodes without a topology are not listed.
+    ///
+    /// Each is also logged once as a warning. Give all nodes the same topology, when they start or
+    /// by [`reload_topology`](Node::reload_topology).
+    pub fn topology_conflicts(self) -> Vec<TopologyConflict> {
+        conflicts(&self.0.mesh().view(), &self.0.id())
+    }
+
+    /// Watches what `read` returns. It is read again whenever a node or a service comes, goes or
+    /// changes. The watch keeps a handle of the node.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) {
+    /// let mut users = node.cluster().watch(|cluster| cluster.instances("Users").len());
+    /// while let Some(count) = users.changed().await {
+    ///     println!("{count} nodes serve it");
+    /// }
+    /// # }
+    /// ```
+    pub fn watch<T: PartialEq>(
+        self,
+        read: impl Fn(ClusterHandle<'_>) -> T + Send + Sync + 'static,
+    ) -> DiscoveryWatch<T> {
+        let node = self.0.clone();
+        DiscoveryWatch::new(self.changes(), move || {
+            // Checked first, so that the last change is not missed.
+            let has_stopped = node.has_stopped();
+            (read(node.cluster()), has_stopped)
+        })
+    }
+
+    /// Asks each living node what it offers now. Afterwards this node knows every service that had started on
+    /// another node when this was called, and the others know those of this node. Without it, such news takes
+    /// some milliseconds, so that "there is no instance" may mean "not known yet".
+    ///
+    /// Returns the nodes that did not answer within the timeout, which is at most 24 hours (more is reduced to
+    /// that). Nodes that have crashed and are still listed do not answer; it usually waits half a second for them.
+    /// If this node has not joined its cluster yet, and does not until then, the result contains itself.
+    ///
+    /// It costs a ping to each node, and a connection to those without one, so do not call it for each request.
+    /// Calls at the same time are done together.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(node: &nebula::Node) {
+    /// let missing = node.cluster().refresh(Duration::from_secs(1)).await;
+    /// if missing.is_empty() && node.cluster().instances("Billing").is_empty() {
+    ///     println!("no node runs it");
+    /// }
+    /// # }
+    /// ```
+    pub async fn refresh(self, timeout: Duration) -> Vec<NodeRef> {
+        let refresh = self.0.mesh().refresh(timeout.min(TIMEOUT_MAX));
+        let missing = in_runtime(Some(Arc::clone(self.0.calls())), refresh).await;
+        let name =
+            |id| self.0.mesh().record(&id).map_or_else(String::new, |known| known.name.clone());
+        missing.into_iter().map(|id| NodeRef { id, name: name(id).into() }).collect()
+    }
+
+    /// Describes the service of this wire name as its author wrote it: its methods with their
+    /// arguments, types, documentation and timeouts. If this node does not serve it, it asks one that
+    /// does. Nothing runs there.
+    ///
+    /// ```
+    /// # use nebula::prelude::*;
+    /// # #[service(global)]
+    /// # trait Greeter {
+    /// #     #[api]
+    /// #     async fn hello(self, name: String) -> String;
+    /// # }
+    /// # struct English;
+    /// # impl Greeter for English {
+    /// #     async fn hello(self, name: String) -> String {
+    /// #         format!("Hello, {name}!")
+    /// #     }
+    /// # }
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> nebula::Result<()> {
+    /// let node = Node::builder("tool").serve(English).start().await?;
+    /// let greeter = node.cluster().describe("Greeter").await?;
+    /// assert_eq!(greeter.methods[0].to_string(), "hello(name: String) -> String");
+    /// # node.shutdown().await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of any call. A node of a release without descriptions gives
+    /// [`CallError::Protocol`](crate::CallError::Protocol).
+    #[cfg(feature = "json")]
+    pub async fn describe(self, service: &str) -> Result<ServiceDescription, CallError> {
+        if let Some(served) = self.0.calls().slots.served(service) {
+            return Ok(ServiceDescription::of(served.info(), served.version()));
+        }
+        let instances = self.instances(service);
+        let method = instances.iter().flat_map(|instance| &instance.methods).next();
+        // Without a method, the call fails and says which services there are.
+        let method = method.map_or("", |method| &method.name);
+        RawCall::new(self.0.calls(), service, method, Value::Null).describe().await
+    }
+
+    /// The changes that may affect service discovery.
+    pub(super) fn changes(self) -> DiscoveryChanges {
+        DiscoveryChanges { cluster: self.0.mesh().watch_view(), here: self.0.watch_services_here() }
+    }
+
+    /// The records of the other nodes that accept calls.
+    fn others<'v>(self, view: &'v View) -> impl Iterator<Item = &'v NodeRecord> {
+        let itself = self.0.id();
+        let records = view.nodes().iter().filter(move |node| node.id != itself);
+        records.filter_map(|node| taking_calls(node.record.as_deref()?))
+    }
+
+    /// The instance on this node, if it accepts calls.
+    fn here(self, service: &str) -> Option<ServiceInstance> {
+        if let Some(known) = self.0.service(service) {
+            return known.accepts_calls().then(|| known.info());
+        }
+        // A service that was registered with the mesh directly has no lifecycle on this node.
+        let view = self.0.mesh().view();
+        let record = taking_calls(view.node(&self.0.id())?.record.as_deref()?)?;
+        let known = record.services.iter().find(|known| known.name == service)?;
+        Some(ServiceInstance::of(record, known, true))
+    }
+
+    fn names_here(self) -> BTreeSet<String> {
+        let view = self.0.mesh().view();
+        let record = view.node(&self.0.id()).and_then(|node| taking_calls(node.record.as_deref()?));
+        let told = record.into_iter().flat_map(|record| &record.services);
+        let mut names: BTreeSet<_> = told.map(|service| service.name.clone()).collect();
+        for known in self.0.local_services() {
+            match known.accepts_calls() {
+                true => names.insert(known.name().to_owned()),
+                false => names.remove(known.name()),
+            };
+        }
+        names
+    }
+}
+
+fn taking_calls(record: &NodeRecord) -> Option<&NodeRecord> {
+    (record.status == NodeStatus::Serving).then_some(record)
+}

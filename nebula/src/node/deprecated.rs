@@ -1,0 +1,159 @@
+//! Methods of earlier releases for jobs that have another way now.
+
+use macula::identity::NodeId;
+
+use crate::builtin::watch_providers;
+use crate::cluster::live::info;
+use crate::diagnostics::NodeReport;
+use crate::lock::{HeldLock, Leader, LeaderWatch, LockError};
+use crate::nodes::{DiscoveryWatch, Routes, RoutesWatch, TopologyConflict};
+use crate::pubsub::Event;
+use crate::{
+    CallError, Node, NodeBuilder, NodeInfo, NodeRef, Registry, Service, ServiceError,
+    ServiceHandle, ServiceInstance,
+};
+
+#[doc(hidden)]
+impl Node {
+    #[deprecated(note = "write `node.cluster().instances(..)`")]
+    pub fn instances(&self, service: &str) -> Vec<ServiceInstance> {
+        self.cluster().instances(service)
+    }
+
+    #[deprecated(note = "write `node.cluster().services()`")]
+    pub fn services(&self) -> Vec<String> {
+        self.cluster().services()
+    }
+
+    #[deprecated(note = "write `node.cluster().subscribers()`")]
+    pub fn subscribers<E: Event>(&self) -> Vec<NodeRef> {
+        self.cluster().subscribers::<E>()
+    }
+
+    #[deprecated(note = "write `node.cluster().available_nodes(..)`")]
+    pub fn available_nodes(&self, service: &str, method: &str) -> Vec<NodeRef> {
+        self.cluster().available_nodes(service, method)
+    }
+
+    #[deprecated(note = "write `node.cluster().configured_nodes(..)`")]
+    pub fn configured_nodes(&self, service: &str, method: &str) -> Vec<String> {
+        self.cluster().configured_nodes(service, method)
+    }
+
+    #[deprecated(note = "write `node.cluster().routes()`")]
+    pub fn routes(&self) -> Routes {
+        self.cluster().routes()
+    }
+
+    #[deprecated(note = "write `node.cluster().configured_routes()`")]
+    pub fn configured_routes(&self) -> Routes {
+        self.cluster().configured_routes()
+    }
+
+    #[deprecated(note = "write `node.cluster().watch_routes()`")]
+    pub fn watch_routes(&self) -> RoutesWatch {
+        self.cluster().watch_routes()
+    }
+
+    #[deprecated(note = "write `node.cluster().topology_conflicts()`")]
+    pub fn topology_conflicts(&self) -> Vec<TopologyConflict> {
+        self.cluster().topology_conflicts()
+    }
+
+    #[cfg(feature = "json")]
+    #[deprecated(note = "write `node.cluster().describe(..)`")]
+    pub async fn describe(
+        &self,
+        service: &str,
+    ) -> Result<crate::nodes::ServiceDescription, CallError> {
+        self.cluster().describe(service).await
+    }
+
+    #[deprecated(note = "write `node.cluster().report(..)`")]
+    pub async fn report(&self, node: NodeId) -> Result<NodeReport, CallError> {
+        self.cluster().report(node).await
+    }
+
+    #[cfg(feature = "json")]
+    #[deprecated(note = "write `node.cluster().watch_events(..)`")]
+    pub fn watch_events(
+        &self,
+        name: impl Into<String>,
+        key: Option<&str>,
+    ) -> crate::diagnostics::EventWatch {
+        self.cluster().watch_events(name, key)
+    }
+
+    #[deprecated(note = "write `node.cluster().leader(..)`")]
+    pub async fn leader(&self, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
+        self.cluster().leader(name).await
+    }
+
+    #[deprecated(note = "write `node.cluster().held_locks()`")]
+    pub async fn held_locks(&self) -> Result<Vec<HeldLock>, LockError> {
+        self.cluster().held_locks().await
+    }
+
+    #[deprecated(note = "write `node.cluster().watch_leader(..)`")]
+    pub fn watch_leader(&self, name: impl Into<String>) -> LeaderWatch {
+        self.cluster().watch_leader(name)
+    }
+
+    #[deprecated(note = "use `node.cluster().instances(..)`, and `node.nodes()` for their nodes")]
+    pub fn nodes_serving(&self, service: &str) -> Vec<NodeInfo> {
+        let (snapshot, view) = (self.nodes(), self.mesh().view());
+        let known = |instance: ServiceInstance| {
+            snapshot.get(instance.node).or_else(|| {
+                // The node has joined after the snapshot.
+                let record = view.node(&instance.node)?.record.as_ref()?;
+                Some(NodeInfo::new(info(self.mesh(), record, None)))
+            })
+        };
+        self.cluster().instances(service).into_iter().filter_map(known).collect()
+    }
+
+    #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.instances(..))`")]
+    pub fn watch_instances(
+        &self,
+        service: impl Into<String>,
+    ) -> DiscoveryWatch<Vec<ServiceInstance>> {
+        let service = service.into();
+        self.cluster().watch(move |cluster| cluster.instances(&service))
+    }
+
+    #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.instances(..))`")]
+    pub fn watch_nodes_serving(&self, service: impl Into<String>) -> DiscoveryWatch<Vec<NodeRef>> {
+        watch_providers(self, service.into())
+    }
+
+    #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.services())`")]
+    pub fn watch_services(&self) -> DiscoveryWatch<Vec<String>> {
+        self.cluster().watch(|cluster| cluster.services())
+    }
+
+    #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]
+    pub fn watch_subscribers<E: Event>(&self) -> DiscoveryWatch<Vec<NodeRef>> {
+        self.cluster().watch(|cluster| cluster.subscribers::<E>())
+    }
+
+    #[deprecated(note = "write `node.extensions().get_or_insert_with(Registry::default)`")]
+    pub fn registry(&self) -> &Registry {
+        &self.shared.registry
+    }
+}
+
+#[doc(hidden)]
+impl NodeBuilder {
+    #[deprecated(note = "write `.serve(service)`")]
+    pub fn service(self, service: Service) -> Self {
+        self.serve(service)
+    }
+}
+
+#[doc(hidden)]
+impl Service {
+    #[deprecated(note = "write `node.serve(service)`")]
+    pub async fn start_on(self, node: &Node) -> Result<ServiceHandle, ServiceError> {
+        node.serve(self).await
+    }
+}

@@ -1,0 +1,163 @@
+//! Waits until a node knows services or other nodes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::directory::{NodeView, View};
+use macula::text::Safe;
+use tokio::time::{Instant, timeout_at};
+
+use crate::client::outside::in_runtime;
+use crate::context::limits::TIMEOUT_MAX;
+use crate::error::{Error, Result};
+use crate::node::Node;
+use crate::service::instances::MissingServices;
+use crate::service::instances::watch::DiscoveryChanges;
+
+impl Node {
+    /// Waits until each of these services has an instance that can be called, at most 24 hours
+    /// (more is reduced to that). With a timeout of zero it checks once.
+    ///
+    /// # Errors
+    ///
+    /// Returns the services that were missing at the end of the timeout.
+    #[expect(clippy::disallowed_methods, reason = "a timeout needs the clock")]
+    pub async fn wait_for_services(
+        &self,
+        services: impl IntoIterator<Item = impl Into<String>>,
+        timeout: Duration,
+    ) -> Result<(), MissingServices> {
+        let wanted: BTreeSet<String> = services.into_iter().map(Into::into).collect();
+        let timeout = timeout.min(TIMEOUT_MAX);
+        let began = Instant::now();
+        let mut changes = self.cluster().changes();
+        loop {
+            changes.mark_seen();
+            let there: BTreeSet<_> = self.cluster().services().into_iter().collect();
+            let missing: Vec<_> = wanted.difference(&there).cloned().collect();
+            if missing.is_empty() {
+                return Ok(());
+            }
+            let stopped = self.has_stopped();
+            let late = timeout.is_zero() || stopped;
+            if late || !self.has_changes(&mut changes, began + timeout).await {
+                let waited = if stopped { began.elapsed() } else { timeout };
+                return Err(MissingServices { missing, waited, stopped });
+            }
+        }
+    }
+
+    /// Waits until this node knows at least `count` nodes, including itself unless it is hidden, and the services of
+    /// each, at most 24 hours (more is reduced to that). Use it before a call to all nodes, which
+    /// goes to the nodes known at that time.
+    ///
+    /// # Errors
+    ///
+    /// Returns the nodes that were known at the end of the timeout.
+    #[expect(clippy::disallowed_methods, reason = "a timeout needs the clock")]
+    pub async fn wait_for_nodes(&self, count: usize, timeout: Duration) -> Result<()> {
+        let over = Instant::now() + timeout.min(TIMEOUT_MAX);
+        let mut changes = self.cluster().changes();
+        loop {
+            changes.mark_seen();
+            let view = self.mesh().view();
+            if view.nodes().len() >= count && view.is_complete() {
+                return Ok(());
+            }
+            if self.has_stopped() || !self.has_changes(&mut changes, over).await {
+                return Err(Error::msg(match self.has_stopped() {
+                    true => format!("this node was shut down before it knew {count} nodes"),
+                    false => lacking_nodes(&view, count),
+                }));
+            }
+        }
+    }
+
+    /// Waits for a change until the deadline.
+    async fn has_changes(&self, changes: &mut DiscoveryChanges, over: Instant) -> bool {
+        let changed = async { timeout_at(over, changes.changed()).await.unwrap_or(false) };
+        in_runtime(Some(Arc::clone(self.calls())), changed).await
+    }
+}
+
+/// Says why a view does not have `count` nodes with their services.
+fn lacking_nodes(view: &View, count: usize) -> String {
+    /// The most nodes that are listed.
+    const LISTED: usize = 20;
+    let list = |mut names: Vec<String>| {
+        names.sort_unstable();
+        let more = names.split_off(names.len().min(LISTED)).len();
+        names.extend((more > 0).then(|| format!("{more} more")));
+        Safe(&names.join(", ")).to_string()
+    };
+    let (nodes, name) = (view.nodes(), |node: &NodeView| Some(node.record.as_ref()?.name.clone()));
+    if nodes.len() < count {
+        let names = nodes.iter().map(|node| name(node).unwrap_or_else(|| node.addr.to_string()));
+        return format!(
+            "only {} of {count} nodes are known ({}): check that the others run and have joined \
+             this cluster, or wait longer",
+            nodes.len(),
+            list(names.collect()),
+        );
+    }
+    let silent = nodes.iter().filter(|node| node.record.is_none());
+    format!(
+        "{} nodes have joined, but the services of those at {} are not known yet: wait longer",
+        nodes.len(),
+        list(silent.map(|node| node.addr.to_string()).collect()),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use macula::directory::{NodeRecord, NodeStatus};
+    use macula::identity::NodeId;
+
+    use super::*;
+
+    /// A view of nodes with records, and of nodes without.
+    fn view(known: u8, unknown: u8) -> View {
+        View::of((0..known + unknown).map(|number| {
+            let id = NodeId::from_bytes([number; 32]);
+            let record = NodeRecord {
+                node: id,
+                incarnation: 1,
+                version: 1,
+                name: format!("n{number:02}"),
+                tags: [].into(),
+                addrs: Vec::new(),
+                status: NodeStatus::Serving,
+                services: Vec::new(),
+                topology: None,
+            };
+            let record = (number < known).then(|| record.into());
+            NodeView { id, addr: ([10, 0, 0, number], 1).into(), record }
+        }))
+    }
+
+    #[test]
+    fn wait_for_nodes_names_those_without_a_record_when_there_are_enough() {
+        for (known, count) in [(4, 2), (4, 4), (4, 5)] {
+            assert_eq!(
+                lacking_nodes(&view(known, 1), count),
+                "5 nodes have joined, but the services of those at 10.0.0.4:1 are not known yet: \
+                 wait longer"
+            );
+        }
+        let few = lacking_nodes(&view(1, 1), 3);
+        assert!(few.starts_with("only 2 of 3 nodes are known (10.0.0.1:1, n00): "), "{few}");
+        let many = lacking_nodes(&view(50, 0), 60);
+        assert!(many.contains("n19, 30 more): "), "{many}");
+    }
+
+    #[test]
+    fn wait_for_nodes_says_so_when_its_node_was_shut_down() {
+        crate::testing::run(1, async |mut cluster| {
+            let node = cluster.node("a").start().await;
+            cluster.shutdown(&node).await.unwrap();
+            let error = node.wait_for_nodes(2, Duration::from_secs(9)).await.unwrap_err();
+            assert_eq!(error.to_string(), "this node was shut down before it knew 2 nodes");
+        });
+    }
+}
