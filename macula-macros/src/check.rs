@@ -1,8 +1,6 @@
 //! The rules of a service, one function each. A broken rule adds an error at the tokens to change,
 //! with a suggestion.
 
-mod owned;
-
 use proc_macro2::Ident;
 use quote::quote;
 use syn::ext::IdentExt as _;
@@ -11,12 +9,11 @@ use syn::{
     TraitItem, TraitItemFn, Type, TypeParamBound,
 };
 
-use self::owned::owned;
+use super::streams::owned;
 use crate::model::ApiMethod;
-use crate::names;
 use crate::recover::{CompileErrors, is_api};
-use crate::streams;
-use crate::types::{bare, is_context, last_segment, parameters};
+use crate::syntax::{bare, is_context, last_segment, parameters};
+use crate::{streams, syntax};
 
 const MAX_ARGS: usize = 8;
 const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
@@ -353,7 +350,7 @@ pub(crate) fn transparent(
 
 fn transparent_result(method: &ApiMethod, errors: &mut CompileErrors) {
     if last_segment(&method.reply).is_none_or(|last| last.ident != "Result") {
-        let reply = names::readable(&method.reply);
+        let reply = syntax::readable(&method.reply);
         errors.at(
             &method.reply,
             format!(

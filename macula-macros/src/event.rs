@@ -1,8 +1,5 @@
 //! `#[event]`: implements `Event` for a struct or an enum, and `KeyedEvent` if a field is its key.
 
-#[cfg(test)]
-mod tests;
-
 use macula_selector::suggestion;
 use proc_macro2::{Ident, TokenStream};
 use quote::{quote, quote_spanned};
@@ -10,9 +7,9 @@ use syn::ext::IdentExt as _;
 use syn::{Data, DeriveInput, Fields, Item, LitStr, Member, Path, Type};
 
 use crate::check::kind_of;
-use crate::names;
 use crate::options::{AttrOption, fault_of_name, options};
 use crate::recover::{self, CompileErrors, at};
+use crate::syntax;
 
 const OPTIONS: &str = "key, keep_last, idempotent, name, version, crate";
 /// The maximum length of a name. It is less than for services, since nebula adds to it.
@@ -130,7 +127,7 @@ fn implement(
 
 /// The name on the wire: that of the option, or else that of the type.
 fn name(option: Option<&LitStr>, ident: &Ident, errors: &mut CompileErrors) -> String {
-    let name = names::on_wire(option, ident);
+    let name = syntax::on_wire(option, ident);
     let fault = fault_of_name(&name, NAME_BYTES).or_else(|| {
         if name.contains('@') {
             Some("the name of an event may not hold `@`: it parts an event from a group".to_owned())
@@ -186,3 +183,6 @@ fn no_field(ident: &Ident, member: &Member, fields: &Fields) -> String {
     let member = text(member);
     format!("`{ident}` has no field `{member}`{}", suggestion(&member, "fields", &known))
 }
+
+#[cfg(test)]
+mod tests;

@@ -18,14 +18,10 @@
 //! `on_nodes!` and `roles!` the `Cargo.toml` of the crate; the other macros read no files. The only
 //! environment variables that are read are those that Cargo sets for the crate.
 
-mod args;
 mod check;
 mod event;
 mod expand;
-mod features;
-mod krate;
 mod model;
-mod names;
 mod on_nodes;
 mod options;
 mod plugin;
@@ -35,8 +31,8 @@ mod roles;
 mod selector;
 mod status;
 mod streams;
+mod syntax;
 mod topology;
-mod types;
 
 use proc_macro::TokenStream;
 

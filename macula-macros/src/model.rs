@@ -1,10 +1,13 @@
-//! A service as plain data.
+//! A service as plain data, with the options in `#[service(..)]` and `#[api(..)]`. An invalid
+//! option is reported and ignored; the others are still used.
 
 use proc_macro2::{Ident, TokenStream};
 use quote::quote;
-use syn::{Attribute, ItemTrait, Path, Type};
+use syn::ext::IdentExt as _;
+use syn::{Attribute, ItemTrait, LitStr, Path, Type};
 
-use crate::args::{ApiArgs, ServiceArgs};
+use crate::options::{AttrOption, fault_of_version, options};
+use crate::recover::CompileErrors;
 use crate::streams::StreamReply;
 
 /// One annotated trait.
@@ -72,5 +75,228 @@ impl ApiMethod {
     /// Whether it takes or returns a stream.
     pub(crate) fn has_streams(&self) -> bool {
         self.input.is_some() || self.stream.is_some()
+    }
+}
+
+const SERVICE: &str = "global, singleton, name, version, on, policy, timeout, max_extensions, max_concurrent, \
+                       queue, stragglers, wait_for_provider, no_wait, transparent, crate";
+const API: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
+                   wait_for_provider, no_wait, spawn, name, version";
+
+/// The options of `#[service(..)]`.
+#[derive(Default)]
+pub(crate) struct ServiceArgs {
+    pub(crate) global: bool,
+    pub(crate) singleton: bool,
+    pub(crate) name: Option<LitStr>,
+    pub(crate) version: Option<LitStr>,
+    pub(crate) calls: CallSettings,
+    pub(crate) transparent: bool,
+    pub(crate) krate: Option<Path>,
+}
+
+/// The options of `#[api(..)]`.
+#[derive(Default)]
+pub(crate) struct ApiArgs {
+    pub(crate) idempotent: bool,
+    /// For methods with streams.
+    pub(crate) idle_ms: Option<u64>,
+    pub(crate) calls: CallSettings,
+    pub(crate) spawn: bool,
+    pub(crate) name: Option<LitStr>,
+    pub(crate) version: Option<u32>,
+}
+
+/// The options that a service sets for all its methods, and a method for itself.
+#[derive(Default)]
+pub(crate) struct CallSettings {
+    pub(crate) timeout_ms: Option<u64>,
+    pub(crate) max_extensions: Option<u32>,
+    pub(crate) max_concurrent: Option<u32>,
+    pub(crate) queue: Option<u32>,
+    pub(crate) on: Option<LitStr>,
+    /// The name of a variant of nebula's `Policy`.
+    pub(crate) policy: Option<Ident>,
+    /// `stragglers_cancel` or `stragglers_finish`.
+    pub(crate) stragglers: Option<Ident>,
+    /// `wait_for_provider` or `no_wait`.
+    pub(crate) wait: Option<Ident>,
+}
+
+/// Reads the options of `#[service(..)]`.
+pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> ServiceArgs {
+    let mut args = ServiceArgs::default();
+    for option in options(tokens, errors) {
+        match option.name.unraw().to_string().as_str() {
+            "global" => args.global = option.flag(errors),
+            "singleton" => args.singleton = option.flag(errors),
+            "name" => args.name = option.wire_name(errors),
+            "version" => args.version = option.text("1.2.0", fault_of_version, errors),
+            "transparent" => args.transparent = option.flag(errors),
+            "crate" => args.krate = option.path(errors),
+            _ if args.calls.take(&option, errors) => {}
+            _ => option.unknown("`#[service]`", SERVICE, &[(API, "in `#[api(..)]`")], errors),
+        }
+    }
+    args
+}
+
+/// Reads the options of `#[api(..)]`.
+pub(crate) fn api(tokens: TokenStream, errors: &mut CompileErrors) -> ApiArgs {
+    let mut args = ApiArgs::default();
+    for option in options(tokens, errors) {
+        match option.name.unraw().to_string().as_str() {
+            "idempotent" => args.idempotent = option.flag(errors),
+            "idle" => args.idle_ms = option.duration_ms("30s", errors),
+            "spawn" => args.spawn = option.flag(errors),
+            "name" => args.name = option.wire_name(errors),
+            "version" => args.version = option.number(errors),
+            _ if args.calls.take(&option, errors) => {}
+            _ => option.unknown("`#[api]`", API, &[(SERVICE, "in `#[service(..)]`")], errors),
+        }
+    }
+    args
+}
+
+impl CallSettings {
+    /// Reads the option if it is one of these. Returns whether it is.
+    fn take(&mut self, option: &AttrOption, errors: &mut CompileErrors) -> bool {
+        match option.name.unraw().to_string().as_str() {
+            "timeout" => self.timeout_ms = option.duration_ms("2s", errors),
+            "max_extensions" => self.max_extensions = option.extensions(errors),
+            "max_concurrent" => self.max_concurrent = option.positive(errors),
+            "queue" => self.queue = option.number(errors),
+            "on" => self.on = option.selector(errors),
+            "policy" => self.policy = option.policy(errors),
+            "stragglers" => self.stragglers = option.stragglers(errors),
+            "wait_for_provider" | "no_wait" => self.wait = option.wait(self.wait.take(), errors),
+            _ => return false,
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quote::quote;
+
+    use super::*;
+
+    fn faults(errors: CompileErrors) -> String {
+        errors.into_tokens().to_string()
+    }
+
+    fn api_fault(tokens: TokenStream) -> String {
+        let mut errors = CompileErrors::default();
+        api(tokens, &mut errors);
+        assert_eq!(errors.count(), 1, "{}", faults(errors));
+        faults(errors)
+    }
+
+    #[test]
+    fn every_option_is_read() {
+        let mut errors = CompileErrors::default();
+        let args = api(
+            quote!(
+                idempotent,
+                timeout = "2s",
+                max_concurrent = 64,
+                queue = 256,
+                on = "&db !@backup",
+                stragglers = "finish",
+                wait_for_provider,
+                spawn,
+                name = "store",
+                version = 2,
+            ),
+            &mut errors,
+        );
+        assert_eq!(errors.count(), 0, "{}", faults(errors));
+        assert!(args.idempotent && args.spawn);
+        assert_eq!((args.calls.timeout_ms, args.calls.max_concurrent), (Some(2000), Some(64)));
+        assert_eq!((args.calls.queue, args.version), (Some(256), Some(2)));
+        assert_eq!(args.calls.stragglers.unwrap(), "stragglers_finish");
+        assert_eq!(args.calls.wait.unwrap(), "wait_for_provider");
+        assert_eq!(args.calls.on.map(|on| on.value()).as_deref(), Some("&db !@backup"));
+        assert_eq!(args.name.map(|name| name.value()).as_deref(), Some("store"));
+
+        let mut errors = CompileErrors::default();
+        let args = service(
+            quote!(
+                global,
+                name = "u",
+                version = "1.2.0-rc.1",
+                on = "*",
+                no_wait,
+                transparent,
+                crate = "my::nebula"
+            ),
+            &mut errors,
+        );
+        assert_eq!(errors.count(), 0, "{}", faults(errors));
+        assert!(args.global && args.transparent && args.krate.is_some());
+        assert_eq!(args.calls.wait.unwrap(), "no_wait");
+    }
+
+    #[test]
+    fn one_bad_option_does_not_take_the_others_with_it() {
+        let mut errors = CompileErrors::default();
+        let args = api(quote!(max_concurrent = 0, "x", timeout(2), bogus, idempotent), &mut errors);
+        assert!(args.idempotent);
+        assert_eq!(errors.count(), 4, "{}", faults(errors));
+    }
+
+    #[test]
+    fn faults_say_what_to_write() {
+        for (tokens, says) in [
+            (quote!(bogus), "unknown option `bogus` of `#[api]`; supported are: idempotent"),
+            (quote!(global), "belongs in `#[service(..)]`"),
+            (quote!(timeout), "write `timeout = \\\"2s\\\"`"),
+            (quote!(timeout = 2), "write `timeout = \\\"2s\\\"`"),
+            (quote!(timeout = "2"), "a whole number and `ms`"),
+            (quote!(timeout = "0s"), "zero"),
+            (quote!(timeout = "25h"), "24 hours"),
+            (quote!(timeout = "99999999999999999999h"), "24 hours"),
+            (quote!(max_concurrent = 0), "more than zero"),
+            (quote!(queue = -1), "a whole number"),
+            (quote!(queue = 5_000_000_000), "at most 4294967295"),
+            (quote!(queue = "5"), "a whole number"),
+            (quote!(max_extensions = 1001), "at most 1000: for a call that takes longer"),
+            (quote!(max_extensions = "3"), "a whole number"),
+            (quote!(max_extensions), "write `max_extensions = 2`"),
+            (quote!(idempotent = true), "takes no value"),
+            (quote!(idempotent, idempotent), "written twice"),
+            (quote!(no_wait, wait_for_provider), "exclude each other"),
+            (quote!(stragglers = "drop"), "`\\\"cancel\\\"` or"),
+            (quote!(policy = "sticky"), "write `.policy(Policy::sticky(key))` on the call"),
+            (quote!(policy = "fastest"), "no policy `fastest`; known are `\\\"local_first\\\"`, "),
+            (quote!(policy = round_robin), "write `policy = \\\"round_robin\\\"`"),
+            (quote!(policy), "write `policy = \\\"round_robin\\\"`"),
+            (quote!(name = ""), "empty"),
+            (quote!(name = "a/b"), "may not hold `/`"),
+            (quote!(name = "a b"), "may not hold ' '"),
+            (quote!(name = "a\u{200b}"), r"may not hold '\\u{200b}'"),
+            (quote!(name =), "lacks its value"),
+            (quote!(on = "db"), "write `&db` for a tag or `@db` for a node"),
+            (quote!(idempotent spawn), "`,` is expected"),
+        ] {
+            let fault = api_fault(tokens);
+            assert!(fault.contains(says), "{says:?} is not in {fault}");
+        }
+    }
+
+    #[test]
+    fn versions_have_three_numbers() {
+        for (version, fine) in [
+            ("1.2.0", true),
+            ("0.1.0+build.7", true),
+            ("1.2", false),
+            ("01.2.0", false),
+            ("", false),
+        ] {
+            let mut errors = CompileErrors::default();
+            let args = service(quote!(version = #version), &mut errors);
+            assert_eq!((args.version.is_some(), errors.count() == 0), (fine, fine), "{version}");
+        }
     }
 }

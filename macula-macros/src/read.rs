@@ -4,11 +4,10 @@ use proc_macro2::{Ident, TokenStream};
 use quote::ToTokens as _;
 use syn::{ItemTrait, Meta, Pat, PatIdent, Path, TraitItem, TraitItemFn};
 
-use crate::args::{self, ApiArgs, ServiceArgs};
-use crate::model::{ApiMethod, ServiceTrait};
+use crate::model::{self, ApiArgs, ApiMethod, ServiceArgs, ServiceTrait};
 use crate::recover::{CompileErrors, is_api};
-use crate::types::{is_context, parameters, reply_type};
-use crate::{check, names, streams};
+use crate::syntax::{is_context, parameters, reply_type};
+use crate::{check, streams, syntax};
 
 /// Converts the trait and checks every rule.
 pub(crate) fn read_service(
@@ -31,7 +30,7 @@ pub(crate) fn read_service(
             check::the_method(function, errors);
             if errors.count() == before {
                 let taken = methods.iter().map(|method| &method.marker);
-                let marker = names::marker(&function.sig.ident, taken);
+                let marker = syntax::marker(&function.sig.ident, taken);
                 let method = method(function, options, index, marker);
                 check::idle_stream(&method, errors);
                 if check::distinct_wire_name(&method, &methods, errors) {
@@ -47,9 +46,9 @@ pub(crate) fn read_service(
         check::transparent(&item, &methods, &marked, errors);
     }
     ServiceTrait {
-        wire_name: names::on_wire(args.name.as_ref(), &item.ident),
-        client: names::client(&item.ident),
-        module: names::module(&item.ident),
+        wire_name: syntax::on_wire(args.name.as_ref(), &item.ident),
+        client: syntax::client(&item.ident),
+        module: syntax::module(&item.ident),
         krate: args.krate.clone().unwrap_or_else(|| syn::parse_quote!(::nebula)),
         item,
         methods,
@@ -92,7 +91,7 @@ fn take_api(
                 TokenStream::new()
             }
         };
-        options = Some(args::api(tokens, errors));
+        options = Some(model::api(tokens, errors));
     }
     options
 }
@@ -116,7 +115,7 @@ fn method(function: &TraitItemFn, options: ApiArgs, index: u16, marker: Ident) -
     ApiMethod {
         ident: sig.ident.clone(),
         marker,
-        wire_name: names::on_wire(options.name.as_ref(), &sig.ident),
+        wire_name: syntax::on_wire(options.name.as_ref(), &sig.ident),
         named_by: match &options.name {
             Some(name) => name.to_token_stream(),
             None => sig.ident.to_token_stream(),

@@ -1,5 +1,5 @@
-//! Streams in the signature of a method: `impl Stream<Item = T>` as its reply, `Incoming<T>` as an
-//! argument.
+//! The types that cross the mesh in the signature of a method: `impl Stream<Item = T>` as its reply,
+//! `Incoming<T>` as an argument, and the check that all others are owned.
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
@@ -7,12 +7,12 @@ use syn::punctuated::Punctuated;
 use syn::spanned::Spanned as _;
 use syn::{
     GenericArgument, PathArguments, PathSegment, Signature, Token, Type, TypeImplTrait,
-    TypeParamBound, TypePath, TypeTraitObject,
+    TypeParamBound, TypePath, TypeReference, TypeTraitObject,
 };
 
-use crate::names;
 use crate::recover::CompileErrors;
-use crate::types::{bare, last_segment, type_arguments};
+use crate::syntax;
+use crate::syntax::{bare, last_segment, type_arguments};
 
 /// A reply that is a stream, or a `Result` with one.
 pub(crate) struct StreamReply {
@@ -101,7 +101,7 @@ pub(crate) fn with_send(mut ty: Type) -> Type {
 /// Reports an `impl Trait` that is no stream, or no stream in this place. Returns whether it did.
 pub(crate) fn misplaced(ty: &TypeImplTrait, what: &str, errors: &mut CompileErrors) -> bool {
     let Some(stream) = stream_bound(&ty.bounds) else { return false };
-    let Some(item) = item_in(stream).map(names::readable) else {
+    let Some(item) = item_in(stream).map(syntax::readable) else {
         errors.at(stream, "a stream names the type of its items: write `impl Stream<Item = T>`");
         return true;
     };
@@ -139,7 +139,7 @@ pub(crate) fn misplaced_type(path: &TypePath, what: &str, errors: &mut CompileEr
 }
 
 fn report_type(at: &impl ToTokens, item: Option<&Type>, what: &str, errors: &mut CompileErrors) {
-    let item = item.map_or_else(|| "T".to_owned(), names::readable);
+    let item = item.map_or_else(|| "T".to_owned(), syntax::readable);
     errors.at(
         at,
         match what {
@@ -206,19 +206,89 @@ impl StreamReply {
     pub(crate) fn readable(&self) -> String {
         let streaming = match (last_segment(&self.item), &self.item) {
             (Some(last), _) if last.ident == "Result" => {
-                let types = type_arguments(last).into_iter().map(names::readable);
+                let types = type_arguments(last).into_iter().map(syntax::readable);
                 format!("Streaming<{}>", types.collect::<Vec<_>>().join(", "))
             }
-            (_, item) => format!("Streaming<{}>", names::readable(item)),
+            (_, item) => format!("Streaming<{}>", syntax::readable(item)),
         };
         match &self.error {
             None => streaming,
-            Some(error) => format!("Result<{streaming}, {}>", names::readable(error)),
+            Some(error) => format!("Result<{streaming}, {}>", syntax::readable(error)),
         }
     }
 
     /// Where an error about the items is shown.
     pub(crate) fn span(&self) -> Span {
         self.item.span()
+    }
+}
+
+/// Checks that a type and its arguments contain no borrowed or unnamed types, and no unsized ones
+/// outside pointers such as `Box<str>`.
+pub(super) fn owned(ty: &Type, what: &str, sized: bool, errors: &mut CompileErrors) {
+    match bare(ty) {
+        Type::Reference(reference) => {
+            let instead = owned_form(reference);
+            errors.at(ty, format!("{what} crosses the mesh, so it is owned: write `{instead}`"));
+        }
+        Type::ImplTrait(ty) if misplaced(ty, what, errors) => {}
+        Type::ImplTrait(ty) => errors
+            .at(ty, format!("{what} has a type both sides know: `impl Trait` is not one, name it")),
+        Type::TraitObject(ty) if dynamic(ty, what, errors) => {}
+        Type::TraitObject(ty) => errors.at(
+            ty,
+            format!("{what} has a type both sides know: `dyn Trait` is not one, write an enum"),
+        ),
+        Type::Infer(ty) => errors.at(ty, format!("{what} has a type both sides know: name it")),
+        Type::FnPtr(ty) => errors.at(ty, format!("{what} is data: a function cannot be sent")),
+        Type::Ptr(ty) => errors.at(ty, format!("{what} is data: a pointer cannot be sent")),
+        Type::Never(ty) => errors.at(ty, format!("{what} has values, `!` has none")),
+        Type::Slice(slice) if !sized => owned(&slice.elem, what, true, errors),
+        Type::Slice(slice) => {
+            let item = syntax::readable(&slice.elem);
+            errors.at(slice, format!("{what} has a known size: write `Vec<{item}>`"));
+        }
+        Type::Array(array) => owned(&array.elem, what, true, errors),
+        Type::Tuple(tuple) => tuple.elems.iter().for_each(|ty| owned(ty, what, true, errors)),
+        Type::Path(path) => owned_path(path, what, sized, errors),
+        _ => {}
+    }
+}
+
+fn owned_path(path: &TypePath, what: &str, sized: bool, errors: &mut CompileErrors) {
+    if misplaced_type(path, what, errors) {
+        return;
+    }
+    if sized && path.path.is_ident("str") {
+        errors.at(path, format!("{what} has a known size: write `String`"));
+    }
+    if path.path.segments.first().is_some_and(|first| first.ident == "Self") {
+        errors.at(
+            path,
+            format!("{what} has a type both sides know: `Self` differs from node to node"),
+        );
+    }
+    for segment in &path.path.segments {
+        let PathArguments::AngleBracketed(arguments) = &segment.arguments else { continue };
+        let sized = ["Option", "Result", "Vec"].iter().any(|name| segment.ident == name);
+        for argument in &arguments.args {
+            match argument {
+                GenericArgument::Type(ty) => owned(ty, what, sized, errors),
+                GenericArgument::Lifetime(lifetime) if lifetime.ident != "static" => {
+                    errors.at(lifetime, format!("{what} crosses the mesh, so it borrows nothing"))
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// `&str` → `String`, `&[T]` → `Vec<T>`, `&T` → `T`.
+fn owned_form(reference: &TypeReference) -> String {
+    match bare(&reference.elem) {
+        Type::Path(path) if path.path.is_ident("str") => "String".to_owned(),
+        Type::Slice(slice) => format!("Vec<{}>", syntax::readable(&slice.elem)),
+        Type::Reference(inner) => owned_form(inner),
+        other => syntax::readable(other),
     }
 }

@@ -5,14 +5,12 @@
 //! does not export may change with any release.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod hidden;
 mod parse;
 mod selector;
-mod serde;
 pub mod topology;
 mod unknown;
 
-pub use hidden::is_hidden;
 pub use parse::{SelectorFault, SelectorParseError, parse, parse_with_names};
 pub use selector::{Selector, SelectorExpr, expression, is_bare, node, quoted, short_name, tag};
+pub use topology::is_hidden;
 pub use unknown::{UnknownInSelector, closest, suggestion};

@@ -11,6 +11,7 @@
 //! A full node name contains an `@`, so it must be quoted: `@"db-1@host"`. `*` matches every node.
 //!
 //! Limits: 4 KiB of text and 32 nested parentheses. Any other text gives a selector or an error.
+
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::fmt;

@@ -1,4 +1,5 @@
 //! Errors for selectors that do not fit the topology, with suggestions for misspelled names.
+
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 /// A selector contains an unknown name or tag, or matches no configured node.

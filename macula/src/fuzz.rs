@@ -14,8 +14,7 @@ use crate::identity::{Cookie, NodeId, SecretKey};
 use crate::join::{Seed, local};
 use crate::membership::{Member, MemberClaim, MembershipInput, Packet, RecordVersionHint, feed};
 use crate::rpc::{Answer, Headers};
-use crate::transport::relay::frame::RelayFrame;
-use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::transport::relay::frame::{NodeIdPrefix, RelayFrame};
 use crate::wire::{FrameDecoder, Hello, Introduction, Message, ReplyStatus, Welcome, put_frame};
 
 /// A decoder that takes any bytes, checks the decoded value as far as possible, and panics if a

@@ -1,4 +1,5 @@
 //! The log of incidents of a node: warnings, and nodes that came or went.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::VecDeque;

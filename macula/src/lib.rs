@@ -25,7 +25,7 @@ mod join;
 pub(crate) mod limits;
 mod membership;
 mod mesh;
-mod news;
+mod reports;
 pub mod rpc;
 #[cfg(test)]
 mod sim;
@@ -34,7 +34,6 @@ pub mod sorted;
 #[doc(hidden)]
 pub mod sync;
 pub mod text;
-mod traffic;
 mod transport;
 mod util;
 mod wire;
@@ -48,8 +47,8 @@ pub use join::{
 };
 pub use limits::Limits;
 pub use mesh::{HeldServices, Mesh, MeshBuilder, MethodCalls, PeerPath, Reach, RelayLimits};
-pub use news::{MemberEvent, PeerState, Refusal};
-pub use traffic::{Traffic, TrafficCount};
+pub use reports::{MemberEvent, PeerState, Refusal};
+pub use reports::{Traffic, TrafficCount};
 
 /// The former name of [`TrafficCount`].
 #[deprecated(note = "write `TrafficCount`")]

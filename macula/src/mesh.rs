@@ -1,32 +1,25 @@
 //! Contains the public type of a node and the tasks that run it: start and shutdown, connections,
 //! joining, and the published view. Only this module depends on all others.
 
-mod advertised_addr;
 mod builder;
 mod calls;
 pub(crate) mod connections;
-mod direct_path;
 mod directory_sync;
 mod hidden;
 mod join;
-mod missed_deaths;
+mod nat_traversal;
 mod own_record;
 mod own_relays;
-mod peer;
-mod peer_log;
-mod publisher;
 mod reach;
 mod refresh;
-mod relayed_dial;
-mod services;
+mod seed_dial;
 mod shared_key;
 mod shutdown;
 mod start;
-mod state;
 mod troubles;
 pub(crate) mod verify;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::fs::File;
 use std::net::SocketAddr;
@@ -44,13 +37,15 @@ use tokio_util::task::TaskTracker;
 pub use self::builder::MeshBuilder;
 pub use self::calls::MethodCalls;
 use self::connections::pool::ConnectionPool;
+pub use self::own_record::HeldServices;
 use self::reach::Reachability;
 pub use self::reach::{PeerPath, Reach, RelayLimits};
 use self::refresh::RefreshRounds;
-pub use self::services::HeldServices;
 use self::shared_key::SharedKeyDetector;
-use self::state::ClusterState;
-use crate::directory::{NodeRecord, RecordError, View};
+use crate::directory::facts::LoadReportTable;
+use crate::directory::record::SignedRecord;
+use crate::directory::replica::DirectoryReplica;
+use crate::directory::{Changes, NodeRecord, NodeView, RecordError, View};
 use crate::identity::{NodeId, Realm, SecretKey};
 use crate::incidents::IncidentLog;
 use crate::io::IoThread;
@@ -58,11 +53,10 @@ use crate::join::Joining;
 use crate::join::local_peers::OwnAddressFiles;
 use crate::limits::Limits;
 use crate::membership::{Member, MembershipHandle};
-use crate::news::{MemberEvent, Refusal};
+use crate::reports::{ControlTrafficCounters, MemberEvent, Refusal, Traffic};
 use crate::rpc::channel::Channel;
 use crate::rpc::server::RpcServer;
 use crate::sync::{Mutex, MutexGuard};
-use crate::traffic::{ControlTrafficCounters, Traffic};
 use crate::transport::endpoint::Endpoint;
 use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
 
@@ -297,5 +291,85 @@ impl MeshInner {
     /// Returns the number of suppressed log lines if a line about `who` may be written now.
     pub(crate) fn may_log(&self, kind: LogTopic, who: LogSubject) -> Option<u64> {
         self.log.may_log(kind, who, Instant::now())
+    }
+}
+
+/// The state of a node that one lock protects: its own record, and the known state of the other
+/// nodes.
+pub(crate) struct ClusterState {
+    pub(crate) own: SignedRecord,
+    pub(crate) replica: DirectoryReplica,
+    pub(crate) facts: LoadReportTable,
+    /// The live members other than this node.
+    pub(crate) alive: BTreeMap<NodeId, Member>,
+    /// Nodes whose changes are not in the view yet, and the events to send when they are.
+    pub(crate) stale: BTreeSet<NodeId>,
+    pub(crate) events: Vec<MemberEvent>,
+    /// The time of the last change of a record.
+    pub(crate) changed: Instant,
+}
+
+impl ClusterState {
+    /// Creates the state of a node that knows no other one. A hidden node is in no directory.
+    fn new(own: SignedRecord, is_hidden: bool) -> Self {
+        let (me, now) = (own.record().node, Instant::now());
+        let mut replica = DirectoryReplica::default();
+        if !is_hidden {
+            replica.insert(own.clone(), now.into_std());
+        }
+        let facts = LoadReportTable::new(me, own.record().incarnation);
+        let (alive, stale) = (BTreeMap::new(), BTreeSet::from([me]));
+        Self { own, replica, facts, alive, stale, events: Vec::new(), changed: now }
+    }
+}
+
+// Publishes new views. Changes at about the same time are combined in one view.
+
+impl MeshInner {
+    /// Marks a node as changed. The next view contains the change, together with all others until
+    /// then.
+    pub(crate) fn mark_changed(&self, state: &mut ClusterState, node: NodeId) {
+        state.stale.insert(node);
+        self.stale.notify_one();
+    }
+
+    /// Publishes a view with all changes, and then sends the membership events.
+    pub(crate) fn publish(&self) {
+        let turn = self.publishing.lock();
+        let (changes, events) = {
+            let me = self.me();
+            let mut state = self.state();
+            let stale = std::mem::take(&mut state.stale);
+            let known = |id: NodeId| {
+                let is_listed = id == me.id && !self.is_hidden;
+                let member = if is_listed { Some(&me) } else { state.alive.get(&id) };
+                let node = member.map(|member| NodeView {
+                    id,
+                    addr: member.addr,
+                    record: state.replica.get(&id).map(|sealed| sealed.record().clone()),
+                });
+                (id, node)
+            };
+            let changes: Changes = stale.into_iter().map(known).collect();
+            (changes, std::mem::take(&mut state.events))
+        };
+        if !changes.is_empty() {
+            let next = self.view.load().after(changes);
+            *self.changed_at.lock() = Instant::now();
+            self.view.store(Arc::new(next));
+            self.changed.send_modify(|version| *version += 1);
+        }
+        drop(turn);
+        for event in events {
+            // There may be no receivers.
+            let _ = self.events.send(event);
+        }
+    }
+
+    pub(crate) async fn keep_published(self: Arc<Self>) {
+        loop {
+            self.stale.notified().await;
+            self.publish();
+        }
     }
 }

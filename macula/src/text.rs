@@ -5,7 +5,7 @@
 //! scripts, are not changed.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-#![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::fmt::{self, Write as _};
 

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use nebula::nodes::MethodDescription;
 use nebula::{CallError, Executed, Node};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::cli::CallCommand;
 use crate::inspect::not_served;
 use crate::output::{self, Output};
-use crate::{CommandError, CommandResult, arguments};
+use crate::{CommandError, CommandResult};
 
 pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> CommandResult {
     let name = &call.method;
@@ -21,7 +22,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     };
     let methods = service.iter().flat_map(|service| &service.methods);
     let method = methods.into_iter().find(|method| method.name == name.method);
-    let arguments = arguments::parse(&call.arguments, method).map_err(CommandError::NotRun)?;
+    let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
     let mut request = node.call_raw(&name.service, &name.method, arguments);
     if let Some(seconds) = call.timeout {
         let timeout = Duration::try_from_secs_f64(seconds);
@@ -54,5 +55,121 @@ pub(crate) fn command_error(error: CallError<Value>) -> CommandError {
     match error.executed() {
         Executed::No => CommandError::NotRun(error.to_string()),
         Executed::Yes | Executed::Unknown => CommandError::MayHaveRun(error.to_string()),
+    }
+}
+
+/// Converts what was written into the JSON arguments of a call: `id=42` by name, `42` by position,
+/// or one JSON array or object with all of them. With a description, text is taken as it is where
+/// the method wants text.
+pub(crate) fn parse(
+    written: &[String],
+    method: Option<&MethodDescription>,
+) -> Result<Value, String> {
+    if let [only] = written
+        && let Ok(all @ (Value::Array(_) | Value::Object(_))) = serde_json::from_str(only)
+        && !takes_json(&all, method)
+    {
+        return Ok(all);
+    }
+    let named: Vec<_> = written.iter().map_while(|text| split_name(text, method)).collect();
+    if named.is_empty() || named.len() < written.len() && method.is_none() {
+        let ty = |at: usize| method.and_then(|method| Some(&*method.arguments.get(at)?.ty));
+        let values = written.iter().enumerate().map(|(at, text)| value(text, ty(at)));
+        return Ok(Value::Array(values.collect()));
+    }
+    if named.len() < written.len() {
+        return Err("write the names of all arguments or of none".to_owned());
+    }
+    let mut all = Map::new();
+    for (name, text) in named {
+        let arguments = method.map(|method| &method.arguments);
+        let known = arguments.and_then(|known| known.iter().find(|known| known.name == name));
+        if all.insert(name.to_owned(), value(text, known.map(|known| &*known.ty))).is_some() {
+            return Err(format!("`{name}` is given twice"));
+        }
+    }
+    Ok(Value::Object(all))
+}
+
+/// Whether a single list or map is the value of the only argument.
+fn takes_json(value: &Value, method: Option<&MethodDescription>) -> bool {
+    let Some([only]) = method.map(|method| &method.arguments[..]) else { return false };
+    match value {
+        Value::Array(_) => {
+            let lists = ["Vec<", "VecDeque<", "HashSet<", "BTreeSet<", "[", "("];
+            lists.iter().any(|list| only.ty.starts_with(list))
+        }
+        Value::Object(fields) => !fields.contains_key(&only.name),
+        _ => false,
+    }
+}
+
+/// Splits `name=value`, if that is the name of an argument.
+fn split_name<'t>(text: &'t str, method: Option<&MethodDescription>) -> Option<(&'t str, &'t str)> {
+    let (name, value) = text.split_once('=')?;
+    let is_name = |c: char| c == '_' || c.is_alphanumeric();
+    let is_known = match method {
+        Some(method) if method.arguments.iter().any(|known| known.name == name) => true,
+        // A text with `=`, for a method that takes a text.
+        Some(method) => !method.arguments.iter().any(|known| known.ty.contains("String")),
+        None => true,
+    };
+    (!name.is_empty() && name.chars().all(is_name) && is_known).then_some((name, value))
+}
+
+/// A value in JSON, or else a text.
+fn value(text: &str, ty: Option<&str>) -> Value {
+    let text_value = || Value::String(text.to_owned());
+    match ty {
+        Some("String") if !text.starts_with('"') => text_value(),
+        Some("Option<String>") if !text.starts_with('"') && text != "null" => text_value(),
+        _ => serde_json::from_str(text).unwrap_or_else(|_| text_value()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn described(arguments: &[(&str, &str)]) -> MethodDescription {
+        let arguments: Vec<_> =
+            arguments.iter().map(|(name, ty)| json!({ "name": name, "ty": ty })).collect();
+        serde_json::from_value(json!({
+            "name": "m", "docs": "", "arguments": arguments, "returns": "()", "error": null,
+            "idempotent": false, "timeout": { "secs": 5, "nanos": 0 }, "takes_stream": false,
+            "returns_stream": false,
+        }))
+        .unwrap()
+    }
+
+    fn args(written: &[&str], method: Option<&MethodDescription>) -> Result<Value, String> {
+        parse(&written.iter().map(|&text| text.to_owned()).collect::<Vec<_>>(), method)
+    }
+
+    #[test]
+    fn arguments_are_read_by_name_by_position_and_as_json() {
+        assert_eq!(args(&[], None), Ok(json!([])));
+        assert_eq!(args(&["id=42", "name=Ada"], None), Ok(json!({ "id": 42, "name": "Ada" })));
+        assert_eq!(args(&["42", "Ada", "null"], None), Ok(json!([42, "Ada", null])));
+        assert_eq!(args(&[r#"{"id": 1}"#], None), Ok(json!({ "id": 1 })));
+        assert_eq!(args(&["[1, 2]"], None), Ok(json!([1, 2])));
+    }
+
+    #[test]
+    fn description_decides_what_is_text_and_what_is_a_name() {
+        let say = described(&[("text", "String")]);
+        assert_eq!(args(&["42"], Some(&say)), Ok(json!(["42"])));
+        assert_eq!(args(&["a=b"], Some(&say)), Ok(json!(["a=b"])));
+        assert_eq!(args(&["text=a=b"], Some(&say)), Ok(json!({ "text": "a=b" })));
+        let sum = described(&[("numbers", "Vec<u64>")]);
+        assert_eq!(args(&["[1, 2]"], Some(&sum)), Ok(json!([[1, 2]])));
+        let put = described(&[("user", "User")]);
+        assert_eq!(args(&[r#"{"id": 1}"#], Some(&put)), Ok(json!([{ "id": 1 }])));
+        assert_eq!(args(&[r#"{"user": 1}"#], Some(&put)), Ok(json!({ "user": 1 })));
+        let two = described(&[("id", "u64"), ("at", "u64")]);
+        assert!(args(&["id=1", "2"], Some(&two)).unwrap_err().contains("all arguments or of none"));
+        assert!(args(&["id=1", "id=2"], Some(&two)).unwrap_err().contains("twice"));
     }
 }

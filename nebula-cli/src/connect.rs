@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::CommandError;
 use crate::cli::NodeOptions;
 use crate::locate::TargetCluster;
+use crate::output::some_of;
 use crate::rows::others;
-use crate::words::some_of;
 
 /// The time for the services of all nodes to come, after the first one has answered.
 const RECORDS_TIME: Duration = Duration::from_secs(2);

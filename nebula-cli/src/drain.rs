@@ -8,10 +8,9 @@ use serde_json::json;
 use tokio::time::{sleep, timeout};
 
 use crate::call::command_error;
-use crate::output::{self, Output};
+use crate::output::{self, Output, some_of};
 use crate::rows::others;
 use crate::survey::{ask_all, reports};
-use crate::words::some_of;
 use crate::{CommandError, CommandResult, cli};
 
 pub(crate) async fn drain(

@@ -7,10 +7,9 @@ use nebula::pubsub::Pattern;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::output::{self, Output, cut};
+use crate::output::{self, Output, cut, some_of};
 use crate::rows::NamedReport;
 use crate::survey::{ask_all, reports};
-use crate::words::some_of;
 use crate::{CommandError, CommandResult};
 
 /// A type of events with the nodes that publish it and those that subscribe to it.

@@ -2,7 +2,6 @@
 //!
 //! Most commands connect as a hidden node, so that the cluster does not notice them. `gateway` and `relay` join it.
 
-mod arguments;
 mod call;
 mod cli;
 mod complete;
@@ -15,17 +14,12 @@ mod inspect;
 mod locate;
 mod lock;
 mod output;
-mod own_host;
 mod routes;
 mod rows;
-mod screen;
 mod serve;
 mod survey;
-mod table;
 mod top;
 mod voters;
-mod why;
-mod words;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -152,7 +146,7 @@ async fn ask(
         CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
         CliCommand::Routes { .. } => routes::routes(node, output),
         CliCommand::Describe { service } => inspect::describe(node, service, output).await,
-        CliCommand::Why { method } => why::why(node, method, output).await,
+        CliCommand::Why { method } => inspect::why(node, method, output).await,
         CliCommand::Call(call) => call::call(node, call, output).await,
         CliCommand::Events { name: Some(name), key } => {
             events::follow(node, name, key.as_deref(), output).await

@@ -1,12 +1,14 @@
 //! Prints tables for people and JSON for programs.
 
+use std::cmp::Ordering;
 use std::io::{self, IsTerminal, Write as _};
 
 use macula::text::{Safe, is_hidden};
 use ratatui::crossterm::terminal;
+use ratatui::text::Span;
 use serde_json::Value;
 
-use crate::{CommandError, CommandResult, table};
+use crate::{CommandError, CommandResult};
 
 /// The form of the output.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -31,7 +33,7 @@ pub(crate) fn table(
     optional: &[&str],
     rows: impl IntoIterator<Item = Vec<String>>,
 ) -> CommandResult {
-    line(&table::lay_out(headings, optional, rows, width()).join("\n"))
+    line(&lay_out(headings, optional, rows, width()).join("\n"))
 }
 
 /// The columns of the terminal, or those that the variable `COLUMNS` names.
@@ -95,6 +97,157 @@ pub(crate) fn line(text: &str) -> CommandResult {
     writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|_| CommandError::Unread)
 }
 
+/// The longest cell, in characters: in the last column, and in the others.
+const MAX_LAST_CELL: usize = 1000;
+const MAX_CELL: usize = 64;
+/// Columns become so narrow before others are left out, and then so narrow.
+const NARROW: usize = 28;
+const NARROWEST: usize = 8;
+const GAP: usize = 2;
+
+/// The lines of a table. The cells may come from other nodes, and stay text.
+///
+/// If it is wider than `width`, long names lose their middle, the `optional` columns are left out in their order, and the
+/// last column goes on in further lines.
+pub(crate) fn lay_out(
+    headings: &[&str],
+    optional: &[&str],
+    rows: impl IntoIterator<Item = Vec<String>>,
+    width: usize,
+) -> Vec<String> {
+    let last = headings.len().saturating_sub(1);
+    let safe = |row: Vec<String>| {
+        let cells = row.into_iter().enumerate();
+        Vec::from_iter(cells.map(|(at, cell)| match at == last {
+            true => cut(&cell, MAX_LAST_CELL),
+            false => shorten(&cut(&cell, MAX_LAST_CELL), MAX_CELL),
+        }))
+    };
+    let headings_row = headings.iter().map(|heading| (*heading).to_owned()).collect();
+    let rows: Vec<_> = [headings_row].into_iter().chain(rows).map(safe).collect();
+    let widest = |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|it| width_of(it)).max();
+    let mut columns: Vec<_> = (0..=last).map(|at| (at, widest(at).unwrap_or(0))).collect();
+    let needs = |columns: &[(usize, usize)], most: usize| {
+        columns.iter().map(|(_, width)| (*width).min(most) + GAP).sum::<usize>() - GAP
+    };
+    for heading in optional {
+        if needs(&columns, NARROW) > width {
+            columns.retain(|(at, _)| headings[*at] != *heading);
+        }
+    }
+    let fits = |most: &usize| needs(&columns, *most) <= width;
+    let most = (NARROWEST..=MAX_LAST_CELL).rev().find(fits).unwrap_or(NARROWEST);
+    let mut lines = Vec::new();
+    for row in &rows {
+        let mut line = String::new();
+        for (at, width) in columns.iter().map(|(at, width)| (*at, (*width).min(most))) {
+            let cell = row.get(at).map_or("", String::as_str);
+            if at != last {
+                let cell = shorten(cell, width);
+                line += &format!("{cell}{}", " ".repeat(width + GAP - width_of(&cell)));
+                continue;
+            }
+            let indent = " ".repeat(width_of(&line));
+            for (number, part) in wrap(cell, width).into_iter().enumerate() {
+                if number > 0 {
+                    lines.push(std::mem::replace(&mut line, indent.clone()));
+                }
+                line += &part;
+            }
+        }
+        lines.push(line.trim_end().to_owned());
+    }
+    lines
+}
+
+/// The columns of a terminal that a text takes.
+fn width_of(text: &str) -> usize {
+    Span::raw(text).width()
+}
+
+/// The text without its middle, if it is too wide. Names often differ only at their end.
+fn shorten(text: &str, width: usize) -> String {
+    if width_of(text) <= width {
+        return text.to_owned();
+    }
+    let take = |chars: &mut dyn Iterator<Item = char>, mut room: usize| {
+        let fits = |c: &char| {
+            room.checked_sub(width_of(c.encode_utf8(&mut [0; 4]))).map(|left| room = left).is_some()
+        };
+        Vec::from_iter(chars.take_while(fits))
+    };
+    let head = take(&mut text.chars(), width / 2);
+    let tail = take(&mut text.chars().rev(), width.saturating_sub(1) / 2);
+    head.into_iter().chain(['…']).chain(tail.into_iter().rev()).collect()
+}
+
+/// Breaks a text between its words.
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ').map(|word| shorten(word, width)) {
+        match lines.last_mut() {
+            Some(line) if width_of(line) + 1 + width_of(&word) <= width => {
+                *line += &format!(" {word}")
+            }
+            _ => lines.push(word),
+        }
+    }
+    lines
+}
+
+/// A duration in its largest unit.
+pub(crate) fn age(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{seconds} s"),
+        60..3600 => format!("{} min", seconds / 60),
+        3600..86_400 => format!("{} h", seconds / 3600),
+        _ => format!("{} d", seconds / 86_400),
+    }
+}
+
+/// A latency with two digits; `-` if there were no calls.
+pub(crate) fn latency(micros: u64) -> String {
+    match micros {
+        0 => "-".to_owned(),
+        1..1000 => format!("{micros} µs"),
+        1000..10_000 => format!("{:.1} ms", micros as f64 / 1e3),
+        10_000..1_000_000 => format!("{} ms", micros / 1000),
+        _ => format!("{:.1} s", micros as f64 / 1e6),
+    }
+}
+
+/// A number of bytes in the largest unit of which it has at least two.
+pub(crate) fn size(bytes: u64) -> String {
+    let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let (shift, unit) =
+        units.into_iter().find(|(shift, _)| bytes >> shift >= 2).unwrap_or((0, "B"));
+    format!("{} {unit}", bytes >> shift)
+}
+
+/// The first names of a list, and the number of the others.
+pub(crate) fn some_of(names: &[impl AsRef<str>], most: usize) -> String {
+    let shown = names.iter().take(most).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
+    match names.len().saturating_sub(most) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
+}
+
+/// `1 node`, or `2 nodes`.
+pub(crate) fn count_of(count: usize, thing: &str) -> String {
+    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Compares names so that `db-2` comes before `db-10`.
+pub(crate) fn natural_order(a: &str, b: &str) -> Ordering {
+    fn parts(name: &str) -> impl Iterator<Item = (usize, &[u8])> {
+        let parts = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+        // The longer number is the greater one, and numbers come before words.
+        parts.map(|part| (if part[0].is_ascii_digit() { part.len() } else { usize::MAX }, part))
+    }
+    parts(a).cmp(parts(b))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -115,5 +268,48 @@ mod tests {
         assert_eq!(cut("db-12", 4), "db-…");
         assert_eq!(cut("a\u{1b}[2J", 20), "a\\u{1b}[2J");
         assert_eq!(cut(&"é".repeat(1 << 20), 3), "éé…");
+    }
+
+    fn lines(name: &str, width: usize) -> Vec<String> {
+        let rows = [[name, "0.1.0", "one two three four"], ["db", "0.1.0", ""]];
+        let rows = rows.map(|row| row.map(str::to_owned).to_vec());
+        lay_out(&["NODE", "VERSION", "NOTE"], &["VERSION"], rows, width)
+    }
+
+    #[test]
+    fn table_has_all_columns_when_there_is_room() {
+        let expected =
+            ["NODE   VERSION  NOTE", "web-1  0.1.0    one two three four", "db     0.1.0"];
+        assert_eq!(lines("web-1", usize::MAX), expected);
+    }
+
+    #[test]
+    fn table_fits_each_width_when_a_name_is_long() {
+        for name in [format!("{}-17", "long".repeat(60)), "名".repeat(80), "a\u{1b}[2J".repeat(20)]
+        {
+            for width in 18..200 {
+                let lines = lines(&name, width);
+                let fits = |line: &String| width_of(line) <= width && !line.contains('\u{1b}');
+                assert!(lines.iter().all(fits), "{width}: {lines:#?}");
+            }
+        }
+        let expected =
+            ["NODE         NOTE", "order…pe-17  one two", "             three four", "db"];
+        assert_eq!(lines("orders-of-europe-17", 24), expected);
+    }
+
+    #[test]
+    fn figures_are_shown_in_their_largest_unit() {
+        assert_eq!([0, 59, 60, 7200, 86_400].map(age), ["0 s", "59 s", "1 min", "2 h", "1 d"]);
+        let shown = [0, 999, 1500, 25_000, 2_500_000].map(latency);
+        assert_eq!(shown, ["-", "999 µs", "1.5 ms", "25 ms", "2.5 s"]);
+        assert_eq!([0, 2047, 2048, 5 << 30].map(size), ["0 B", "2047 B", "2 KiB", "5 GiB"]);
+    }
+
+    #[test]
+    fn names_are_in_the_order_of_their_numbers() {
+        let mut names = ["db-10", "web", "db-2", "db", "db-2a", "1"];
+        names.sort_by(|a, b| natural_order(a, b));
+        assert_eq!(some_of(&names, 5), "1, db, db-2, db-2a, db-10 and 1 more");
     }
 }

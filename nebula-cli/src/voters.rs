@@ -5,11 +5,11 @@ use nebula_voter::{VoterError, Voters};
 use serde_json::json;
 
 use crate::cli::VotersCommand;
-use crate::doctor::{self, voters::check_voters};
-use crate::output::{self, Output};
+use crate::doctor;
+use crate::doctor::voters::check_voters;
+use crate::output::{self, Output, size, some_of};
 use crate::rows::{VoterRow, voter_rows};
 use crate::survey::{ask_voters, or_lost_voters};
-use crate::words::{size, some_of};
 use crate::{CommandError, CommandResult};
 
 const COST_OF_RECOVERY: &str = "\

@@ -1,5 +1,6 @@
 //! Makes the call of a request.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,15 +11,15 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
+use macula::sync::Mutex;
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{Executed, Headers, Node, Status, TraceContext};
 use serde_json::value::RawValue;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::descriptions::DescriptionCache;
 use crate::gateway::IdentifyCaller;
 use crate::response::{CallFailure, json_response};
-use crate::{gzip, lines};
+use crate::{gzip, response};
 
 /// The header with the longest time that the client waits, in seconds.
 const TIMEOUT: &str = "nebula-timeout";
@@ -99,7 +100,7 @@ impl ExposedMethod {
             call = call.header(key, value);
         }
         if method.is_some_and(|method| method.returns_stream) {
-            return lines::respond(call.stream().await?, request).await;
+            return response::respond(call.stream().await?, request).await;
         }
         Ok(json_response(200, Box::<str>::from(call.await?).into()))
     }
@@ -238,5 +239,65 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
         if has_ended {
             return Ok((read.len() <= limit).then_some(read));
         }
+    }
+}
+
+/// A description is asked for again after this time, since the service may have been replaced.
+const MAX_AGE: Duration = Duration::from_secs(30);
+/// The pause after a service that nobody has described.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long a request waits for a description.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The last known descriptions.
+pub(crate) struct DescriptionCache {
+    node: Node,
+    known: Mutex<BTreeMap<String, CachedDescription>>,
+}
+
+#[derive(Clone)]
+struct CachedDescription {
+    /// `None` if nobody has described the service yet.
+    description: Option<Arc<ServiceDescription>>,
+    /// The time from which on it is asked for again.
+    stale: Instant,
+}
+
+impl DescriptionCache {
+    pub(crate) fn new(node: Node) -> Self {
+        Self { node, known: Mutex::default() }
+    }
+
+    /// Returns the description of a service. An old one is returned at once, and replaced in the background.
+    pub(crate) async fn get(self: &Arc<Self>, service: &str) -> Option<Arc<ServiceDescription>> {
+        let now = Instant::now();
+        let known = self.known.lock().get(service).cloned();
+        match known {
+            Some(known) if now < known.stale => known.description,
+            Some(CachedDescription { description: Some(old), .. }) => {
+                // Others do not ask meanwhile.
+                self.store(service, Some(Arc::clone(&old)), now + DESCRIBE_TIMEOUT);
+                let (descriptions, service) = (Arc::clone(self), service.to_owned());
+                tokio::spawn(async move { descriptions.update(&service).await });
+                Some(old)
+            }
+            _ => self.update(service).await,
+        }
+    }
+
+    /// Asks for the description now.
+    pub(crate) async fn update(&self, service: &str) -> Option<Arc<ServiceDescription>> {
+        let described = timeout(DESCRIBE_TIMEOUT, self.node.cluster().describe(service)).await;
+        let new = described.ok().and_then(Result::ok).map(Arc::new);
+        let age = if new.is_some() { MAX_AGE } else { PAUSE };
+        // The service may just be restarting.
+        let old = || self.known.lock().get(service).and_then(|known| known.description.clone());
+        let description = new.or_else(old);
+        self.store(service, description.clone(), Instant::now() + age);
+        description
+    }
+
+    fn store(&self, service: &str, description: Option<Arc<ServiceDescription>>, stale: Instant) {
+        self.known.lock().insert(service.to_owned(), CachedDescription { description, stale });
     }
 }

@@ -7,16 +7,23 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
+    ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE,
+    ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
+};
 use axum::http::request::Parts;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::http::{HeaderValue, Method, StatusCode};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use nebula::{Headers, Node, Status};
 
-use crate::call::{self, ExposedMethod};
-use crate::descriptions::DescriptionCache;
+use crate::call::{self, DescriptionCache, ExposedMethod};
 use crate::events::{self, EventFeed};
+use crate::gzip;
 use crate::openapi::{self, OpenApiDocument, path};
-use crate::{cors, gzip};
 
 /// The largest body of a request, unless another one is set: 1 MiB.
 const MAX_BODY: usize = 1 << 20;
@@ -116,7 +123,7 @@ impl Gateway {
     /// Lets pages of these origins, such as `https://shop.example`, send requests and read the responses, also with
     /// cookies (CORS). Unless it is called, browsers allow that only to pages of the same origin.
     pub fn origins(mut self, origins: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        self.origins.extend(origins.into_iter().map(|origin| cors::normalized(origin.as_ref())));
+        self.origins.extend(origins.into_iter().map(|origin| normalized(origin.as_ref())));
         self
     }
 
@@ -157,7 +164,7 @@ impl Gateway {
             .route_layer(from_fn(gzip::compress));
         match origins.is_empty() {
             true => router,
-            false => router.layer(from_fn_with_state(Arc::new(origins), cors::handle)),
+            false => router.layer(from_fn_with_state(Arc::new(origins), handle)),
         }
     }
 }
@@ -174,4 +181,44 @@ impl fmt::Debug for Gateway {
             .field("events", &self.events)
             .finish_non_exhaustive()
     }
+}
+
+/// An origin as browsers send it: in small letters, and without a path.
+pub(crate) fn normalized(origin: &str) -> String {
+    origin.trim_end_matches('/').to_ascii_lowercase()
+}
+
+pub(crate) async fn handle(
+    State(allowed): State<Arc<BTreeSet<String>>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let headers = request.headers();
+    let origin = headers.get(ORIGIN).cloned();
+    let is_allowed = |origin: &HeaderValue| origin.to_str().is_ok_and(|it| allowed.contains(it));
+    let origin = origin.filter(is_allowed);
+    // The browser asks before it sends JSON.
+    let is_question =
+        request.method() == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
+    let wanted = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();
+    let mut response = match is_question {
+        true => StatusCode::NO_CONTENT.into_response(),
+        false => next.run(request).await,
+    };
+    let headers = response.headers_mut();
+    headers.append(VARY, HeaderValue::from_static("origin"));
+    let Some(origin) = origin else { return response };
+    headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    headers.insert(ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+    if is_question {
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
+        headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("600"));
+        if let Some(wanted) = wanted {
+            headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, wanted);
+        }
+    } else {
+        let shown = HeaderValue::from_static("nebula-executed, retry-after");
+        headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, shown);
+    }
+    response
 }

@@ -28,17 +28,12 @@
 struct Guide;
 
 mod call;
-mod cors;
-mod descriptions;
-mod event_log;
 mod events;
 mod gateway;
 mod gzip;
-mod lines;
 mod openapi;
 mod probes;
 mod response;
-mod schema;
 mod server;
 
 pub use gateway::Gateway;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::sync::Mutex;
+use nebula::nodes::ServiceInstance;
 use nebula::{Node, NodeId, api, service};
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -18,7 +19,6 @@ use openraft::{LogId, Raft, Snapshot, SnapshotMeta, Vote};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::directory::listed_voters;
 use crate::engine::VoterEngine;
 use crate::store::VoterTypes;
 use crate::table::LockTable;
@@ -56,7 +56,7 @@ pub(crate) trait VoterExchange {
     #[api(timeout = "60s")]
     async fn change(&self, change: VoterChange) -> Result<(), ChangeRefused>;
 
-    /// Makes the voters with these ids the only ones: see [`recovery`](crate::recovery). Voters of the release `88b674cd`
+    /// Makes the voters with these ids the only ones: see [`recovery`](crate::change). Voters of the release `88b674cd`
     /// do not know this method.
     #[api(timeout = "30s")]
     async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused>;
@@ -76,7 +76,7 @@ pub(crate) struct VoterInfo {
     /// releases say neither this nor what follows.
     #[serde(default)]
     pub(crate) changed: u64,
-    /// The ids of the voters that were given up in a [recovery](crate::recovery).
+    /// The ids of the voters that were given up in a [recovery](crate::change).
     #[serde(default)]
     pub(crate) expelled: Vec<u64>,
     #[serde(default)]
@@ -145,7 +145,7 @@ enum RaftAnswer {
     Snapshot(Vote<u64>),
 }
 
-/// Tells a voter that its leader has stepped down, and who shall follow: see [`handover`](crate::handover).
+/// Tells a voter that its leader has stepped down, and who shall follow: see [`handover`](crate::leading).
 pub(crate) fn farewell(successor: Vote<u64>) -> Option<Bytes> {
     let message = RaftRequest::Snapshot(successor, SnapshotMeta::default(), LockTable::default());
     Some(postcard::to_stdvec(&message).ok()?.into())
@@ -329,4 +329,40 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
     fn backoff(&self) -> Backoff {
         Backoff::new(std::iter::repeat(PAUSE))
     }
+}
+
+/// The metadata of a voter's service with its id, in hexadecimal digits.
+const ID_METADATA: &str = "voter";
+
+/// The metadata of a voter that knows the commands which `88b674cd` does not.
+const COMMANDS_METADATA: &str = "commands";
+
+/// The metadata that announces a voter.
+pub(crate) fn metadata(id: u64) -> [(&'static str, String); 2] {
+    [(ID_METADATA, format!("{id:x}")), (COMMANDS_METADATA, "2".to_owned())]
+}
+
+/// Whether a voter knows the commands that `88b674cd` does not.
+pub(crate) fn knows_new_commands(voter: &ServiceInstance) -> bool {
+    voter.metadata.contains_key(COMMANDS_METADATA)
+}
+
+/// The voters that are listed, by their ids. If a voter has just been restarted, its old node may be listed too. The
+/// newer one counts.
+pub(crate) fn listed_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
+    let mut voters = BTreeMap::<_, ServiceInstance>::new();
+    for one in node.cluster().instances(SERVICE) {
+        let id = one.metadata.get(ID_METADATA).and_then(|id| u64::from_str_radix(id, 16).ok());
+        let Some(id) = id else { continue };
+        if voters.get(&id).is_none_or(|other| other.started < one.started) {
+            voters.insert(id, one);
+        }
+    }
+    voters
+}
+
+/// The voter on the node of this name, with its id: the newest one, if several nodes have the name.
+pub(crate) fn voter_on(node: &Node, name: &str) -> Option<u64> {
+    let voters = listed_voters(node).into_iter().filter(|(_, one)| *one.node_name == *name);
+    voters.max_by_key(|(_, one)| one.started).map(|(id, _)| id)
 }

@@ -24,25 +24,17 @@
 //! The page `docs/guide/locks.md` says what is promised and what is not.
 
 mod change;
-mod directory;
-mod disk;
-mod elections;
 mod engine;
-mod error;
 mod exchange;
 mod first_start;
-mod handover;
 mod journal;
 mod leading;
 mod locks;
 mod monitor;
 #[cfg(test)]
 mod power_loss;
-mod readiness;
-mod recovery;
 #[cfg(test)]
 mod restarts;
-mod running;
 mod runs;
 mod runtime;
 mod session_times;
@@ -51,13 +43,12 @@ mod store;
 mod table;
 mod voter;
 mod voters;
-mod waiters;
 mod writer;
 
-pub use error::VoterError;
-pub use running::RunningVoter;
 pub use status::{VoterState, VoterStatus};
 pub use voter::Voter;
+pub use voters::RunningVoter;
+pub use voters::VoterError;
 pub use voters::Voters;
 
 /// Tests the code in the guide.

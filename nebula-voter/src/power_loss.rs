@@ -12,8 +12,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::disk::forgetful::ForgetfulDisk;
 use crate::journal::Journal;
+use crate::journal::forgetful::ForgetfulDisk;
 use crate::store::{self, TableStore, VoterLogStore, VoterTypes};
 use crate::table::{Command, LockTable};
 use crate::voter::VoterStorage;

@@ -4,7 +4,7 @@ use nebula::testing::{self, Cluster, TestNode, ms};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Voter;
-use crate::disk::forgetful::ForgetfulDisk;
+use crate::journal::forgetful::ForgetfulDisk;
 use crate::leading::NEW_COMMANDS_AFTER;
 use crate::power_loss::{NAMES, SECOND, SimulatedVoter};
 use crate::table::Command;

@@ -1,4 +1,5 @@
 //! The last runs of jobs, which are kept with their locks: [`KeptRun`] and [`RunTimes`].
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

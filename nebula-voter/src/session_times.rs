@@ -1,4 +1,5 @@
 //! When the voter that leads has last heard of each session: [`SessionTimes`].
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

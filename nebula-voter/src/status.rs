@@ -1,4 +1,5 @@
 //! The state of each voter, from what all of them say of themselves.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::cmp::Reverse;

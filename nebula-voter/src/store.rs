@@ -2,6 +2,7 @@
 //!
 //! All of it is in memory, since it is small, and is [written](crate::writer) to the journal in order. After a failed
 //! write the voter stops: nobody knows then what is on the disk.
+
 #![expect(clippy::result_large_err, reason = "the traits of `openraft` have this error")]
 
 use std::collections::BTreeMap;
@@ -21,12 +22,11 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::disk::JournalDisk;
-use crate::journal::{Change, Journal};
+use crate::journal::{Change, Journal, JournalDisk};
+use crate::locks::LockWaiters;
 use crate::runs::RunTimes;
 use crate::runtime::QuietRuntime;
 use crate::table::{Command, LeaderId, LockTable, Outcome};
-use crate::waiters::LockWaiters;
 use crate::writer::{JournalWriter, UnsyncedEntries};
 
 openraft::declare_raft_types!(
@@ -390,14 +390,14 @@ impl RaftStateMachine<VoterTypes> for TableStore {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use nebula::lock::contract::LockHolder;
     use openraft::CommittedLeaderId;
     use openraft::testing::{StoreBuilder, Suite};
 
-    use std::path::Path;
-
     use super::*;
-    use crate::disk::forgetful::ForgetfulDisk;
+    use crate::journal::forgetful::ForgetfulDisk;
 
     fn open(path: &Path, new_id: u64) -> Result<(u64, VoterLogStore, TableStore), StoreError> {
         read(Journal::open(path).unwrap(), new_id, JournalWriter::start)

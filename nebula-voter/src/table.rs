@@ -1,4 +1,5 @@
 //! What the voters agree on. It has no clock: the same commands lead to the same table on each voter.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -151,7 +152,7 @@ pub(crate) struct LockTable {
     /// The last runs of jobs.
     #[serde(deserialize_with = "missing_in_old_tables")]
     runs: BTreeMap<String, KeptRun>,
-    /// The ids of the voters that were given up in a [recovery](crate::recovery).
+    /// The ids of the voters that were given up in a [recovery](crate::change).
     #[serde(deserialize_with = "missing_in_old_tables")]
     expelled: Vec<u64>,
 }

@@ -13,17 +13,15 @@ use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
 use crate::change::change_voters;
-use crate::directory;
 use crate::engine::VoterEngine;
-use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
+use crate::exchange::{ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
 use crate::first_start::watch_others;
 use crate::journal::Journal;
 use crate::locks::LockService;
-use crate::monitor::monitor;
-use crate::readiness::announce;
+use crate::monitor::{announce, monitor};
 use crate::store::{self, TableStore, VoterLogStore};
 use crate::writer::JournalWriter;
-use crate::{RunningVoter, VoterError};
+use crate::{RunningVoter, VoterError, exchange};
 
 /// The largest number of voters.
 const MAX_VOTERS: usize = 7;
@@ -59,7 +57,7 @@ pub(crate) enum VoterStorage {
     Directory(PathBuf),
     #[cfg(test)]
     Simulated {
-        disk: crate::disk::forgetful::ForgetfulDisk,
+        disk: crate::journal::forgetful::ForgetfulDisk,
         /// Whether it announces itself as `88b674cd` does.
         is_old: bool,
     },
@@ -130,7 +128,7 @@ impl Voter {
             .map_err(|error| VoterError::Service(error.to_string()))?;
         let (engine, queues) = VoterEngine::new(id, (raft, view), state, waiters, unsynced, node);
         let exchange = VoterService { engine: Arc::clone(&engine), among: among.clone() };
-        let exchange = directory::metadata(id)
+        let exchange = exchange::metadata(id)
             .into_iter()
             .take(if is_old { 1 } else { 2 })
             .fold(Service::new(exchange), |service, (key, value)| service.metadata(key, value));

@@ -1,6 +1,7 @@
 //! Decides whether a build may run as the node that it is started as. A pure function.
 //!
 //! Promise: a build never runs silently as a node whose services it leaves out.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use macula::sorted::SortedSet;
@@ -104,6 +105,8 @@ fn mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use Expected::{Mismatch, Serves};
+
     use super::*;
 
     #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -111,7 +114,6 @@ mod tests {
         Serves,
         Mismatch,
     }
-    use Expected::{Mismatch, Serves};
 
     const DB: Roles = Roles::new(&[("db", true), ("web", false), ("w1", false)]);
     const WORKER: Roles = Roles::new(&[("worker", true), ("api", false)]);

@@ -34,32 +34,26 @@
 //! # }
 //! ```
 
-pub use crate::client::call::Call;
+pub use crate::client::background::CastCounts;
+pub use crate::client::call::{Call, CallWithMetadata, Hedged};
 pub use crate::client::cast::Cast;
-pub use crate::client::cast::counts::CastCounts;
 pub use crate::client::error::CallError;
-pub use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
-pub use crate::client::error::attempt_log::AttemptLog;
+pub use crate::client::error::attempt::{Attempt, AttemptLog, Executed, Outcome, Phase};
 pub use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 pub use crate::client::error::fanout_error::{FirstError, QuorumError};
 pub use crate::client::fanout::all::All;
-pub use crate::client::fanout::first::First;
-pub use crate::client::fanout::quorum::Quorum;
+pub use crate::client::fanout::quorum::{First, Quorum};
 pub use crate::client::future::Unicast;
-pub use crate::client::hedged::Hedged;
 pub use crate::client::options::Options;
 #[cfg(feature = "json")]
 pub use crate::client::raw::RawCall;
-pub use crate::client::reply::replies::Replies;
-pub use crate::client::reply::votes::Votes;
-pub use crate::client::reply::{Entry, FullReply, NodeRef, Reply};
+pub use crate::client::reply::{Entry, FullReply, NodeRef, Replies, Reply, Votes};
 pub use crate::client::strategy::threshold::{
-    AtLeast, AvailableMajority, Majority, Threshold, at_least, available_majority, majority,
+    AnyTarget, AtLeast, AvailableMajority, Configured, Majority, PickedTarget, Threshold, at_least,
+    available_majority, majority,
 };
-pub use crate::client::targets::{AnyTarget, Configured, PickedTarget};
-pub use crate::client::with_metadata::CallWithMetadata;
-pub use crate::cluster::node_ref::Path;
-pub use crate::service::signature_key::SignatureKey;
+pub use crate::cluster::logic::snapshot::Path;
+pub use crate::service::info::method::SignatureKey;
 
 /// The former name of [`AttemptLog`].
 #[deprecated(note = "write `AttemptLog`")]

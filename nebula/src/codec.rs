@@ -21,12 +21,11 @@
 use bytes::Bytes;
 
 use crate::error::Error;
-use crate::service::values::{drop_deep, shape};
-use crate::service::wire;
-use crate::util::panics::catch_panic;
-
+use crate::service::encoding::wire;
+pub use crate::service::encoding::wire::Wire;
 pub use crate::service::values::Format;
-pub use crate::service::wire::Wire;
+use crate::service::values::{drop_deep, shape};
+use crate::util::panics::catch_panic;
 
 /// A value cannot be encoded, or bytes are not a value of the type. `Display` says why.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

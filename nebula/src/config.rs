@@ -65,6 +65,7 @@
 //! those of TOML, from `i64::MIN` to `i64::MAX`. `None` is an absent key, so a later layer cannot
 //! remove a value of an earlier one.
 
-pub use crate::service::config::{ConfigError, Invalid, Layer, Origin, Patch, Schema, Watched};
 #[doc(no_inline)]
 pub use toml::{Table, Value};
+
+pub use crate::service::config::{ConfigError, Invalid, Layer, Origin, Patch, Schema, Watched};

@@ -9,29 +9,28 @@
 //! that can move and a cancellation token. Most handlers need neither: when the caller drops the
 //! call, the future of the handler is dropped.
 
-mod caller;
+pub(crate) mod errors;
 mod extras;
 pub(crate) mod limits;
-mod replies;
 
 use std::cell::RefCell;
-use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
-use std::thread;
 use std::time::Duration;
+use std::{fmt, thread};
 
+use macula::identity::NodeId;
 use macula::rpc::{CallControl, DeadlineBudget, Headers};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::extend_error::ExtendError;
+use self::errors::ExtendError;
 use crate::service::info::ServiceInfo;
-use crate::trace::{TraceContext, propagation};
-pub use caller::Caller;
+use crate::trace;
+use crate::trace::TraceContext;
 use extras::ContextExtras;
+pub(crate) use extras::ReplyHeadersGuard;
 use limits::{CallTimeLimits, EXTENSIONS_DEFAULT};
-pub(crate) use replies::ReplyHeadersGuard;
 
 /// The call that a handler serves: its caller, its deadline, and whether it was cancelled.
 ///
@@ -89,7 +88,7 @@ impl Context {
     /// the span in which this node serves the call, if spans are enabled, and otherwise the one
     /// that the caller sent as `traceparent`.
     pub fn trace(&self) -> Option<TraceContext> {
-        self.span().copied().or_else(|| propagation::named(&self.headers))
+        self.span().copied().or_else(|| trace::named(&self.headers))
     }
 
     /// Sets the span in which this node serves the call.
@@ -118,7 +117,7 @@ impl Context {
     pub(crate) fn handed(&self) -> Headers {
         match self.span() {
             None => self.headers.clone(),
-            Some(span) => propagation::below(&self.headers, span),
+            Some(span) => trace::below(&self.headers, span),
         }
     }
 
@@ -225,7 +224,7 @@ impl TraceContext {
     /// [`Context::trace`]. `None` outside of handlers, in tasks that they have spawned, and in calls
     /// without a trace.
     pub fn current() -> Option<Self> {
-        OuterCall::now().and_then(|outer| propagation::named(&outer.handed))
+        OuterCall::now().and_then(|outer| trace::named(&outer.handed))
     }
 }
 
@@ -380,6 +379,18 @@ impl HandlerScope {
             None => {}
         }
     }
+}
+
+/// The node that made a call, as verified by the mesh.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Caller {
+    /// Its public key. The caller has proved that it holds the secret key.
+    pub id: NodeId,
+    /// Its name, as announced by the node. Names are not unique. Empty while it is unknown: the
+    /// first calls of a new node may arrive before its announcement.
+    pub name: Box<str>,
+    /// Its tags, as announced by the node. Empty while they are unknown.
+    pub tags: Arc<[Box<str>]>,
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! The error type of programs: [`Error`].
 
-use std::fmt;
-use std::io;
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 use std::net::AddrParseError;
+use std::{fmt, io};
 
 use crate::status::{IntoStatus, Status};
 
@@ -97,14 +97,11 @@ impl From<io::Error> for Error {
 mod tests {
     use super::*;
     use crate::client::error::CallError;
-    use crate::client::error::candidate_report::NoTarget;
+    use crate::client::error::attempt::tests::attempt;
+    use crate::client::error::attempt::{AttemptLog, Executed};
+    use crate::client::error::candidate_report::{CandidateReport, NoTarget};
     use crate::client::error::fanout_error::{FirstError, QuorumError};
     use crate::service::config::ConfigError;
-
-    use crate::client::error::attempt::Executed;
-    use crate::client::error::attempt_log::AttemptLog;
-    use crate::client::error::attempt_log::tests::attempt;
-    use crate::client::error::candidate_report::CandidateReport;
 
     fn shown(error: &Error) -> (String, String, String) {
         (error.to_string(), format!("{error:#}"), format!("{error:?}"))

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 pub use macula::__fuzz::Target;
 
-use crate::cluster::runtime::Runtime;
+use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, Topology};
-use crate::service::args::Args;
-use crate::service::shape::{Shape, ShapeOf};
+use crate::service::encoding::args::Args;
+use crate::service::encoding::shape::{Shape, ShapeOf};
 use crate::service::values::Format;
 
 /// The arguments of a method with one parameter of each kind.

@@ -65,7 +65,6 @@ pub mod config;
 mod context;
 pub mod diagnostics;
 mod error;
-mod extend_error;
 pub mod lock;
 mod node;
 pub mod nodes;
@@ -73,7 +72,6 @@ pub mod plugins;
 pub mod prelude;
 pub mod pubsub;
 pub mod registry;
-mod reply_header_error;
 mod service;
 pub mod shared;
 #[cfg(test)]
@@ -92,9 +90,10 @@ pub use call::{
 };
 pub use client::intercept;
 pub use client::streams::streaming::Streaming;
+pub use context::errors::ExtendError;
+pub use context::errors::ReplyHeaderError;
 pub use context::{Caller, Context};
 pub use error::{Error, Result};
-pub use extend_error::ExtendError;
 pub use macula::identity::NodeId;
 pub use macula::rpc::{HeaderError, Headers};
 pub use macula::{Io, Limits, Reach, RelayLimits};
@@ -124,10 +123,8 @@ pub use nodes::{
     VersionRequirement,
 };
 pub use registry::Registry;
-pub use reply_header_error::ReplyHeaderError;
 pub use service::children::{Children, Outcome, Restart, Strategy};
 pub use service::events::{Events, NodeEvent, ServiceEvent};
-pub use service::extensions::Extensions;
 pub use service::info::{BadServiceName, Stragglers};
 pub use service::instance::{Service, ServiceError, ServiceHandle};
 pub use service::lifecycle::{
@@ -135,6 +132,7 @@ pub use service::lifecycle::{
 };
 pub use service::method::Idempotent;
 pub use service::plugin;
+pub use service::plugin::host::Extensions;
 pub use service::serve::{InArc, Serve};
 pub use service::streams::incoming::Incoming;
 pub use status::{IntoStatus, Status};
@@ -158,22 +156,22 @@ pub type Running = ServiceState;
 #[doc(hidden)]
 pub mod __private {
     pub use crate::client::handle::Handle;
-    pub use crate::client::streams::reply_shape::{StreamShape, send_items};
     pub use crate::client::streams::streaming::Streaming;
+    pub use crate::client::streams::streaming::{StreamShape, send_items};
     pub use crate::cluster::Policy;
-    pub use crate::cluster::known::topology;
-    pub use crate::service::args::Args;
-    pub use crate::service::error_status::{ErrorStatus, ErrorStatusFallback};
+    pub use crate::cluster::logic::topology::topology;
+    pub use crate::service::encoding::args::Args;
+    pub use crate::service::encoding::shape::{Probe, ProbeFallback, Shape, ShapeOf};
+    pub use crate::service::encoding::wire::{Malformed, Unencodable, Wire, assert_wire};
     pub use crate::service::info::{MethodInfo, ServiceInfo, parse_selector};
     pub use crate::service::input::{Input, Started};
     pub use crate::service::method::{Error, Method, Service, Value};
+    pub use crate::service::method::{ErrorStatus, ErrorStatusFallback};
     pub use crate::service::payload::CallValues;
     pub use crate::service::serve::{Described, Dispatch, IntoService, Provider, Provides, Serve};
-    pub use crate::service::shape::{Probe, ProbeFallback, Shape, ShapeOf};
     pub use crate::service::streams::SentToMany;
     pub use crate::service::streams::incoming::Incoming;
     pub use crate::service::streams::input::MethodInput;
-    pub use crate::service::wire::{Malformed, Unencodable, Wire, assert_wire};
     pub use crate::status::Status;
     pub use crate::status::into::worded;
     pub use crate::util::fnv::{method_id, signature_key};

@@ -1,22 +1,17 @@
 //! The handle of a running node: [`Node`].
 
 pub(crate) mod builder;
+mod builtin;
 mod client;
 pub(crate) mod cluster;
 mod deprecated;
 mod diagnostics;
-mod events;
 #[cfg(feature = "metrics")]
 mod gauges;
-mod inspect;
-mod lock;
 mod monitor;
 mod routes;
 pub(crate) mod services;
-mod shared;
 mod shutdown;
-mod signal;
-mod topology;
 mod wait;
 
 use std::collections::BTreeSet;
@@ -28,19 +23,19 @@ use macula::Mesh;
 use macula::identity::NodeId;
 use tokio::sync::watch;
 
-use crate::client::cast::counts::CastCounts;
-use crate::client::runtime::CallingNode;
+use self::builder::NodeBuilder;
+use self::cluster::ClusterHandle;
+use crate::client::background::CastCounts;
+use crate::client::calling_node::CallingNode;
 use crate::cluster::Nodes;
 use crate::cluster::live::LiveCluster;
 use crate::diagnostics::NodeHistory;
-use crate::node::builder::NodeBuilder;
-use crate::node::cluster::ClusterHandle;
 use crate::registry::Registry;
-use crate::service::contracts::ContractRegistry;
 use crate::service::events::Events;
-use crate::service::extensions::Extensions;
-use crate::service::runtime::ServingNode;
+use crate::service::info::by_name::ContractRegistry;
+use crate::service::plugin::host::Extensions;
 use crate::service::served::ServedService;
+use crate::service::serving_node::ServingNode;
 
 /// A running node. It serves its services, and clients make their calls through it.
 ///
@@ -61,7 +56,7 @@ pub(crate) struct SharedNodeState {
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
     history: Arc<NodeHistory>,
-    signals: signal::ReceivedSignals,
+    signals: shutdown::ReceivedSignals,
 }
 
 impl Node {

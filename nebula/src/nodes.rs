@@ -21,7 +21,9 @@ pub use crate::cluster::{
     TopologyError, TopologyHash, UnknownInSelector, UnknownPolicy, VersionRequirement, node, parse,
     tag,
 };
-pub use crate::service::description::{ArgumentDescription, MethodDescription, ServiceDescription};
+pub use crate::service::info::description::{
+    ArgumentDescription, MethodDescription, ServiceDescription,
+};
 pub use crate::service::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
 };

@@ -2,13 +2,13 @@
 //!
 //! It re-exports no derive macro of another crate: programs depend on `serde` themselves.
 
+pub use macula_macros::{IntoStatus, api, sel, service};
+
 pub use crate::client::call::Call;
 pub use crate::client::error::CallError;
 pub use crate::client::error::attempt::Executed;
 pub use crate::client::error::fanout_error::{FirstError, QuorumError};
-pub use crate::client::reply::replies::Replies;
-pub use crate::client::reply::votes::Votes;
-pub use crate::client::reply::{Entry, Reply};
+pub use crate::client::reply::{Entry, Replies, Reply, Votes};
 pub use crate::client::strategy::threshold::{at_least, available_majority, majority};
 pub use crate::cluster::{Policy, Selector, Topology, node, tag};
 pub use crate::context::Context;
@@ -16,4 +16,3 @@ pub use crate::node::Node;
 pub use crate::service::streams::incoming::Incoming;
 pub use crate::status::{IntoStatus, Status};
 pub use crate::stream::Stream;
-pub use macula_macros::{IntoStatus, api, sel, service};

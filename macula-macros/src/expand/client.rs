@@ -7,9 +7,9 @@ use syn::{Attribute, Type, Visibility};
 
 use super::info::{method_info, service_info};
 use crate::model::{ApiMethod, ServiceTrait};
-use crate::names;
 use crate::recover::ends;
-use crate::types::{bare, last_segment};
+use crate::syntax;
+use crate::syntax::{bare, last_segment};
 
 pub(crate) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream {
     let (krate, ident, client) = (&service.krate, &service.item.ident, &service.client);
@@ -199,7 +199,7 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let gap = method.documented.then(|| quote!(#[doc = ""]));
     let returns = match &method.stream {
         Some(stream) => stream.readable(),
-        None => names::readable(&method.reply),
+        None => syntax::readable(&method.reply),
     };
     let returns = format!(" Returns `{returns}`.");
     quote! {
@@ -332,7 +332,7 @@ fn arguments(method: &ApiMethod) -> (TokenStream, TokenStream) {
     let mut seen = Vec::new();
     let mut assertions = TokenStream::new();
     for ty in types.iter().filter(|ty| types.len() > 1 && !is_primitive(ty)) {
-        let text = names::readable(ty);
+        let text = syntax::readable(ty);
         if !seen.contains(&text) {
             let cfgs = &method.cfgs;
             let assertion = quote_spanned!(ty.span()=> assert_wire::<#ty>());

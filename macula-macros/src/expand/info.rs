@@ -6,13 +6,13 @@ use syn::ext::IdentExt as _;
 use syn::{Attribute, Expr, ExprLit, Lit, Type};
 
 use crate::model::{ApiMethod, ServiceTrait};
-use crate::names;
-use crate::types::{last_segment, type_arguments};
+use crate::syntax;
+use crate::syntax::{last_segment, type_arguments};
 
 pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let (service_name, name, index) = (&service.wire_name, &method.wire_name, method.index);
     let index = Literal::u16_unsuffixed(index);
-    let signature = names::signature(method.args.iter().map(|(_, ty)| ty), &method.reply);
+    let signature = syntax::signature(method.args.iter().map(|(_, ty)| ty), &method.reply);
     let (options, calls) = (&method.options, &method.options.calls);
     let mut chain = quote! {
         __nebula::MethodInfo::new(#service_name, #name, #signature).index(#index)
@@ -41,13 +41,13 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
 /// The method as it is written, for people and tools that do not have its code.
 fn source(method: &ApiMethod) -> TokenStream {
     let arguments = method.args.iter().map(|(name, ty)| {
-        let (name, ty) = (name.unraw().to_string(), names::readable(ty));
+        let (name, ty) = (name.unraw().to_string(), syntax::readable(ty));
         quote!((#name, #ty))
     });
-    let returns = names::readable(&method.reply);
+    let returns = syntax::readable(&method.reply);
     let error = last_segment(&method.reply).filter(|last| last.ident == "Result");
     let error =
-        error.and_then(|result| type_arguments(result).get(1).map(|ty| names::readable(ty)));
+        error.and_then(|result| type_arguments(result).get(1).map(|ty| syntax::readable(ty)));
     let (error, docs) = (setter("fails_with", error), documented(&method.client_attrs));
     quote!(.written(&[#(#arguments),*], #returns) #error #docs)
 }
@@ -72,7 +72,7 @@ fn shorter_signatures(method: &ApiMethod) -> Vec<String> {
     let options = method.args.iter().rev().take_while(|(_, ty)| is_option(ty)).count();
     let signature = |left_out| {
         let kept = method.args.iter().take(method.args.len() - left_out);
-        names::signature(kept.map(|(_, ty)| ty), &method.reply)
+        syntax::signature(kept.map(|(_, ty)| ty), &method.reply)
     };
     (1..=options).map(signature).collect()
 }

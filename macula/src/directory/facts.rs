@@ -8,8 +8,7 @@
 //! `(incarnation, seq)` is kept. After [`MAX_AGE`] a fact is neither sent nor accepted, and any
 //! younger one replaces it. So a forged sequence number does no lasting harm.
 
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-#![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ use bytes::Bytes;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 
-use super::list::{ListCodecError, decode_list, encode_list};
+use super::encoding::{ListCodecError, decode_list, encode_list};
 use crate::identity::NodeId;
 
 /// The most bytes of one fact.

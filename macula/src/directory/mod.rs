@@ -31,15 +31,15 @@
 //! different ones, which only affects that node. A fact can be changed by the members that forward
 //! it.
 
-mod bounded;
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub(crate) mod encoding;
 pub(crate) mod facts;
-pub(crate) mod list;
-mod metadata;
 pub(crate) mod record;
 pub(crate) mod replica;
 mod view;
 
-pub use metadata::Metadata;
+pub use encoding::Metadata;
 pub use record::{
     Field, MAX_ADDRS, MAX_CLASS_BYTES, MAX_METADATA, MAX_METADATA_KEY_BYTES,
     MAX_METADATA_VALUE_BYTES, MAX_METHODS, MAX_NAME_BYTES, MAX_NODE_NAME_BYTES, MAX_RECORD_BYTES,

@@ -5,8 +5,7 @@
 //! it. So a record is authenticated before the rest of it is decoded, and it remains authentic
 //! however many nodes forward it.
 
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-#![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,8 +15,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::bounded::{at_most, tags};
-use super::metadata::Metadata;
+use super::encoding::{Metadata, at_most, tags};
 use crate::identity::NodeId;
 use crate::text::is_hidden;
 

@@ -7,8 +7,7 @@
 //! it back. Only a newer record does, or [`DirectoryReplica::readmit`] for a member that was unreachable and
 //! has no newer record.
 
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-#![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::cell::Cell;
 use std::cmp::Ordering;
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::list::{ListCodecError, decode_list, encode_list};
+use super::encoding::{ListCodecError, decode_list, encode_list};
 use super::record::{NodeRecord, NodeStatus, SignedRecord};
 use crate::identity::NodeId;
 

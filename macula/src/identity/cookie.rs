@@ -1,7 +1,6 @@
-use std::env;
 use std::ffi::OsString;
-use std::fmt;
 use std::path::{Path, PathBuf};
+use std::{env, fmt};
 
 use rand::TryRng;
 use rand::rngs::SysRng;

@@ -1,4 +1,5 @@
 //! Ed25519 signatures (RFC 8032), made and checked by the TLS provider.
+
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::sync::{Arc, LazyLock};

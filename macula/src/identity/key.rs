@@ -1,12 +1,16 @@
+//! The secret key of a node, its file, and the lock and the generation that belong to that file.
+
 use std::fmt;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rand::TryRng;
 use rand::rngs::SysRng;
 use rustls::sign::SigningKey;
+use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
 use super::file::{FileError, PrivateFile, create_private_dir, hex_line};
@@ -218,6 +222,35 @@ pub(crate) fn parse_seed(content: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
     parse_hex(digits, &mut seed).map(|()| seed)
 }
 
+/// The time that a node waits for another one to release the key file, because that one may be
+/// about to end.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two attempts to lock the file.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Locks a key file until the returned file is dropped or the process ends, so that no other node on
+/// this machine uses it. Where that is not possible, as on some volumes, this does nothing.
+///
+/// # Errors
+/// Returns [`KeyError::InUse`] if another node has the lock and does not end within five seconds.
+pub(crate) async fn lock_key_file(path: &Path) -> Result<Option<File>, KeyError> {
+    // On Windows a locked file cannot be read, and the generation file beside it is sufficient.
+    let Some(file) = File::open(path).ok().filter(|_| cfg!(unix)) else {
+        return Ok(None);
+    };
+    let until = Instant::now() + LOCK_TIMEOUT;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(Some(file)),
+            Err(TryLockError::Error(_)) => return Ok(None),
+            Err(TryLockError::WouldBlock) if Instant::now() >= until => {
+                return Err(KeyError::InUse { path: path.to_owned() });
+            }
+            Err(TryLockError::WouldBlock) => sleep(RETRY_INTERVAL).await,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -332,5 +365,18 @@ mod tests {
             let error = next_generation(&path, 1).unwrap_err();
             assert!(matches!(error, KeyError::MalformedGeneration { .. }), "{text:?}: {error}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn key_file_is_locked_until_its_node_ends() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let first = lock_key_file(file.path()).await.unwrap();
+        let error = lock_key_file(file.path()).await.unwrap_err();
+        assert!(error.to_string().contains("another running node"), "{error}");
+        let (second, ()) = tokio::join!(lock_key_file(file.path()), async {
+            sleep(LOCK_TIMEOUT / 2).await;
+            drop(first);
+        });
+        second.unwrap();
     }
 }

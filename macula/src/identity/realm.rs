@@ -7,6 +7,7 @@
 //!
 //! Limit: the receiver of a proof can test guesses of the cookie against it, so a cookie that a
 //! person invents can be found. A generated one cannot.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

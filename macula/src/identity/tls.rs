@@ -7,6 +7,7 @@
 //!
 //! The verifier receives the expected id in the server name, because quinn passes nothing else to
 //! it. The server name is never sent: SNI is off.
+
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::fmt;

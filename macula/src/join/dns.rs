@@ -6,7 +6,7 @@ use hickory_resolver::TokioResolver;
 use hickory_resolver::proto::rr::{Name, RData};
 
 use super::resolve::SRV_TIMEOUT;
-use super::srv::SrvRecord;
+use super::seed::SrvRecord;
 
 /// Returns the SRV records of a service. The configuration of the system is read each time, because
 /// the name servers change when a machine moves to another network.

@@ -18,7 +18,7 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use super::programs;
+use super::local_peers;
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
 use crate::identity::{FileError, NodeId};
@@ -146,7 +146,7 @@ impl RealmDir {
 
     /// Returns the known programs of the nodes in this directory.
     pub(crate) fn programs(&self) -> SortedMap<NodeId, String> {
-        programs::list(&self.path)
+        local_peers::list(&self.path)
     }
 
     /// Returns `None` if another node removed the file before it was locked.
@@ -172,7 +172,7 @@ impl RealmDir {
             Ok(true) => {
                 // In a realm that an operator configured, all nodes belong together.
                 if self.path.ends_with(DEFAULT_REALM) {
-                    programs::write_beside(&path);
+                    local_peers::write_beside(&path);
                 }
                 return Ok(Some(AddressFile { path, _file: file }));
             }
@@ -199,7 +199,7 @@ impl Drop for AddressFile {
     fn drop(&mut self) {
         // The lock is still held here. If the file cannot be removed, the next reader removes it.
         let _ = fs::remove_file(&self.path);
-        let _ = fs::remove_file(self.path.with_extension(programs::KIND));
+        let _ = fs::remove_file(self.path.with_extension(local_peers::KIND));
         // The last node removes the directory. A directory that is not empty remains.
         let _ = self.path.parent().map(fs::remove_dir);
     }
@@ -278,7 +278,7 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     match file.try_lock_shared() {
         Ok(()) => {
             let _ = fs::remove_file(path);
-            let _ = fs::remove_file(path.with_extension(programs::KIND));
+            let _ = fs::remove_file(path.with_extension(local_peers::KIND));
             return None;
         }
         Err(TryLockError::WouldBlock) if kind == "addr" => {}

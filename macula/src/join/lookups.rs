@@ -177,7 +177,8 @@ impl<T: Clone> Drop for RunningLookup<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+    use std::sync::atomic::AtomicU32;
+    use std::sync::atomic::Ordering::SeqCst;
     use std::time::Duration;
 
     use futures_util::future::{join, join_all};

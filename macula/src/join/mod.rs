@@ -38,20 +38,35 @@ pub(crate) mod list;
 pub(crate) mod local;
 pub(crate) mod local_peers;
 mod lookups;
-mod own_addr;
-mod programs;
-mod progress;
 pub(crate) mod resolve;
 mod seed;
-mod srv;
 #[cfg(test)]
 mod table;
-#[cfg(test)]
-mod tests;
 
 pub use local::{LocalError, local_realms};
-pub use own_addr::{AddrError, parse_advertise, parse_listen};
-pub use progress::{Joining, Tried};
-pub use seed::{DEFAULT_PORT, SeedError, check_seed};
-
 pub(crate) use seed::Seed;
+pub use seed::{AddrError, DEFAULT_PORT, SeedError, check_seed, parse_advertise, parse_listen};
+
+/// The state of joining: whether a node is part of a cluster, and the failed attempts.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Joining {
+    /// The node has found a peer, or there is none to find: it has no seeds, and no node on this
+    /// machine that it knows has answered.
+    pub joined: bool,
+    /// Another node has been a member at some time, even if only for a moment.
+    pub met: bool,
+    /// The last failure of each target that could not be reached.
+    pub tried: Vec<Tried>,
+}
+
+/// A failed attempt to join.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Tried {
+    /// The seed, or the node on this machine.
+    pub target: String,
+    /// The reason of the failure.
+    pub outcome: String,
+}
+
+#[cfg(test)]
+mod tests;

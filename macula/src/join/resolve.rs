@@ -5,11 +5,10 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::fmt;
-use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::stream::{self, StreamExt};
 use rand::rngs::StdRng;
@@ -17,8 +16,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Seed;
 use super::lookups::HostLookups;
-use super::seed::{DEFAULT_PORT, SeedLocation, named};
-use super::srv::{SrvRecord, in_order};
+use super::seed::{DEFAULT_PORT, SeedLocation, SrvRecord, in_order, named};
 use crate::limits::MAX_SEED_ADDRS;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::text::Safe;

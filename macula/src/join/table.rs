@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
 use super::resolve::{NameResolver, ResolveFuture};
-use super::srv::SrvRecord;
+use super::seed::SrvRecord;
 use crate::sync::Mutex;
 
 #[derive(Debug, Default)]

@@ -1,7 +1,11 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 //! Processes membership packets, connection events and timers. It has no task and no clock: the
 //! driver and the simulation call it.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+mod belief;
+mod probe;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,17 +15,10 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
-use super::Member;
-use super::claims::ClaimFilter;
-use super::config::{SEEK_INTERVAL, config_for};
-use super::gossip::{HintForwarder, HintInbox};
-use super::news::{MembershipInput, MembershipOutput};
+use super::claims::{ClaimFilter, HintForwarder, HintInbox};
+use super::{Member, MembershipInput, MembershipOutput, SEEK_INTERVAL, config_for};
 use crate::identity::NodeId;
 use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
-
-mod belief;
-mod probe;
-
 pub(crate) use belief::read_members;
 
 /// A timer that is this late shows that the process was stopped.

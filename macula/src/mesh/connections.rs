@@ -1,13 +1,8 @@
 //! Accepts and dials connections, and applies the events of the membership to them.
 
-mod channels;
-mod health;
-mod hidden_peers;
-mod idle;
-mod inbound;
-mod packets;
+mod messages;
 pub(super) mod pool;
-mod retirement;
+mod upkeep;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,14 +13,14 @@ use rand::RngExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use self::inbound::PeerMessageHandler;
+use self::messages::PeerMessageHandler;
 use self::pool::{ConnectionPool, PeerRoute, PendingDial};
 use super::MeshInner;
 use super::reach::needs_relay;
 use crate::identity::NodeId;
 use crate::identity::tls::has_hidden_node;
 use crate::membership::{Member, MembershipInput, MembershipOutput};
-use crate::news::MemberEvent;
+use crate::reports::MemberEvent;
 use crate::rpc::channel::Channel;
 use crate::transport::admission::{self, AdmissionError, AdmittedPeer};
 use crate::transport::{CLOSE_GAVE_UP, CLOSE_REFUSED, DialError};

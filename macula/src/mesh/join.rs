@@ -1,8 +1,6 @@
 //! Runs the join task, which dials seeds and local nodes when that is due, as long as the node
 //! runs.
 
-mod ask;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,8 +13,8 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use self::ask::{dial_local_node, dial_seed_addrs};
 use super::MeshInner;
+use super::seed_dial::{dial_local_node, dial_seed_addrs};
 use crate::identity::NodeId;
 use crate::incidents::IncidentKind;
 use crate::join::attempt::{JoinAttemptResult, JoinRetries, KnownAddrs, KnownMembers};

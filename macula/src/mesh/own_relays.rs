@@ -11,14 +11,13 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::MeshInner;
-use super::advertised_addr::source_towards;
-use super::reach::{ObservedAddr, needs_relay, relays_of};
+use super::reach::{ObservedAddr, needs_relay, relays_of, source_towards};
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::membership::MembershipInput;
 use crate::rpc::channel::Channel;
 use crate::sorted::SortedMap;
-use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::transport::relay::frame::NodeIdPrefix;
 
 /// The number of relays to which a node keeps connections.
 const OWN_RELAYS: usize = 2;

@@ -1,14 +1,17 @@
-//! The reachability of a node: its settings, and the relays and addresses that it has found.
+//! How others reach a node: the addresses that it listens on and advertises, and its relays.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::MeshInner;
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
+use crate::join::Seed;
+use crate::join::list::SeedLists;
 use crate::membership::Member;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::sync::Mutex;
-use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::transport::relay::frame::NodeIdPrefix;
 
 /// Whether a node uses relays to reach others and to be reached.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -154,5 +157,166 @@ impl NodeRecord {
     /// Whether the node is a relay.
     pub fn is_relay(&self) -> bool {
         self.addrs.contains(&NodeIdPrefix::new(&self.node).relay_addr())
+    }
+}
+
+impl MeshInner {
+    /// Runs before this node introduces itself to a peer on another machine. If the advertised
+    /// address is only a guess and the peer is a seed, the node then advertises the local address
+    /// of its connection to that peer. Another peer may be in a network that the other nodes cannot
+    /// reach, so it changes nothing unless the present address is only valid on this machine.
+    pub(super) async fn settle_addr(&self, peer: SocketAddr, is_seed: bool) {
+        if peer.ip().to_canonical().is_loopback() || !self.is_addr_guess.load(Ordering::Acquire) {
+            return;
+        }
+        let _turn = self.settling_addr.lock().await;
+        let known = self.me().addr;
+        let is_settled = !self.is_addr_guess.load(Ordering::Acquire) || needs_relay(&self.me());
+        if is_settled || !is_seed && !known.ip().is_loopback() {
+            return;
+        }
+        let Some(ip) = source_towards(peer).filter(|ip| is_global(*ip)) else { return };
+        let addr = SocketAddr::new(ip, known.port());
+        if addr != known {
+            self.change_addr(addr).await;
+            tracing::debug!(%addr, former = %known, "peers reach this node at another address");
+        }
+        self.is_addr_guess.store(false, Ordering::Release);
+    }
+}
+
+/// Returns the default address to listen on. A node
+/// is only reachable from its own machine, unless a seed is on another machine or may be later, as
+/// in a file, or the node `looks_further` than its seeds.
+pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAddr {
+    let any = |ip: IpAddr| SocketAddr::new(ip, 0);
+    let (seeds, may_change) = (lists.seeds(), lists.has_files() || looks_further);
+    let all = |six: bool| {
+        let family = |addr: SocketAddr| addr.is_ipv6() == six;
+        !seeds.is_empty() && seeds.iter().all(|seed| seed.literal().is_some_and(family))
+    };
+    if !may_change && seeds.iter().all(Seed::is_local) {
+        let local = if all(true) { Ipv6Addr::LOCALHOST.into() } else { Ipv4Addr::LOCALHOST.into() };
+        return any(local);
+    }
+    // A name may have addresses of either family.
+    match !may_change && all(false) {
+        true => any(Ipv4Addr::UNSPECIFIED.into()),
+        false => any(Ipv6Addr::UNSPECIFIED.into()),
+    }
+}
+
+/// Returns all IPv4 addresses in place of all addresses, if this system has no IPv6.
+pub(super) fn without_ipv6(listen: SocketAddr) -> Option<SocketAddr> {
+    let has_none = || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err();
+    (listen.ip() == Ipv6Addr::UNSPECIFIED && has_none())
+        .then(|| (Ipv4Addr::UNSPECIFIED, listen.port()).into())
+}
+
+/// Returns the address to advertise. A node that listens on all addresses advertises the one that
+/// the system would use towards its seeds, or else towards the internet. This lookup sends no
+/// packets. Unless the listen address is configured, some seed is on another machine or may be
+/// later, so a loopback address is only used if there is no other.
+pub(super) fn reachable(bound: SocketAddr, seeds: &[Seed], said: bool) -> SocketAddr {
+    if !bound.ip().is_unspecified() {
+        return bound;
+    }
+    let loopback: IpAddr = match bound {
+        SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+        SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+    };
+    // These are TEST-NET-1 of RFC 5737 and the corresponding address of RFC 3849. They are routed
+    // like any other address, and belong to no host.
+    let world: [IpAddr; 2] =
+        [Ipv4Addr::new(192, 0, 2, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
+    let world = world.map(|ip| SocketAddr::new(ip, 9));
+    let towards = seeds.iter().filter_map(Seed::literal).chain(world);
+    // A socket that listens on all IPv6 addresses also receives IPv4 packets.
+    let source = towards
+        .filter(|target| bound.is_ipv6() || target.is_ipv4())
+        .filter_map(source_towards)
+        .find(|ip| is_global(*ip) || said && ip.is_loopback());
+    SocketAddr::new(source.unwrap_or(loopback), bound.port())
+}
+
+/// Whether the [`reachable`] address is only a guess: the node listens on all addresses, and no seed
+/// on another machine is written as an address.
+pub(super) fn is_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
+    let is_elsewhere = |addr: SocketAddr| !addr.ip().to_canonical().is_loopback();
+    bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_elsewhere)
+}
+
+/// Returns whether an address is valid on other machines too.
+fn is_global(ip: IpAddr) -> bool {
+    let is_of_one_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+    !ip.is_loopback() && !ip.is_unspecified() && !is_of_one_link
+}
+
+pub(super) fn source_towards(target: SocketAddr) -> Option<IpAddr> {
+    // A socket for both families names its IPv4 peers by mapped IPv6 addresses.
+    let target = match target.ip().to_canonical() {
+        IpAddr::V4(ip) => SocketAddr::from((ip, target.port())),
+        IpAddr::V6(_) => target,
+    };
+    let any: SocketAddr = match target {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    };
+    let socket = UdpSocket::bind(any).ok()?;
+    socket.connect(target).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn default_listen_address_is_loopback_unless_a_seed_may_be_on_another_machine() {
+        let listens_with = |seeds: &[&str], files: &[&Path]| {
+            let seeds: Vec<_> = seeds.iter().map(|seed| (*seed).to_owned()).collect();
+            let files = files.iter().map(|file| file.to_path_buf()).collect();
+            let lists = SeedLists::read(&seeds, None, files).unwrap();
+            default_listen(&lists, false).to_string()
+        };
+        let listens = |seeds: &[&str]| listens_with(seeds, &[]);
+        assert_eq!(listens(&[]), "127.0.0.1:0");
+        assert_eq!(listens(&["127.0.0.1:1", "localhost:1"]), "127.0.0.1:0");
+        assert_eq!(listens(&["[::1]:1"]), "[::1]:0");
+        assert_eq!(listens(&["[::1]:1", "127.0.0.1:1"]), "127.0.0.1:0");
+        assert_eq!(listens(&["10.0.0.1:1", "127.0.0.1:1"]), "0.0.0.0:0");
+        for seed in ["[2001:db8::1]:1", "site:1", "site", "users@site"] {
+            assert_eq!(listens(&["10.0.0.1:1", seed]), "[::]:0", "{seed}");
+        }
+        // A file may contain a seed on another machine later.
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for seeds in [&[][..], &["127.0.0.1:1"], &["10.0.0.1:1"]] {
+            assert_eq!(listens_with(seeds, &[file.path()]), "[::]:0", "{seeds:?}");
+        }
+    }
+
+    #[test]
+    fn source_address_is_of_ipv4_when_the_peer_has_a_mapped_one() {
+        let mapped = "[::ffff:127.0.0.1]:9".parse().unwrap();
+        assert_eq!(source_towards(mapped), Some(Ipv4Addr::LOCALHOST.into()));
+    }
+
+    #[test]
+    fn advertised_address_has_an_ip_family_that_the_socket_supports() {
+        let bound: SocketAddr = "127.0.0.1:7".parse().unwrap();
+        assert_eq!(reachable(bound, &[], true), bound);
+        let far = |text: &str| Seed::parse(text, "").unwrap();
+        let four =
+            reachable("0.0.0.0:7".parse().unwrap(), &[far("[::1]:9"), far("127.0.0.1:9")], true);
+        assert_eq!(four, bound);
+        let six = reachable("[::]:7".parse().unwrap(), &[far("127.0.0.1:9")], true);
+        assert_eq!(six, bound);
+        // Seeds on this machine are ignored if there is a seed on another one.
+        let all = "0.0.0.0:7".parse().unwrap();
+        assert_eq!(reachable(all, &[far("127.0.0.1:9")], false), reachable(all, &[], false));
+        assert!(!is_global("fe80::1".parse().unwrap()));
+        assert!(is_global("fd00::1".parse().unwrap()));
     }
 }

@@ -3,6 +3,7 @@
 //! In both cases this node receives a newer record that is signed with its own key. If the record
 //! comes from an earlier run, before the clock was set back, this node uses a higher incarnation
 //! once. A running node signs a new record again.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::net::SocketAddr;

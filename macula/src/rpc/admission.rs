@@ -11,7 +11,6 @@
 //! `retry_after` is between a millisecond and ten seconds. A call whose turn has come begins,
 //! however little time it has left.
 
-mod estimate;
 mod hold_time;
 mod slots;
 
@@ -21,11 +20,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use hold_time::MeanHoldTime;
 use slots::{CallSlots, QueueOutcome};
-use tokio::sync::oneshot;
 
 /// The largest number of calls that may run at once in one gate.
 pub const MAX_CONCURRENT: usize = 1 << 20;
@@ -382,6 +381,52 @@ impl Drop for ReservedSlot {
         if !self.kept && !cfg!(mutant = "permit_leaked") {
             self.gate.give_back();
         }
+    }
+}
+
+/// After this many calls without a sample, the estimate is outdated and refuses no calls.
+const STALE_AFTER: u8 = 64;
+
+/// The assumed duration of calls before the first sample.
+const UNMEASURED: Duration = Duration::from_millis(50);
+
+const RETRY_MIN: Duration = Duration::from_millis(1);
+const RETRY_MAX: Duration = Duration::from_secs(10);
+
+impl Gate {
+    /// Whether a call would finish in time if it waited, or whether there are too few samples to
+    /// decide.
+    fn is_in_time(&self, inner: Option<&Self>, fits: impl Fn(Duration, Duration) -> bool) -> bool {
+        if (STALE_AFTER..SAMPLED_FROM).contains(&self.slots.taken()) {
+            self.held.expire();
+        }
+        let in_time = self.held.reliable_mean().map(|held| {
+            // A call that has a slot here keeps it while it waits for the outer gate.
+            let beyond = self.outer.as_ref().map_or(Duration::ZERO, |outer| outer.wait());
+            let turn =
+                hold_time::turn(held.saturating_add(beyond), self.queued(), self.max_concurrent);
+            let held = inner.and_then(|inner| inner.held.reliable_mean()).unwrap_or(held);
+            fits(turn.saturating_add(beyond), held) || cfg!(mutant = "all_wait")
+        });
+        if in_time != Some(true) {
+            // The estimate refuses a call, or is not reliable enough to do so: take more samples.
+            inner.into_iter().chain([self]).for_each(|gate| gate.slots.recount(SAMPLED_FROM));
+        }
+        in_time.unwrap_or(true)
+    }
+
+    /// The expected wait of another call, as far as it is known.
+    fn wait(&self) -> Duration {
+        let full = self.running() >= self.max_concurrent;
+        let held = self.held.reliable_mean().filter(|_| full).unwrap_or_default();
+        hold_time::turn(held, self.queued(), self.max_concurrent)
+    }
+
+    /// The time after which another call is likely to find a free slot: the hold time of the queued
+    /// calls and its own, divided by the number of slots.
+    fn retry_after(&self) -> Duration {
+        let held = self.held.mean().unwrap_or(UNMEASURED);
+        hold_time::turn(held, self.queued(), self.max_concurrent).clamp(RETRY_MIN, RETRY_MAX)
     }
 }
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::deadline_budget::{DeadlineBudget, NotExtended};
-use super::reply_headers::ReplyHeaderCollector;
+use super::logic::call_terms::{DeadlineBudget, NotExtended, ReplyHeaderCollector};
 use crate::limits::MAX_TIME_LEFT;
 use crate::sync::Mutex;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError};

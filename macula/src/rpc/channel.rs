@@ -3,42 +3,35 @@
 //! A [`Channel`] needs a transport link and the [`RpcServer`] of its node, and nothing else of the
 //! node. Messages that belong to no call go to a [`ControlMessageHandler`].
 
-pub(super) mod call_table;
-mod deadlines;
+mod call_table;
 mod go_away;
 mod health;
-mod inbound;
-mod load;
-mod pending_call;
-mod port_evidence;
+mod pending_calls;
 mod running;
 mod silence;
-#[cfg(test)]
-mod tests;
-mod usage;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::time::Instant;
 
 use self::call_table::CallTable;
-use self::deadlines::DeadlineTimer;
-use self::go_away::GracefulClose;
+use self::go_away::{GracefulClose, LastCallTime};
 pub(crate) use self::health::TICK;
-pub(crate) use self::inbound::ControlMessageHandler;
-use self::inbound::MessageDispatcher;
-use self::load::PeerLoad;
-pub(super) use self::pending_call::{EndedCall, PendingCall};
+use self::pending_calls::{DeadlineTimer, PeerLoad};
+pub(super) use self::pending_calls::{EndedCall, PendingCall};
 use self::running::IncomingCalls;
 use self::silence::PeerHealth;
 pub(crate) use self::silence::PeerHealthChange;
-use self::usage::LastCallTime;
 use super::RpcError;
 use super::server::RpcServer;
+use crate::limits::{DIRECTORY_BODY, FRAME_OVERHEAD};
+use crate::rpc::Answer;
 use crate::sync::{Mutex, MutexGuard};
-use crate::transport::link::{LaneStream, PeerLink, ProtocolViolation};
+use crate::transport::link::{LaneStream, LinkHandler, PeerLink, ProtocolViolation};
 use crate::util::log_throttle::{LogSubject, LogTopic};
+use crate::wire::{FrameDecoder, Message, ReplyStatus};
 
 /// The calls of one connection.
 #[derive(Debug)]
@@ -125,3 +118,76 @@ impl Channel {
         self.server.log.may_log(kind, LogSubject::Node(self.link.peer.id), Instant::now())
     }
 }
+
+/// Receives the messages of a channel that belong to no call: those of membership and of the
+/// directory.
+pub(crate) trait ControlMessageHandler: Send + Sync + 'static {
+    /// A message was received.
+    fn message(&self, channel: &Arc<Channel>, message: Message);
+    /// A datagram was received.
+    fn datagram(&self, channel: &Arc<Channel>, datagram: Bytes);
+    /// The connection has ended, and so have its calls.
+    fn closed(&self, channel: &Arc<Channel>);
+}
+
+/// Dispatches each message to the calls or to the control plane.
+struct MessageDispatcher<C> {
+    channel: Arc<Channel>,
+    control: C,
+}
+
+impl<C: ControlMessageHandler> LinkHandler for MessageDispatcher<C> {
+    fn message(&self, message: Message, now: &mut Instant) -> Result<(), ProtocolViolation> {
+        let channel = &self.channel;
+        match message {
+            Message::Request { .. } => return channel.on_request(message, now),
+            Message::Reply { id, load, status, headers, body } => {
+                channel.on_reply(id, load, status, Answer { body, headers }, *now);
+            }
+            Message::Cancel { id } => channel.running.cancel(id),
+            Message::Extend { id, by } => channel.on_extend(id, by),
+            Message::Done => channel.set_done(),
+            _ => self.control.message(channel, message),
+        }
+        Ok(())
+    }
+
+    fn datagram(&self, datagram: Bytes) {
+        self.control.datagram(&self.channel, datagram);
+    }
+
+    fn max_frame(&self) -> usize {
+        self.channel.server.limits.max_body.max(DIRECTORY_BODY) + FRAME_OVERHEAD
+    }
+
+    /// Rejects a request that exceeds the limit of this node, and fails the call of such a reply.
+    fn rejects(&self, head: &mut FrameDecoder) -> Result<bool, ProtocolViolation> {
+        let (channel, limit) = (&self.channel, self.channel.server.limits.max_body);
+        let Some(call) = head.too_long_call(limit + FRAME_OVERHEAD) else { return Ok(false) };
+        match call {
+            Ok(request) => {
+                let status = ReplyStatus::RequestTooLarge { limit: limit as u64 };
+                channel.reject(request, None, status, Answer::default())?;
+            }
+            Err(reply) => {
+                let too_large = Err(RpcError::ReplyTooLarge { limit });
+                let waker = channel.calls().complete(reply, |call| call.end(too_large));
+                if let Some(waker) = waker {
+                    waker.wake();
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    fn is_busy(&self) -> bool {
+        self.channel.calls().len() > 1
+    }
+
+    fn is_complete(&self) -> bool {
+        self.channel.is_done()
+    }
+}
+
+#[cfg(test)]
+mod tests;

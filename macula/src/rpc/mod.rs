@@ -15,20 +15,17 @@
 // `ChannelProvider` finds or opens the channel to a node. None of them needs a mesh.
 
 pub mod admission;
-mod answer;
 mod call_control;
-mod call_counters;
 pub(crate) mod channel;
 pub(crate) mod client;
-mod deadline_budget;
-mod rejections;
-mod reply_headers;
+pub(crate) mod logic;
 mod response_future;
 mod rpc_error;
 pub(crate) mod server;
 mod service;
-pub(crate) mod services;
 mod streaming_call;
+
+use bytes::Bytes;
 
 pub use crate::limits::{MAX_DENIED_BYTES, MAX_EXTENSIONS, STREAMING_CALLS};
 pub use crate::transport::items::{ItemBuffer, ItemReader, ItemWriter, ItemsError};
@@ -36,16 +33,14 @@ pub use crate::wire::headers::{
     HeaderError, Headers, MAX_HEADER_KEY_BYTES, MAX_HEADER_VALUE_BYTES, MAX_HEADERS,
     MAX_HEADERS_BYTES, MAX_LONG_HEADER_VALUE_BYTES, MAX_LONG_HEADERS_BYTES,
 };
-pub use answer::Answer;
-use bytes::Bytes;
 pub use call_control::{CallControl, DeadlineExtension, SentFlag, StopReason};
-pub use call_counters::CallCounts;
-pub use deadline_budget::{DeadlineBudget, NotExtended};
+pub use logic::call_counters::CallCounts;
+pub use logic::call_terms::{DeadlineBudget, NotExtended};
 pub use response_future::ResponseFuture;
 pub use rpc_error::{Executed, Phase, RpcError};
 pub use server::polls::run_blocking;
 pub use service::{
-    Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service,
+    Answer, Caller, Handled, Handler, HandlerError, HandlerFuture, Incoming, Method, Service,
 };
 pub use streaming_call::{CallInput, ReplyItems, StartInput};
 

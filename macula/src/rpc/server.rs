@@ -1,24 +1,35 @@
-//! Handles the requests of peers. The server is shared by all connections, and needs no mesh.
+//! Admits or rejects the requests of peers, and counts the rejections by reason. The server is shared
+//! by all connections, and needs no mesh.
 
 mod call;
 pub(crate) mod polls;
-mod request;
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use self::call::{IncomingCall, status_of};
 use super::Method;
-use super::rejections::RejectionCounters;
-use super::services::ServiceTable;
+use super::logic::service_table::ServiceTable;
 use crate::io::CallSpawner;
-use crate::limits::Limits;
+use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
+use crate::rpc::admission::Entry;
+use crate::rpc::channel::Channel;
+use crate::rpc::{Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Service};
+use crate::sorted::SortedMap;
+use crate::transport::link::ProtocolViolation;
 use crate::util::log_throttle::LogThrottle;
-use crate::wire::ReplyStatus;
+use crate::wire::{Message, ReplyStatus};
 
 /// Serves the requests of all peers of a node: its services, its limits and its counters.
 pub(crate) struct RpcServer {
@@ -108,5 +119,206 @@ impl RpcServer {
 impl fmt::Debug for RpcServer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RpcServer").field("serving", &self.serving).finish_non_exhaustive()
+    }
+}
+
+/// The retry delay for a peer that has too many calls here.
+const PEER_LIMIT_RETRY_AFTER: Duration = Duration::from_millis(50);
+
+impl Channel {
+    /// Runs a [`Message::Request`] of the peer, or rejects it with a reason.
+    pub(super) fn on_request(
+        self: &Arc<Self>,
+        request: Message,
+        now: &mut Instant,
+    ) -> Result<(), ProtocolViolation> {
+        let Message::Request { id, method, key, remaining, room, extensions, headers, body } =
+            request
+        else {
+            return Ok(());
+        };
+        let reject = |status| self.reject(id, None, status, Answer::default());
+        let server = &*self.server;
+        if self.running.take_cancelled(id) {
+            return Ok(());
+        }
+        if let Some(status) = self.draining_status() {
+            return reject(status);
+        }
+        let services = server.services.load();
+        let Some((service, position, method)) = services.find(method) else {
+            return reject(ReplyStatus::UnknownMethod);
+        };
+        let reject = |status| self.reject(id, Some(method), status, Answer::default());
+        if method.key != key && !method.more_keys.contains(&key) {
+            let types = types_key(service, position);
+            if types != Some(key) {
+                return reject(ReplyStatus::Incompatible { theirs: types.unwrap_or(method.key) });
+            }
+        }
+        if body.len() > server.limits.max_body {
+            let limit = server.limits.max_body as u64;
+            return reject(ReplyStatus::RequestTooLarge { limit });
+        }
+        if remaining.is_zero() {
+            return reject(ReplyStatus::Expired);
+        }
+        if self.running.count() >= server.limits.max_calls_per_peer {
+            return reject(ReplyStatus::Overloaded { retry_after: PEER_LIMIT_RETRY_AFTER });
+        }
+        if let Some(fault) = refusal(service, position) {
+            let (status, body) = status_of(fault);
+            return self.reject(id, Some(method), status, body.into());
+        }
+        let entry = match method.gate.enter_for(|| remaining) {
+            Entry::Refused { retry_after } => {
+                return reject(ReplyStatus::Overloaded { retry_after });
+            }
+            entry => entry,
+        };
+        // The deadline is computed with the local clock, and an excessive timeout is reduced.
+        let deadline = *now + remaining.min(MAX_TIME_LEFT);
+        let control =
+            CallControl::remote(DeadlineBudget::new(deadline, room, extensions), &self.link, id);
+        let caller = Caller { node: self.link.peer.id };
+        // A short body shares the memory of the whole read, which must not be kept while a call
+        // waits.
+        let waits = matches!(entry, Entry::Queued(_)) && body.len() <= LANE_THRESHOLD;
+        let body = if waits { Bytes::copy_from_slice(&body) } else { body };
+        let incoming = Incoming { method: position, body, headers, caller, lease: control.clone() };
+        let call = IncomingCall::new(self.clone(), id, key, control);
+        if let Some(status) = self.draining_status() {
+            // The node or the connection began to drain while this call was not counted yet.
+            call.refuse(status, Some(method));
+            return Ok(());
+        }
+        match entry {
+            Entry::Admitted(permit) => call.start(service, method, incoming, permit, now),
+            Entry::Queued(turn) => call.queue(service, incoming, turn),
+            Entry::Refused { .. } => Ok(()),
+        }
+    }
+
+    /// Rejects a request before it begins.
+    pub(super) fn reject(
+        &self,
+        id: u64,
+        method: Option<&Method>,
+        status: ReplyStatus,
+        answer: Answer,
+    ) -> Result<(), ProtocolViolation> {
+        self.server.note_refused(status, method);
+        if let (Some(method), ReplyStatus::Overloaded { .. }) = (method, status) {
+            method.counters.note_overload();
+        }
+        self.link.answer(&answer.reply(id, self.server.load(), status))
+    }
+
+    /// The status with which new requests on this channel are rejected, if they are.
+    fn draining_status(&self) -> Option<ReplyStatus> {
+        match self.server.is_draining() && !cfg!(mutant = "draining_node_begins_calls") {
+            true => Some(ReplyStatus::Draining),
+            false => self.going_away(),
+        }
+    }
+}
+
+/// The other key of a method; none if the handler panics.
+fn types_key(service: &Service, method: usize) -> Option<[u8; 8]> {
+    catch_unwind(AssertUnwindSafe(|| service.handler.types_key(method))).unwrap_or(None)
+}
+
+/// The fault with which the service rejects calls of this method now, if it does. If the handler
+/// panics, the calls are rejected.
+fn refusal(service: &Service, method: usize) -> Option<HandlerError> {
+    let asked = catch_unwind(AssertUnwindSafe(|| service.handler.refuses(method)));
+    let fault = asked.unwrap_or(Some(HandlerError::Draining));
+    fault.filter(|_| !cfg!(mutant = "paused_service_begins_calls"))
+}
+
+/// All values that [`reason`] returns.
+const REASONS: [&str; 8] = [
+    "overloaded",
+    "draining",
+    "not_served",
+    "incompatible",
+    "denied",
+    "too_large",
+    "expired",
+    "malformed",
+];
+
+/// A counter for each reason.
+#[derive(Debug)]
+pub(crate) struct RejectionCounters(SortedMap<&'static str, AtomicU64>);
+
+impl RejectionCounters {
+    /// Counts a reply with this status, if it means that the request has not run.
+    pub(crate) fn note(&self, status: ReplyStatus) {
+        if let Some(count) = reason(status).and_then(|reason| self.0.get(reason)) {
+            count.fetch_add(1, Relaxed);
+        }
+    }
+
+    pub(crate) fn read(&self) -> BTreeMap<&'static str, u64> {
+        self.0.iter().map(|(reason, count)| (*reason, count.load(Relaxed))).collect()
+    }
+}
+
+impl Default for RejectionCounters {
+    fn default() -> Self {
+        Self(REASONS.into_iter().map(|reason| (reason, AtomicU64::new(0))).collect())
+    }
+}
+
+/// The metric label of the reason why a call has not run.
+fn reason(status: ReplyStatus) -> Option<&'static str> {
+    Some(match status {
+        ReplyStatus::Overloaded { .. } => "overloaded",
+        ReplyStatus::Draining | ReplyStatus::Replaced | ReplyStatus::HeldForDead => "draining",
+        ReplyStatus::UnknownMethod => "not_served",
+        ReplyStatus::Incompatible { .. } => "incompatible",
+        ReplyStatus::Denied => "denied",
+        ReplyStatus::RequestTooLarge { .. } => "too_large",
+        ReplyStatus::Expired => "expired",
+        ReplyStatus::Malformed => "malformed",
+        ReplyStatus::Done
+        | ReplyStatus::ReplyTooLarge { .. }
+        | ReplyStatus::Panicked
+        | ReplyStatus::Aborted
+        | ReplyStatus::ReplyUnwritable
+        | ReplyStatus::Overran
+        | ReplyStatus::InputUnreadable
+        | ReplyStatus::Idle => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn rejection_counters_count_refused_requests_by_reason() {
+        let counters = RejectionCounters::default();
+        let statuses = [
+            ReplyStatus::Overloaded { retry_after: Duration::ZERO },
+            ReplyStatus::Draining,
+            ReplyStatus::Replaced,
+            ReplyStatus::HeldForDead,
+            ReplyStatus::UnknownMethod,
+            ReplyStatus::Incompatible { theirs: [0; 8] },
+            ReplyStatus::Denied,
+            ReplyStatus::RequestTooLarge { limit: 1 },
+            ReplyStatus::Expired,
+            ReplyStatus::Malformed,
+            ReplyStatus::Done,
+            ReplyStatus::Panicked,
+            ReplyStatus::Overran,
+        ];
+        statuses.into_iter().for_each(|status| counters.note(status));
+        let counts = REASONS.map(|reason| (reason, if reason == "draining" { 3 } else { 1 }));
+        assert_eq!(counters.read(), counts.into());
     }
 }

@@ -1,3 +1,5 @@
+//! What a node offers: a service, its methods, and the handler that answers their calls.
+
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,11 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::admission::Gate;
-use super::call_counters::CallCounters;
+use super::logic::call_counters::CallCounters;
 use super::server::polls::BlockingHistory;
-use super::{Answer, CallControl, Headers};
+use super::{CallControl, Headers};
 use crate::directory::{MAX_METHODS, MethodRecord, ServiceRecord};
 use crate::identity::NodeId;
+use crate::wire::{Message, ReplyStatus};
 
 /// A service that this node offers to the cluster.
 #[derive(Clone)]
@@ -298,4 +301,27 @@ pub enum HandlerError {
     Draining,
     /// The body began and was stopped, since it took longer than the service allows.
     Overran,
+}
+
+/// The reply of a handler: the encoded result and its headers.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Answer {
+    /// The encoded result, at most [`Limits::max_body`](crate::Limits) bytes.
+    pub body: Bytes,
+    /// The headers of the reply.
+    pub headers: Headers,
+}
+
+impl Answer {
+    /// The reply to the request of this number, with the load of this node.
+    pub(crate) fn reply(self, id: u64, load: u16, status: ReplyStatus) -> Message {
+        Message::Reply { id, load, status, headers: self.headers, body: self.body }
+    }
+}
+
+/// Creates an answer without headers.
+impl From<Bytes> for Answer {
+    fn from(body: Bytes) -> Self {
+        Self { body, headers: Headers::new() }
+    }
 }

@@ -4,7 +4,10 @@
 //! The simulation processes messages as `mesh/directory_sync.rs` does. Nodes learn from the
 //! simulation which nodes are alive, each at a different time. Messages that are sent on streams in
 //! reality are lost here, too.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod scenario;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +24,6 @@ use crate::directory::replica::{
     DirectoryReplica, NodeRecordVersion, RecordInsertResult, decode_digest, encode_digest,
 };
 use crate::identity::{NodeId, SecretKey};
-
-mod scenario;
 
 const REALM: [u8; 8] = [3; 8];
 /// The shortest and the longest delay until a node learns that another one is up or down.

@@ -1,5 +1,6 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Simulates the network between nodes: loss, delay, duplication and partitions.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,6 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Runs a scenario with several seeds, and reports the one that fails.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::env;
 

@@ -3,6 +3,7 @@
 //! They work like `BTreeMap` and `BTreeSet`, and each new type of entries takes a fifth of the time to compile. An
 //! insertion or removal moves all entries behind it. So use them for up to a few thousand entries, or for more if they are
 //! collected at once and then only read.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod map;

@@ -1,10 +1,8 @@
 //! A connection to an admitted peer: a lane for short messages, streams for long ones, and
 //! datagrams. A [`LinkHandler`] handles the messages.
 
-mod item_streams;
 mod liveness;
-mod long_messages;
-mod pings;
+mod streams;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,12 +17,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use self::pings::PendingPings;
+use self::liveness::PendingPings;
 use super::admission::AdmittedPeer;
 use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;
-use super::relay::node_addr::NodeIdPrefix;
+use super::relay::frame::NodeIdPrefix;
 use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;

@@ -12,10 +12,9 @@
 //! kernel buffer would. Datagrams to an address without a socket are dropped, too. The network
 //! remembers every pair of addresses between which something was sent.
 
+mod delivery;
 mod fault;
-mod inbox;
 mod nat;
-mod runtime;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,15 +29,15 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::Instant;
 
+pub(crate) use self::delivery::MemoryNetworkRuntime;
+use self::delivery::{Datagram, SocketInbox};
 pub use self::fault::Faults;
 use self::fault::{ArrivalDelays, SimulatedPath};
-use self::inbox::{Datagram, SocketInbox};
 use self::nat::Nat;
 pub use self::nat::NatMapping;
-pub(crate) use self::runtime::MemoryNetworkRuntime;
+use crate::reports::TrafficCount;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::sync::Mutex;
-use crate::traffic::TrafficCount;
 
 /// The first port that is assigned for port 0, from the dynamic range of IANA.
 const FIRST_FREE_PORT: u16 = 49152;

@@ -8,7 +8,6 @@ pub(crate) mod items;
 mod lane;
 pub(crate) mod link;
 mod memory;
-pub(crate) mod port_probe;
 pub(crate) mod relay;
 
 use std::time::Duration;

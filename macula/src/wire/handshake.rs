@@ -2,7 +2,7 @@ use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize};
 
 use super::WireError;
-use super::fields::FieldReader;
+use super::frame::FieldReader;
 use crate::identity::Member;
 
 /// The oldest and the newest version of the protocol that this library speaks.

@@ -5,9 +5,6 @@
 //! bits first, then the key and the value. Each byte of a length is below 128, so that a block is
 //! text as a whole. [Long](Headers::is_long) headers are sent from version 2 of the protocol on.
 
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-#![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
-
 use std::fmt;
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 
-use super::fields::{FieldReader, put_micros, put_varint};
+use super::frame::{FieldReader, put_micros, put_varint};
 use super::{Headers, ReplyStatus, WireError};
 use crate::identity::NodeId;
 

@@ -8,10 +8,10 @@
 //!
 //! Every decoder is total: any input gives a message or a [`WireError`], and nothing is
 //! allocated before its length has been checked against a limit.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-mod fields;
 mod frame;
 mod handshake;
 pub(crate) mod headers;

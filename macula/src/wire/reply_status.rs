@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::BufMut;
 
 use super::WireError;
-use super::fields::{FieldReader, put_micros, put_varint};
+use super::frame::{FieldReader, put_micros, put_varint};
 
 /// The outcome of a request on the node that received it. The body of the reply contains the
 /// encoded result for `Done`, and a readable text for the statuses that have one.

@@ -2,29 +2,33 @@
 
 mod access;
 mod history;
-mod live;
 mod summary;
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
+use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use futures_util::{Stream, stream};
 use nebula::diagnostics::Departure;
 use nebula::{Node, NodeId};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval};
 
 use self::access::AccessRules;
 use self::history::ClusterFigures;
 use self::summary::SurveyCache;
-use crate::cli;
+use crate::rows::{node_rows, served_rows};
 use crate::serve::bind;
 use crate::survey::follow_departures;
-use crate::{CommandError, CommandResult};
+use crate::{CommandError, CommandResult, cli};
 
 /// The page loads nothing from elsewhere, and runs no code but its own.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -83,8 +87,8 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
         .fold(Router::new(), add_script)
         .route("/", get(|| file("text/html; charset=utf-8", include_str!("page/index.html"))))
         .route("/style.css", get(|| file("text/css", include_str!("page/style.css"))))
-        .route("/api/live", get(live::nodes))
-        .route("/api/events/{name}", get(live::events))
+        .route("/api/live", get(nodes))
+        .route("/api/events/{name}", get(events))
         .route("/api/summary", get(get_summary))
         .route("/api/node/{id}", get(get_node))
         .route("/api/service/{name}", get(get_service))
@@ -136,4 +140,43 @@ async fn get_node_history(
 
 fn answer_of_node(answer: Result<Value, String>) -> Response {
     answer.map(Json).map_err(|error| (StatusCode::BAD_GATEWAY, error)).into_response()
+}
+
+// Sends the figures of all nodes each second, and events as they come.
+
+const PERIOD: Duration = Duration::from_secs(1);
+
+async fn nodes(
+    State(dashboard): State<Arc<Dashboard>>,
+) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
+    let mut ticks = interval(PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let first = (dashboard, ticks, Value::Null);
+    let messages = stream::unfold(first, |(dashboard, mut ticks, known)| async move {
+        ticks.tick().await;
+        let services = json!(served_rows(&dashboard.node));
+        let nodes = node_rows(&dashboard.node, &dashboard.departures.borrow());
+        let mut message = json!({ "nodes": nodes });
+        // They rarely change, and are as long as the rest.
+        if services != known {
+            message["services"] = services.clone();
+        }
+        Some((Ok(Event::default().data(message.to_string())), (dashboard, ticks, services)))
+    });
+    Sse::new(messages).keep_alive(KeepAlive::default())
+}
+
+async fn events(
+    State(dashboard): State<Arc<Dashboard>>,
+    Path(name): Path<String>,
+) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
+    let watch = dashboard.node.cluster().watch_events(name, None);
+    let messages = stream::unfold(watch, |mut watch| async move {
+        let event = watch.next().await?;
+        let message = json!({
+            "publisher": event.publisher, "key": event.key, "value": event.value, "missed": event.missed,
+        });
+        Some((Ok(Event::default().data(message.to_string())), watch))
+    });
+    Sse::new(messages).keep_alive(KeepAlive::default())
 }

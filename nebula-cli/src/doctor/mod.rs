@@ -2,8 +2,6 @@
 
 mod nodes;
 mod setup;
-#[cfg(test)]
-mod tests;
 pub(crate) mod voters;
 mod warnings;
 
@@ -18,10 +16,9 @@ use serde_json::json;
 use crate::cli::ClusterOptions;
 use crate::connect::connect;
 use crate::locate::TargetCluster;
-use crate::output::{self, Output, cut};
+use crate::output::{self, Output, count_of, cut, some_of};
 use crate::rows::{NodeRow, wait_for_figures};
 use crate::survey::{Attempts, Survey};
-use crate::words::{count_of, some_of};
 use crate::{CommandError, CommandResult};
 
 /// The number of lines of one check. The others are counted.
@@ -186,3 +183,6 @@ fn check_own_seeds(node: &Node) -> Option<Finding> {
     (!silent.is_empty())
         .then(|| notice("seeds", format!("of this tool, {}", some_of(&silent, 3)), remedy))
 }
+
+#[cfg(test)]
+mod tests;

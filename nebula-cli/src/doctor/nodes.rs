@@ -6,9 +6,9 @@ use std::time::Duration;
 use nebula::diagnostics::Departure;
 
 use super::{Finding, fine, notice, problem};
+use crate::output::{age, some_of};
 use crate::rows::{MemberState, NodeRow, ServiceHealth};
 use crate::survey::{Survey, reports};
-use crate::words::{age, some_of};
 
 /// A node that nobody misses is named for this time after it was lost.
 const MENTION_TIME: Duration = Duration::from_secs(15 * 60);

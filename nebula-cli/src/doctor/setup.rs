@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 use nebula::diagnostics::ContractConflict;
 
 use super::{Finding, fine, notice, problem};
+use crate::output::{age, some_of};
 use crate::rows::NodeRow;
 use crate::survey::{ReportResponse, Survey, reports};
-use crate::words::{age, some_of};
 
 /// The difference of two clocks that is reported.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(2);

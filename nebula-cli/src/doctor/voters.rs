@@ -3,8 +3,8 @@
 use nebula_voter::VoterState;
 
 use super::{Finding, fine, notice, problem};
+use crate::output::size;
 use crate::rows::VoterRow;
-use crate::words::size;
 
 /// A voter needs twice the room of its file, which has a megabyte at times.
 const NO_ROOM: u64 = 2 << 20;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use nebula::diagnostics::IncidentKind;
 
 use super::{Finding, fine, notice};
+use crate::output::{age, some_of};
 use crate::rows::IncidentRow;
 use crate::survey::{Survey, reports};
-use crate::words::{age, some_of};
 
 pub(super) const START_A_RELAY: &str = "start a relay that all nodes reach: nodes behind NATs cannot connect to each other without one";
 const SAME_SECRET: &str = "give the node there the realm and cookie of this cluster, or stop it";

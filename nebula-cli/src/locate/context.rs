@@ -13,8 +13,7 @@ use serde_json::json;
 
 use super::{COOKIE, DEFAULT_REALM, SEEDS};
 use crate::cli::{self, ClusterOptions, ContextCommand};
-use crate::output::{self, Output};
-use crate::words::some_of;
+use crate::output::{self, Output, some_of};
 use crate::{CommandError, CommandResult};
 
 const IN_USE: &str = "current";

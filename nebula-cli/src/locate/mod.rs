@@ -11,7 +11,7 @@ use self::context::{Context, ContextDir};
 use self::processes::NodeProcess;
 use crate::CommandError;
 use crate::cli::ClusterOptions;
-use crate::words::some_of;
+use crate::output::some_of;
 
 /// The variables with seeds and with the cookie, which all nodes read.
 const SEEDS: &str = "MACULA_SEEDS";

@@ -7,7 +7,7 @@ use nebula::diagnostics::{ClusterHistory, Incident, IncidentKind};
 use serde::Serialize;
 
 use super::{NamedReport, millis};
-use crate::words::some_of;
+use crate::output::some_of;
 
 /// Equal incidents of several nodes within these milliseconds are one row.
 const SAME_TIME: u64 = 60_000;

@@ -4,7 +4,10 @@ mod calls;
 mod incidents;
 mod nodes;
 mod services;
-mod voters;
+
+use nebula::Node;
+use nebula_voter::{VoterState, Voters};
+use serde::{Serialize, Serializer};
 
 pub(crate) use self::calls::{failure_rows, method_rows};
 pub(crate) use self::incidents::{IncidentRow, incident_rows};
@@ -14,7 +17,6 @@ pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_f
 pub(crate) use self::services::{
     ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };
-pub(crate) use self::voters::{VoterRow, voter_rows};
 
 /// The report of a node, with its name.
 pub(crate) type NamedReport<'r> = (&'r str, &'r nebula::diagnostics::NodeReport);
@@ -25,4 +27,69 @@ fn millis(time: std::time::Duration) -> u64 {
 
 fn micros(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// A voter, or a node that would be one.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct VoterRow {
+    pub(crate) name: String,
+    #[serde(serialize_with = "as_text")]
+    pub(crate) state: VoterState,
+    /// In entries of the log.
+    pub(crate) behind: Option<u64>,
+    pub(crate) file_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
+    pub(crate) problem: Option<String>,
+}
+
+fn as_text<S: Serializer>(state: &VoterState, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_str(state)
+}
+
+/// Asks the voters how they are. Empty if none runs.
+pub(crate) async fn voter_rows(node: &Node) -> Vec<VoterRow> {
+    let voters = Voters::of(node).status().await.into_iter();
+    let rows = voters.map(|voter| VoterRow {
+        name: voter.name,
+        state: voter.state,
+        behind: voter.behind,
+        file_bytes: voter.file_bytes,
+        free_bytes: voter.free_bytes,
+        problem: voter.problem,
+    });
+    rows.collect()
+}
+
+impl VoterRow {
+    pub(crate) fn missing(name: &str) -> Self {
+        let (name, state) = (name.to_owned(), VoterState::Missing);
+        Self { name, state, behind: None, file_bytes: None, free_bytes: None, problem: None }
+    }
+
+    /// Why the voters cannot decide, if too few of them vote.
+    pub(crate) fn lacking_majority(voters: &[Self]) -> Option<String> {
+        let members = voters.iter().filter(|voter| voter.state.has_vote());
+        let (count, voting) =
+            (members.clone().count(), members.clone().filter(|it| it.state.votes()));
+        let (voting, needed) = (voting.count(), count / 2 + 1);
+        let absent = members.filter(|voter| !voter.state.votes()).map(Self::sentence);
+        (count > 0 && voting < needed).then(|| {
+            let absent = Vec::from_iter(absent).join("; ");
+            format!("{needed} of {count} voters are needed, and {voting} can vote: {absent}")
+        })
+    }
+
+    /// What it does, or why it does not vote.
+    pub(crate) fn sentence(&self) -> String {
+        let name = &self.name;
+        match (self.state, &self.problem) {
+            (VoterState::Missing, _) => format!("{name} is missing"),
+            (VoterState::Silent, _) => format!("{name} does not answer"),
+            (VoterState::LostDirectory, _) => format!("{name} has lost its directory"),
+            (VoterState::Stopped, Some(problem)) => format!("{name} does not vote: {problem}"),
+            (VoterState::NoVote, None) => format!("{name} runs a voter that has no vote"),
+            (_, Some(problem)) => format!("{name} grants no locks: {problem}"),
+            (state, None) => format!("{name}: {state}"),
+        }
+    }
 }

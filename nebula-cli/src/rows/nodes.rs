@@ -10,7 +10,7 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use super::micros;
-use crate::words::{age, latency, natural_order};
+use crate::output::{age, latency, natural_order};
 
 /// The time in which the figures of all nodes have come.
 const FIGURES_TIMEOUT: Duration = Duration::from_millis(1500);

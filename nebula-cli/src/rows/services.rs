@@ -8,7 +8,7 @@ use nebula::diagnostics::{Departure, IncidentKind, ServiceReport, is_internal_se
 use serde::Serialize;
 
 use super::NamedReport;
-use crate::words::{age, natural_order, some_of};
+use crate::output::{age, natural_order, some_of};
 
 /// A call that has failed, or an overload, counts for this time.
 const RECENT: Duration = Duration::from_secs(30);

@@ -1,4 +1,5 @@
 //! Looks into keys that are encoded in CBOR (RFC 8949), so that equal keys get equal bytes.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

@@ -133,6 +133,7 @@ macro_rules! impl_into_status_and_error {
         }
     };
 }
+pub(crate) use impl_into_status_and_error;
 
 /// Lets `?` turn a [`ServiceError`] into an error with the variants `NodeStopped` and `Service`.
 macro_rules! impl_from_service_error {
@@ -147,5 +148,4 @@ macro_rules! impl_from_service_error {
         }
     };
 }
-
-pub(crate) use {impl_from_service_error, impl_into_status_and_error};
+pub(crate) use impl_from_service_error;

@@ -1,25 +1,25 @@
-//! The builder of a call: a method, its arguments and its options.
+//! The builders of a call to one node: a method, its arguments and its options.
 
 use std::any::TypeId;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
+use tokio::time::Instant;
 
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
 use crate::client::cast::Cast;
 use crate::client::error::CallError;
 use crate::client::fanout::all::All;
-use crate::client::fanout::first::First;
-use crate::client::fanout::quorum::Quorum;
+use crate::client::fanout::quorum::{First, Quorum};
 use crate::client::future::Unicast;
-use crate::client::hedged::Hedged;
 use crate::client::method::{CalledMethod, ClientType};
-use crate::client::shared::ClientState;
-use crate::client::strategy::threshold::Threshold;
-use crate::client::targets::{AnyTarget, Configured, PickedTarget};
-use crate::client::with_metadata::CallWithMetadata;
+use crate::client::reply::FullReply;
+use crate::client::state::ClientState;
+use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget, Threshold};
 use crate::cluster::{IntoSelector, NodeInfo, Nodes, Policy};
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Idempotent, Method, Service, Value};
@@ -308,5 +308,64 @@ impl<'a, M: Method, Targets> IntoFuture for Call<'a, M, Targets> {
 impl<M: Method, Targets> fmt::Debug for Call<'_, M, Targets> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.spec.format(M::INFO.method_name(), f)
+    }
+}
+
+/// A call that asks a second node when the first is slow, and has not been made yet: see
+/// [`Call::hedge`](crate::Call::hedge).
+#[must_use = "a call does nothing until it is awaited"]
+pub struct Hedged<'a, M: Method>(pub(super) UnsentCall<'a, M>);
+
+impl<'a, M: Method> Hedged<'a, M> {
+    /// See [`Call::timeout`](crate::Call::timeout).
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.0.spec.options = self.0.spec.options.timeout(timeout);
+        self
+    }
+
+    /// See [`Call::reply`](crate::Call::reply). It returns the node that replied, first or second, and its reply
+    /// headers.
+    pub fn reply(self) -> CallWithMetadata<'a, M> {
+        CallWithMetadata(self.0)
+    }
+}
+
+impl<'a, M: Method> IntoFuture for Hedged<'a, M> {
+    type Output = Result<Value<M>, CallError<Error<M>>>;
+    type IntoFuture = Unicast<'a, M>;
+
+    fn into_future(self) -> Unicast<'a, M> {
+        Unicast::new(self.0)
+    }
+}
+
+impl<M: Method> fmt::Debug for Hedged<'_, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Hedged").field(&self.0).finish()
+    }
+}
+
+/// A call to one node that returns its reply with the node and the headers, which has not been made
+/// yet: see [`Call::reply`](crate::Call::reply).
+#[must_use = "a call does nothing until it is awaited"]
+pub struct CallWithMetadata<'a, M: Method>(pub(super) UnsentCall<'a, M>);
+
+impl<'a, M: Method> IntoFuture for CallWithMetadata<'a, M> {
+    type Output = Result<FullReply<Value<M>>, CallError<Error<M>>>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(mut self) -> Self::IntoFuture {
+        async move {
+            let (metadata, began) = (self.0.spec.options.ask_metadata(), Instant::now());
+            let value = Unicast::new(self.0).await?;
+            Ok(metadata.reply(value, began.elapsed()))
+        }
+        .boxed()
+    }
+}
+
+impl<M: Method> fmt::Debug for CallWithMetadata<'_, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Replying").field(&self.0).finish()
     }
 }

@@ -5,12 +5,11 @@ use std::sync::Arc;
 
 use macula::identity::NodeId;
 
-use crate::client::defaults::MethodDefaults;
+use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
-use crate::client::runtime::CallingNode;
-use crate::client::shared::ClientState;
+use crate::client::state::{ClientState, MethodDefaults};
 use crate::cluster::{NodeInfo, Nodes, Policy, Selector};
 use crate::service::info::{MethodInfo, ServiceInfo, Stragglers};
 use crate::service::method::Method;

@@ -9,22 +9,20 @@ use std::task::{Context, Poll, ready};
 
 use tokio::task::coop::poll_proceed;
 
-use crate::client::attempt::in_place::run_in_place;
-use crate::client::attempt::local::LocalStart;
+use crate::client::attempt::local::{LocalStart, run_in_place};
 use crate::client::call_spec::{CallSpec, CallTarget, UnsentCall};
+use crate::client::calling_node::CallingNode;
 use crate::client::driver::{CallDriver, CandidateSearch, NextStep};
 use crate::client::error::CallError;
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::attempt::AttemptLog;
+use crate::client::observe::{CallObservers, is_observed};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNode;
-use crate::client::shared::ClientHome;
-use crate::client::span::{CallObservers, is_observed};
+use crate::client::state::ClientHome;
+use crate::service::encoding::shape::ShapeOf as _;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::{CallPayload, CallValues};
-use crate::service::served::ServedService;
-use crate::service::shape::ShapeOf as _;
-use crate::service::slot::ServedServiceRef;
+use crate::service::served::{ServedService, ServedServiceRef};
 use crate::service::topology_cell::DeclaredTopology;
 
 /// The future of a [`Call`](crate::Call). Nothing happens before its first poll; dropping it cancels the call.

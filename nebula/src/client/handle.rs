@@ -6,9 +6,9 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use crate::client::call::Call;
+use crate::client::calling_node::CallingNode;
 use crate::client::options::Options;
-use crate::client::runtime::CallingNode;
-use crate::client::shared::{ClientHome, ClientState};
+use crate::client::state::{ClientHome, ClientState};
 use crate::cluster::BadVersion;
 use crate::context::Context;
 use crate::service::info::{BadServiceName, ServiceInfo};

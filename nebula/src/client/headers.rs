@@ -1,9 +1,11 @@
 //! The headers of a call.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use macula::rpc::{HeaderError, Headers};
 
-use crate::trace::{TraceContext, propagation};
+use crate::trace;
+use crate::trace::TraceContext;
 
 /// The headers that were set on a call or on a client.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +47,6 @@ pub(crate) fn merge(
     let own = call.and_then(|call| call.span);
     match outer.is_empty() && own.is_none() {
         true => (merged, fault),
-        false => (propagation::continued(merged, outer, own), fault),
+        false => (trace::continued(merged, outer, own), fault),
     }
 }

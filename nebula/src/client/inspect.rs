@@ -7,7 +7,7 @@ use crate::client::candidates::query::ProviderQuery;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::client::shared::ClientHome;
+use crate::client::state::ClientHome;
 use crate::cluster::{Selector, Topology};
 use crate::service::method::Method;
 use crate::service::types::TypesKey;

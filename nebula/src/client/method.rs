@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use crate::client::error::attempt::Outcome;
 use crate::service::info::{MethodInfo, ServiceInfo};
-use crate::service::served::ServedService;
-use crate::service::slot::{ServedServiceRef, ServiceSlot};
+use crate::service::served::{ServedService, ServedServiceRef, ServiceSlot};
 use crate::util::fnv::method_id;
 
 /// The method of a call, as far as the caller knows it.

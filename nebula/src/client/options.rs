@@ -5,7 +5,7 @@ use std::time::Duration;
 use macula::rpc::MAX_EXTENSIONS;
 
 use crate::client::headers::CallHeaders;
-use crate::client::reply::metadata::ReplyMetadataSlot;
+use crate::client::reply::ReplyMetadataSlot;
 use crate::cluster::{IntoSelector, Policy, Selector, VersionRequirement};
 use crate::context::limits::TIMEOUT_MAX;
 use crate::service::info::{ProviderWaitLimit, Stragglers};

@@ -4,21 +4,24 @@
 //! known node once, by full name, and each method that this process knows or that a node announces.
 //!
 //! Limits: 1024 nodes and 4096 methods; the map counts those left out.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod build;
-mod json;
-mod node;
 mod render;
-mod watch;
 
-pub use node::{NodeState, RouteNode};
-pub use render::Coloured;
-pub use watch::RoutesWatch;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::pin::Pin;
+use std::task::{self, Poll};
 
+use futures_util::stream::{BoxStream, Stream, StreamExt};
+use macula::identity::NodeId;
 use serde::{Serialize, Serializer};
 
 use super::{Selector, Topology};
+use crate::cluster::short_name;
+pub use render::Coloured;
 
 /// Shows which node serves which method: rows are methods, columns are nodes.
 ///
@@ -221,7 +224,7 @@ impl Routes {
     /// `method`, `selector`, and `cells` in the order of the nodes), `nodes_left_out`,
     /// `methods_left_out`. `Serialize` gives the same structure.
     pub fn to_json(&self) -> String {
-        json::write(self)
+        render::write(self)
     }
 }
 
@@ -264,6 +267,109 @@ impl Serialize for RouteCell {
 impl Serialize for RoutesSource {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(self.name())
+    }
+}
+
+/// A node of a [`Routes`](Routes) map. Nodes with the same full name share a column.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RouteNode {
+    /// The full name, or the start of the id while the name is unknown.
+    pub name: String,
+    /// Its tags, from its own record if that is known, and otherwise from the topology.
+    pub tags: BTreeSet<String>,
+    /// Its state.
+    pub state: NodeState,
+    /// Whether it is in the topology; `None` without a topology.
+    pub declared: Option<bool>,
+    /// The ids of the live nodes with this name. They serialize as strings.
+    #[serde(serialize_with = "as_strings")]
+    pub ids: BTreeSet<NodeId>,
+}
+
+/// The state of a node in the map. Of several nodes with one name, it is the best state.
+///
+/// Serializes as the name of the variant in lower case.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum NodeState {
+    /// It is declared. Whether it is live was not checked.
+    Declared,
+    /// Unknown: this node has not joined its cluster.
+    Unknown,
+    /// It is declared and not live.
+    Down,
+    /// It is shutting down and refuses new calls.
+    Draining,
+    /// It is a member but does not respond, so calls try it last.
+    Silent,
+    /// It is live.
+    Up,
+    /// It is the node that made the map.
+    Itself,
+}
+
+impl RouteNode {
+    /// The part of the name before the `@`, or all of it.
+    pub fn short_name(&self) -> &str {
+        short_name(&self.name)
+    }
+}
+
+impl NodeState {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Declared => "declared",
+            Self::Unknown => "unknown",
+            Self::Down => "down",
+            Self::Draining => "draining",
+            Self::Silent => "silent",
+            Self::Up => "up",
+            Self::Itself => "itself",
+        }
+    }
+}
+
+impl Serialize for NodeState {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_str(self.name())
+    }
+}
+
+fn as_strings<S: Serializer>(ids: &BTreeSet<NodeId>, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(ids.iter().map(NodeId::to_string))
+}
+
+/// A stream of the routing maps of a node: see [`ClusterHandle::watch_routes`](crate::ClusterHandle::watch_routes).
+///
+/// It also implements `Stream`. Intermediate maps may be skipped: a slow reader gets the current
+/// one.
+#[must_use = "nothing is watched until it is polled"]
+pub struct RoutesWatch(BoxStream<'static, Routes>);
+
+impl RoutesWatch {
+    pub(crate) fn new(maps: impl Stream<Item = Routes> + Send + 'static) -> Self {
+        Self(maps.boxed())
+    }
+
+    /// The next map. The first call returns at once, later ones when the map has changed. `None`
+    /// when the node has stopped. It is cancel safe.
+    pub async fn next(&mut self) -> Option<Routes> {
+        self.0.next().await
+    }
+}
+
+impl Stream for RoutesWatch {
+    type Item = Routes;
+
+    fn poll_next(mut self: Pin<&mut Self>, task: &mut task::Context<'_>) -> Poll<Option<Routes>> {
+        self.0.poll_next_unpin(task)
+    }
+}
+
+impl fmt::Debug for RoutesWatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RoutesWatch").finish_non_exhaustive()
     }
 }
 

@@ -1,9 +1,13 @@
-//! Holds the parts of a [`Context`](super::Context) that few calls need. They are boxed, so that
-//! other calls pay for one pointer only.
+//! The parts of a [`Context`](super::Context) that few calls need: its span, the values that plugins
+//! leave, and the reply headers.
 
 use std::any::Any;
 use std::sync::Arc;
 
+use macula::rpc::{CallControl, Headers};
+
+use super::{Context, with_ambient};
+use crate::context::errors::ReplyHeaderError;
 use crate::trace::TraceContext;
 
 /// Allocated when the first of these values is set.
@@ -23,5 +27,126 @@ impl ContextExtras {
 
     pub(super) fn get<T: Send + Sync + 'static>(&self) -> Option<&T> {
         self.extensions.iter().find_map(|known| known.as_ref().downcast_ref())
+    }
+}
+
+impl Context {
+    /// Adds a header to the reply, also if the method returns its own error. Replaces an earlier
+    /// value of the same key. Callers read it with [`Call::reply`](crate::Call::reply), or for each
+    /// node with [`Replies::headers`](crate::Replies::headers). The limits are those of
+    /// [`Call::header`](crate::Call::header).
+    ///
+    /// It can be called until the method and the plugins around it have returned: in the handler,
+    /// in a task with a clone of the context, and in any hook of a plugin. If the call is refused,
+    /// panics, or ends for another reason without a result of the method, no header is sent. If a
+    /// plugin drops the method before it has returned, and replies in its place, the headers of the
+    /// method are removed, and tasks with a clone of its context can add no more
+    /// ([`ReplyHeaderError::Over`]); headers of plugins are still sent. Calls without reply headers have no
+    /// overhead.
+    ///
+    /// # Errors
+    ///
+    /// [`ReplyHeaderError`] says which limit was exceeded, or why the header could not be sent. Nothing has
+    /// changed then, and the call goes on.
+    pub fn reply_header(
+        &self,
+        key: impl AsRef<str>,
+        value: impl AsRef<str>,
+    ) -> Result<(), ReplyHeaderError> {
+        let control = self
+            .shared_control()
+            .filter(|_| !self.off_thread)
+            .ok_or(ReplyHeaderError::Elsewhere)?;
+        let (key, value) = (key.as_ref(), value.as_ref());
+        let said = match self.expendable {
+            true => control.reply_header_of_body(key, value)?,
+            false => control.reply_header(key, value)?,
+        };
+        if said { Ok(()) } else { Err(ReplyHeaderError::Over) }
+    }
+
+    /// The reply headers that the method and the plugins have [added](Self::reply_header) so far.
+    /// Tests read them from a [detached](Self::detached) context. A clone that was made on a thread
+    /// that does not run the call has none.
+    pub fn reply_headers(&self) -> Headers {
+        match self.control.get() {
+            Some(control) => control.reply_headers(),
+            None => with_ambient(|ambient| Some(ambient.control.as_ref()?.reply_headers()))
+                .flatten()
+                .unwrap_or_default(),
+        }
+    }
+}
+
+/// Guards a handler that a plugin may drop to reply in its place. If the guard is dropped before
+/// [`returned`](Self::returned) is called, the reply headers of the handler are removed.
+pub(crate) struct ReplyHeadersGuard<'c>(Option<&'c Context>);
+
+impl<'c> ReplyHeadersGuard<'c> {
+    /// Guards the handler with the context `own`, in the call of `cx`.
+    pub(crate) fn new(own: &mut Context, cx: &'c Context) -> Self {
+        own.expendable = true;
+        Self(Some(cx))
+    }
+
+    pub(crate) fn returned(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for ReplyHeadersGuard<'_> {
+    fn drop(&mut self) {
+        let Some(cx) = self.0 else { return };
+        match cx.control.get() {
+            Some(control) => control.give_up_body(),
+            // Without a control there are no reply headers, and no clone that could add one.
+            None => {
+                with_ambient(|ambient| ambient.control.as_ref().map(CallControl::give_up_body));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use macula::rpc::DeadlineBudget;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn reply_headers_are_shared_by_all_contexts_of_a_call() {
+        let term = DeadlineBudget::new(Instant::now() + SECOND, SECOND, 3);
+        let cx = Context::new(None, term, None, Headers::new());
+        let elsewhere = |cx: &Context| {
+            std::thread::scope(|scope| scope.spawn(|| cx.reply_header("k", "v")).join().unwrap())
+        };
+        assert_eq!(elsewhere(&cx), Err(ReplyHeaderError::Elsewhere));
+        let off_thread = std::thread::scope(|scope| scope.spawn(|| cx.clone()).join().unwrap());
+        let mut scope = cx.scope();
+        let entered = scope.enter(|| {
+            assert!(cx.reply_headers().is_empty(), "nobody has said anything");
+            let twin = cx.local_clone();
+            twin.reply_header("twin", "1").unwrap();
+            (twin, cx.clone())
+        });
+        let (twin, clone) = entered.unwrap();
+        assert_eq!(elsewhere(&clone), Ok(()), "a clone goes anywhere");
+        assert_eq!(off_thread.reply_header("k", "v"), Err(ReplyHeaderError::Elsewhere));
+        assert!(off_thread.reply_headers().is_empty());
+        let said = scope.end();
+        assert_eq!(said.iter().collect::<Vec<_>>(), [("k", "v"), ("twin", "1")]);
+        assert_eq!(twin.reply_headers(), said);
+        assert_eq!(clone.reply_header("late", "1"), Err(ReplyHeaderError::Over));
+        // A test reads the reply headers of a handler.
+        let alone = Context::detached(SECOND);
+        alone.reply_header("k", "v").unwrap();
+        assert_eq!(alone.reply_headers().get("k"), Some("v"));
+        let wrong = alone.reply_header("K", "v").unwrap_err();
+        assert!(wrong.to_string().starts_with("a header's key has 1 to 64 bytes"), "{wrong}");
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::contract::{NodeDiagnosticsClient, NodeReport};
 use super::history::{ClusterHistory, merge};
-use super::{PastFigures, drain, service};
+use super::{PastFigures, service};
 use crate::client::error::CallError;
 use crate::cluster::NodeInfo;
 use crate::node::Node;
@@ -109,7 +109,7 @@ pub(crate) async fn drain(
 ) -> Result<Vec<String>, CallError> {
     let within = within.min(MAX_DRAIN_TIME);
     if which == node.id() {
-        return Ok(drain::drain(node, within).await);
+        return Ok(service::drain(node, within).await);
     }
     let client = NodeDiagnosticsClient::new(node);
     client.drain(within).to(which).no_wait().timeout(within + CALL_TIME).await
@@ -117,7 +117,7 @@ pub(crate) async fn drain(
 
 pub(crate) async fn resume(node: &Node, which: NodeId) -> Result<Vec<String>, CallError> {
     if which == node.id() {
-        return Ok(drain::resume(node).await);
+        return Ok(service::resume(node).await);
     }
     NodeDiagnosticsClient::new(node).resume().to(which).no_wait().await
 }

@@ -10,8 +10,8 @@ use nebula::{Stream, api, service};
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterHistory, PastFigures};
-use crate::client::failed_calls::FailedCall;
-use crate::cluster::contract_conflict::ContractConflict;
+use crate::client::calling_node::FailedCall;
+use crate::cluster::logic::conflict::ContractConflict;
 
 /// Served by each node, unless it is hidden.
 #[service(global, name = "nebula.node", max_concurrent = 112)]

@@ -1,4 +1,5 @@
 //! The figures of a node in the last hours.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::VecDeque;

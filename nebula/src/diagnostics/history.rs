@@ -1,4 +1,4 @@
-//! The departures and figures that a node keeps, and the history of the cluster from those of several nodes.
+//! The departures, figures and failed calls that a node keeps, and the history of the cluster from those of several nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::departures::{Departure, DepartureTable, KEPT_FOR};
-use super::drain::DrainedService;
 use super::figures::FigureLog;
+use super::service::DrainedService;
 use crate::cluster::Nodes;
 
 /// The number of incidents that are taken from one node.

@@ -22,29 +22,24 @@
 pub(crate) mod ask;
 mod contract;
 mod departures;
-mod departures_file;
-mod drain;
 #[cfg(feature = "json")]
 mod event_watch;
 mod figures;
 mod history;
-#[cfg(feature = "json")]
-mod json;
 mod recorder;
 mod service;
 
+pub use macula::{Incident, IncidentKind};
+
+pub use crate::client::calling_node::FailedCall;
+pub use crate::cluster::logic::conflict::ContractConflict;
+pub use crate::service::info::is_internal_service;
 pub use contract::{MethodReport, NodeReport, PublishedEvents, RefusedPeer, ServiceReport};
 pub use departures::Departure;
 #[cfg(feature = "json")]
 pub use event_watch::{EventWatch, WatchedEvent};
 pub use figures::PastFigures;
 pub use history::ClusterHistory;
-pub use macula::{Incident, IncidentKind};
-
-pub use crate::client::failed_calls::FailedCall;
-pub use crate::cluster::contract_conflict::ContractConflict;
-pub use crate::service::info::is_internal_service;
-
 pub(crate) use history::NodeHistory;
 pub(crate) use recorder::HistoryRecorder;
 pub(crate) use service::{DiagnosticsService, NodeCell};

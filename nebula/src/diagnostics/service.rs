@@ -1,18 +1,22 @@
 //! Answers the questions of operators.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
+use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};
+use macula::IncidentKind;
 use macula::identity::NodeId;
-use nebula::{Node, ServiceHandle, ServiceState, Stream};
-use tokio::time::{MissedTickBehavior, interval};
+use nebula::{DesiredState, Node, ServiceHandle, ServiceState, Stream};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::contract::{
     MethodReport, NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
     ServiceReport, TappedEvent, TimedEvent,
 };
-use super::{ClusterHistory, PastFigures, drain, is_internal_service};
+use super::{ClusterHistory, PastFigures, is_internal_service};
+use crate::lock::FencingToken;
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::shared::storage_error;
 
@@ -68,12 +72,12 @@ impl NodeDiagnostics for DiagnosticsService {
 
     async fn drain(&self, within: Duration) -> Vec<String> {
         let Some(node) = self.node() else { return Vec::new() };
-        drain::drain(&node, within).await
+        drain(&node, within).await
     }
 
     async fn resume(&self) -> Vec<String> {
         let Some(node) = self.node() else { return Vec::new() };
-        drain::resume(&node).await
+        resume(&node).await
     }
 }
 
@@ -192,4 +196,72 @@ fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
         max_concurrent,
         queue,
     }
+}
+
+// Takes a node out of use while it runs, and puts it back.
+
+const DRAINED: &str = "an operator has drained the node";
+const RESUMED: &str = "an operator has resumed the node";
+
+/// A service that takes no calls because its node is drained.
+#[derive(Clone, Debug)]
+pub(super) struct DrainedService {
+    name: String,
+    is_singleton: bool,
+}
+
+/// Withdraws the services, and waits for their calls. Returns those that still have work after this time.
+pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
+    let history = node.history();
+    if !history.is_drained.swap(true, Ordering::Relaxed) {
+        tracing::info!("{DRAINED}");
+        node.mesh().note_incident(IncidentKind::Drained, node.name(), "");
+    }
+    let drained = {
+        let mut drained = history.drained.lock();
+        for service in offered_services(node) {
+            let status = service.status();
+            // What somebody else has stopped stays so when the node is resumed.
+            let is_wanted = status.admin == DesiredState::Active && !status.draining;
+            let is_singleton =
+                service.stands_by() || service.extensions().get::<FencingToken>().is_some();
+            let is_known = drained.iter().any(|known| known.name == service.name());
+            if (is_wanted || service.stands_by()) && !is_known {
+                drained.push(DrainedService { name: service.name().to_owned(), is_singleton });
+            }
+        }
+        drained.clone()
+    };
+    let withdraw = async |DrainedService { name, is_singleton }| {
+        let service = node.service(&name)?;
+        let has_ended = match is_singleton {
+            // Only then it gives its lock back.
+            true => matches!(timeout(within, service.deactivate(DRAINED)).await, Ok(Ok(()))),
+            false => service.drain(within).await.is_ok(),
+        };
+        (!has_ended).then_some(name)
+    };
+    join_all(drained.into_iter().map(withdraw)).await.into_iter().flatten().collect()
+}
+
+/// Offers the services again that [`drain`] has withdrawn. Returns what has gone wrong.
+pub(super) async fn resume(node: &Node) -> Vec<String> {
+    let history = node.history();
+    if history.is_drained.swap(false, Ordering::Relaxed) {
+        tracing::info!("{RESUMED}");
+        node.mesh().note_incident(IncidentKind::Resumed, node.name(), "");
+    }
+    let drained = std::mem::take(&mut *history.drained.lock());
+    let offer = async |DrainedService { name, is_singleton }| {
+        let service: ServiceHandle = node.service(&name)?;
+        let status = service.status();
+        let offered = match status.admin {
+            // A singleton that is paused takes part in the election.
+            DesiredState::Inactive if is_singleton => service.pause(RESUMED).await,
+            DesiredState::Active if !is_singleton => service.activate(RESUMED).await,
+            _ => Ok(()),
+        };
+        offered.err().filter(|_| !is_singleton).map(|error| format!("`{name}`: {error}"))
+    };
+    join_all(drained.into_iter().map(offer)).await.into_iter().flatten().collect()
 }

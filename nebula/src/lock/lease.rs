@@ -2,6 +2,7 @@
 //!
 //! The node gives up earlier than the voters end the session. So if no clock runs more than a fifth faster than
 //! another one, no node counts on a session that is over.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 

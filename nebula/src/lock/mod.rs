@@ -7,18 +7,14 @@
 //! promised and what is not. This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
 
 mod acquire;
-mod claim;
 mod clock;
 #[doc(hidden)]
 pub mod contract;
 mod error;
-mod every;
-mod held;
-mod last_run;
-mod leader;
+mod holder;
+mod jobs;
 #[doc(hidden)]
 pub mod lease;
-mod node_stop;
 mod session;
 #[doc(hidden)]
 pub mod singleton;
@@ -31,9 +27,8 @@ use nebula::{Node, Outcome};
 
 pub use acquire::Acquire;
 pub use error::{LockError, LockLost};
-pub use every::RecurringJob;
-pub use held::{FencingToken, Lock};
-pub use leader::{HeldLock, Leader, LeaderWatch};
+pub use holder::{FencingToken, HeldLock, Leader, LeaderWatch, Lock};
+pub use jobs::RecurringJob;
 
 #[deprecated(note = "write `node.lock(..)`")]
 #[doc(hidden)]
@@ -48,19 +43,19 @@ where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
 {
-    every::every(node, name.into(), period, job)
+    jobs::every(node, name.into(), period, job)
 }
 
 #[deprecated(note = "write `node.cluster().leader(..)`")]
 #[doc(hidden)]
 pub async fn leader(node: &Node, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
-    leader::leader(node, name.into()).await
+    holder::leader(node, name.into()).await
 }
 
 #[deprecated(note = "write `node.cluster().held_locks(..)`")]
 #[doc(hidden)]
 pub async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
-    leader::held_locks(node).await
+    holder::held_locks(node).await
 }
 
 #[deprecated(note = "write `node.cluster().watch_leader(..)`")]

@@ -1,12 +1,8 @@
 //! The builder of a node. Every setting has a default, and nothing happens before `start`.
 
-mod check;
 mod config;
-mod roles;
 mod settings;
 mod start;
-mod start_services;
-mod table;
 #[cfg(feature = "testing")]
 mod testing;
 

@@ -8,19 +8,18 @@ use macula::directory::{NodeRecord, NodeStatus, View};
 #[cfg(feature = "json")]
 use serde_json::Value;
 
+use crate::client::calling_node::in_runtime;
 #[cfg(feature = "json")]
 use crate::client::error::CallError;
-use crate::client::outside::in_runtime;
 #[cfg(feature = "json")]
 use crate::client::raw::RawCall;
-use crate::cluster::conflict::{TopologyConflict, conflicts};
-use crate::cluster::node_ref::NodeRef;
+use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
+use crate::cluster::logic::snapshot::NodeRef;
 use crate::context::limits::TIMEOUT_MAX;
 use crate::node::Node;
 #[cfg(feature = "json")]
-use crate::service::description::ServiceDescription;
-use crate::service::instances::watch::DiscoveryChanges;
-use crate::service::instances::{DiscoveryWatch, ServiceInstance};
+use crate::service::info::description::ServiceDescription;
+use crate::service::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 
 /// The cluster as one node sees it: who serves what, who holds which lock, and what has happened.
 /// [`Node::cluster`] returns it.
@@ -180,7 +179,7 @@ impl ClusterHandle<'_> {
     }
 
     /// The records of the other nodes that accept calls.
-    fn others<'v>(self, view: &'v View) -> impl Iterator<Item = &'v NodeRecord> {
+    fn others(self, view: &View) -> impl Iterator<Item = &NodeRecord> {
         let itself = self.0.id();
         let records = view.nodes().iter().filter(move |node| node.id != itself);
         records.filter_map(|node| taking_calls(node.record.as_deref()?))

@@ -7,8 +7,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 
+use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
-use crate::client::outside::in_runtime;
 #[cfg(feature = "json")]
 use crate::diagnostics::EventWatch;
 use crate::diagnostics::{ClusterHistory, NodeHistory, NodeReport, PastFigures, ask};

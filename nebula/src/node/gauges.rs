@@ -7,7 +7,7 @@ use macula::sorted::SortedMap;
 use macula::{IncidentKind, Mesh};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
-use crate::service::slot::ServiceSlots;
+use crate::service::served::ServiceSlots;
 
 /// An incident counts as a warning for this time after it has last happened.
 const RECENT: Duration = Duration::from_secs(60);

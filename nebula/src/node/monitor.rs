@@ -9,7 +9,7 @@ use crate::cluster::{Nodes, Runtime};
 use crate::diagnostics::HistoryRecorder;
 #[cfg(feature = "metrics")]
 use crate::node::gauges::PeriodicNodeMetrics;
-use crate::service::slot::ServiceSlots;
+use crate::service::served::ServiceSlots;
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {

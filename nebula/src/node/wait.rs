@@ -8,12 +8,11 @@ use macula::directory::{NodeView, View};
 use macula::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::outside::in_runtime;
+use crate::client::calling_node::in_runtime;
 use crate::context::limits::TIMEOUT_MAX;
 use crate::error::{Error, Result};
 use crate::node::Node;
-use crate::service::instances::MissingServices;
-use crate::service::instances::watch::DiscoveryChanges;
+use crate::service::instances::{DiscoveryChanges, MissingServices};
 
 impl Node {
     /// Waits until each of these services has an instance that can be called, at most 24 hours

@@ -1,18 +1,15 @@
 //! Authorization: rules that decide which callers may call which methods.
 
-mod rule;
-
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
-use super::settings::{PluginSettings, require_methods};
+use super::common::{PluginSettings, require_methods};
+pub use super::logic::rule::{MalformedRule, Rule, Verdict, Who};
 use crate::config::{Invalid, Schema};
 use crate::context::Caller;
 use crate::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 use crate::{Children, NodeId, Result, Status};
-
-pub use self::rule::{MalformedRule, Rule, Verdict, Who};
 
 /// The maximum number of rules.
 const MAX_RULES: usize = 256;

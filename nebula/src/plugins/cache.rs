@@ -1,7 +1,5 @@
 //! A cache for replies.
 
-mod lru;
-
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,9 +12,8 @@ use macula::sync::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use self::lru::{ExpiringLruCache, LruSizeLimits};
-use super::clock::ElapsedClock;
-use super::settings::{PluginSettings, require_methods};
+use super::common::{ElapsedClock, PluginSettings, require_methods};
+use super::logic::lru::{ExpiringLruCache, LruSizeLimits};
 use crate::config::{Invalid, Schema};
 use crate::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
 use crate::{Children, Error, Result};

@@ -8,7 +8,7 @@ use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::settings::{PluginSettings, require_methods};
+use super::common::{PluginSettings, require_methods};
 use crate::config::{Invalid, Schema};
 use crate::plugin::{Around, Host, Plugin, Refusal, Updated};
 use crate::{Children, Result};

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 
 use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
 
-use super::end::{OUTCOMES, outcome};
+use super::common::{OUTCOMES, outcome};
 use crate::plugin::{Around, Finished, Host, Plugin, Refusal};
 use crate::service::info::MethodInfo;
 use crate::{Children, Result};

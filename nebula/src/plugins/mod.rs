@@ -49,15 +49,14 @@
 
 mod authorize;
 mod cache;
-mod clock;
+mod common;
 mod concurrency_limit;
-mod end;
 #[cfg(feature = "tower")]
 mod layer;
+mod logic;
 #[cfg(feature = "metrics")]
 mod meter;
 mod rate_limit;
-mod settings;
 mod timeout;
 mod trace;
 

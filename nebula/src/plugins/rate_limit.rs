@@ -1,16 +1,13 @@
 //! Limits the number of calls per second.
 
-mod buckets;
-
 use std::borrow::Cow;
 use std::time::Duration;
 
 use macula::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
-use self::buckets::{KeyedTokenBuckets, TokenBucketConfig};
-use super::clock::ElapsedClock;
-use super::settings::PluginSettings;
+use super::common::{ElapsedClock, PluginSettings};
+use super::logic::buckets::{KeyedTokenBuckets, TokenBucketConfig};
 use crate::config::{Invalid, Schema};
 use crate::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 use crate::{Children, NodeId, Result};

@@ -7,8 +7,7 @@ use tokio::time::Instant;
 use tracing::field::{Empty, debug, display};
 use tracing::{Instrument as _, Span};
 
-use super::end::{outcome, reason};
-use super::settings::PluginSettings;
+use super::common::{PluginSettings, outcome, reason};
 use crate::config::Schema;
 use crate::plugin::{Around, Ended, Finished, Host, Inbound, Plugin, Refusal, Updated};
 use crate::{Children, Result};

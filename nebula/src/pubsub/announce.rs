@@ -12,10 +12,10 @@ use tokio::time::timeout;
 
 use super::contract::EventSourceClient;
 use super::hub::EventHub;
-use super::interest::{FilterUpdate, Interest};
-use super::receiving::{AnnouncedInterests, started};
+use super::logic::interest::{FilterUpdate, Interest};
 use super::subscribe::ANNOUNCE_TIMEOUT;
 use super::topic::Topic;
+use super::transfer::{AnnouncedInterests, started};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, spawn, watch_providers};
 
 /// The name of the service of all nodes that publish events.

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use nebula::{Context, api, service};
 use serde::{Deserialize, Serialize};
 
-use super::interest::{FilterUpdate, Interest};
-use super::peer_queue::BatchHeader;
+use super::logic::interest::{FilterUpdate, Interest};
+use super::logic::peer_queue::BatchHeader;
 
 /// Served by each node with subscribers, under the name of the event.
 #[service(global, name = "nebula.subscriber")]
 pub(super) trait EventReceiver {
     /// Takes a batch of events into the buffers of the subscribers. It may be repeated: see
-    /// [`sequence`](super::sequence).
+    /// [`sequence`](super::logic::sequence).
     #[api(idempotent, timeout = "10s")]
     async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply;
 }
@@ -49,7 +49,7 @@ pub(super) struct KeptEvents {
     pub(super) run: u64,
     /// The number of the next event.
     pub(super) next: u64,
-    /// Encoded as [`frames`](super::frames).
+    /// Encoded as [`frames`](super::logic::frames).
     pub(super) events: Bytes,
     /// How many of the wanted keys are not among them, because the node has published too many. Nodes of the
     /// release `88b674cd` do not tell.

@@ -14,12 +14,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::contract::{EventWorkerClient, HandleReply};
 use super::group_worker::{ARE_YOU_FREE, CONCURRENCY_METADATA};
-use super::jobs::{GroupJob, UnansweredJob};
-use super::outbox::WorkerGroup;
-use super::peer_sender::is_unsendable;
-use super::subscribing_nodes::group_service;
+use super::logic::group_queue::{GroupJob, UnansweredJob, WorkerBalancer, WorkerId};
+use super::logic::outbox::WorkerGroup;
+use super::logic::subscribing_nodes::group_service;
 use super::topic::Topic;
-use super::workers::{WorkerBalancer, WorkerId};
+use super::transfer::is_unsendable;
 
 /// The pause before a worker that could not be reached is asked again.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -15,13 +15,13 @@ use tokio_util::sync::CancellationToken;
 use super::announce::follow_publishers;
 use super::contract::{EventSource, KeptEvents};
 use super::event::Event;
-use super::frames;
 use super::group_sender::call_workers;
-use super::interest::{FilterUpdate, Interest, KeyFilter};
-use super::outbox::EventDestination;
-use super::peer_sender::send_events;
-use super::subscribing_nodes::{SubscribingNodes, group_of, read_subscribing_nodes};
+use super::logic::frames;
+use super::logic::interest::{FilterUpdate, Interest, KeyFilter};
+use super::logic::outbox::EventDestination;
+use super::logic::subscribing_nodes::{SubscribingNodes, group_of, read_subscribing_nodes};
 use super::topic::Topic;
+use super::transfer::send_events;
 use crate::builtin::{DIRECTORY_TIMEOUT, StopHook, other_services_stopped, spawn};
 
 /// How long the shutdown of a node waits until its events are sent.

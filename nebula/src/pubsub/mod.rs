@@ -40,66 +40,46 @@
 //! folder `builtin`.
 
 mod announce;
-mod buffer;
 mod contract;
+mod error;
 mod event;
-mod frames;
 mod group_sender;
 mod group_worker;
 mod hub;
-mod interest;
-mod jobs;
-mod key;
-mod last_events;
-mod metrics;
-mod missed;
-mod newest;
-mod outbox;
-mod pattern;
-mod peer_queue;
-mod peer_sender;
+mod logic;
 mod publish;
-mod publish_error;
 #[cfg(feature = "json")]
 mod raw;
-mod receipt;
-mod receiving;
 #[cfg(test)]
 mod restart_simulation;
-mod sequence;
-mod span;
 mod subscribe;
-mod subscribe_error;
 mod subscribers;
-mod subscribing_nodes;
 mod subscription;
 mod tap;
+mod telemetry;
 mod topic;
-mod worker_slots;
-mod workers;
+mod transfer;
 
 use nebula::Node;
 use nebula::call::NodeRef;
 use nebula::nodes::DiscoveryWatch;
 
+// For the folder `diagnostics`.
 use crate::builtin::node_of;
-
+#[cfg(feature = "json")]
+pub(crate) use announce::PUBLISHER;
+pub use error::{NotReceived, PublishError, SubscribeError};
 pub use event::{Event, EventInfo, IntoKey, KeyedEvent, NoKey, TextKey};
 pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
-pub use missed::{Missed, MissedReason};
-pub use pattern::{BadPattern, Pattern};
+pub use logic::buffer::{Missed, MissedReason};
+pub use logic::keys::{BadPattern, Pattern};
 pub use publish::{Publish, Published, Publishing};
-pub use publish_error::{NotReceived, PublishError};
 #[cfg(feature = "json")]
 #[expect(deprecated)]
 pub use raw::{RawEvent, publish_raw, subscribe_raw};
 pub use subscribe::{AllKeys, SomeKeys, Subscribe};
-pub use subscribe_error::SubscribeError;
 pub use subscription::{Received, Subscription};
-// For the folder `diagnostics`.
-#[cfg(feature = "json")]
-pub(crate) use announce::PUBLISHER;
 #[cfg(feature = "json")]
 pub(crate) use tap::has_key;
 pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};

@@ -14,15 +14,15 @@ use nebula::{Node, TraceContext};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
+use super::error::{NotReceived, PublishError};
 use super::event::Event;
-use super::frames::EncodedEvent;
 use super::hub::{EventHub, begin_to_publish};
-use super::key::{encode_key, key_bytes};
-use super::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
-use super::publish_error::{NotReceived, PublishError};
-use super::receipt::DeliveryOutcome;
-use super::span::{are_spans_shown, begin_span, end_span};
+use super::logic::frames::EncodedEvent;
+use super::logic::keys::{encode_key, key_bytes};
+use super::logic::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
+use super::logic::peer_queue::DeliveryOutcome;
 use super::subscribers::SharedEvent;
+use super::telemetry::{are_spans_shown, begin_span, end_span};
 use super::topic::{NotPublished, Topic};
 use crate::builtin::{in_runtime, run_in_task};
 

@@ -4,10 +4,10 @@ use nebula::Node;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::error::PublishError;
 use super::event::{Event, EventInfo, KeyedEvent};
-use super::pattern::Pattern;
+use super::logic::keys::Pattern;
 use super::publish::Publish;
-use super::publish_error::PublishError;
 use super::subscribe::{SomeKeys, Subscribe};
 
 /// An event with a text topic and a JSON value: see [`Node::publish_raw`](nebula::Node::publish_raw).

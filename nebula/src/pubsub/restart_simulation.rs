@@ -16,14 +16,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::contract::HandleReply;
-use super::frames::{self, tests::encoded};
-use super::jobs::{GroupJob, UnansweredJob};
-use super::outbox::{EventDestination, Outbox, OutgoingEvent};
-use super::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
-use super::receipt::{DeliveryOutcome, Receipt};
-use super::sequence::{BatchSequencer, UnknownSession};
-use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
-use super::workers::{WorkerBalancer, WorkerId};
+use super::logic::frames;
+use super::logic::frames::tests::encoded;
+use super::logic::group_queue::{GroupJob, UnansweredJob, WorkerBalancer, WorkerId};
+use super::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
+use super::logic::peer_queue::{BATCH_BYTES, DeliveryOutcome, EventBatch, Receipt, UnencodedBatch};
+use super::logic::sequence::{BatchSequencer, UnknownSession};
+use super::logic::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
 
 const GROUP: &str = "work";
 const TYPES: EventTypeKeys = EventTypeKeys { event: Some(1), key: Some(2) };

@@ -16,22 +16,20 @@ use nebula::codec::{self, Format};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::announce::{PUBLISHER, announce, announce_to};
-use super::buffer::BufferedEvent;
 use super::contract::{EventSourceClient, KeptEvents};
+use super::error::SubscribeError;
 use super::event::{Event, IntoKey, KeyedEvent, TextKey};
-use super::frames;
 use super::group_worker::JoinGroup;
 use super::hub::EventHub;
-use super::interest::{Interest, KeySelection};
-use super::key::{has_fixed_order, key_bytes};
-use super::missed::{Missed, MissedReason};
-use super::pattern::Pattern;
+use super::logic::buffer::{BufferedEvent, Missed, MissedReason};
+use super::logic::frames;
+use super::logic::interest::{Interest, KeySelection};
+use super::logic::keys::{Pattern, has_fixed_order, key_bytes};
 use super::publish::MAX_KEY;
-use super::receiving::start_receiver;
-use super::subscribe_error::SubscribeError;
 use super::subscribers::LocalSubscription;
 use super::subscription::Subscription;
 use super::topic::Topic;
+use super::transfer::start_receiver;
 use crate::builtin::{DIRECTORY_TIMEOUT, in_runtime, others_serving, run_in_task, spawn};
 
 /// The number of events that wait for a subscription by default.

@@ -13,10 +13,9 @@ use macula::sync::Mutex;
 use nebula::call::NodeRef;
 use nebula::{NodeId, TraceContext};
 
-use super::buffer::{BufferedEvent, SubscriptionBuffer};
-use super::interest::{Interest, KeySelection, NodeInterests, text_of};
-use super::missed::Missed;
-use super::pattern::Pattern;
+use super::logic::buffer::{BufferedEvent, Missed, SubscriptionBuffer};
+use super::logic::interest::{Interest, KeySelection, NodeInterests, text_of};
+use super::logic::keys::Pattern;
 
 /// An event that several subscriptions share.
 pub(super) type SharedEvent = Arc<dyn Any + Send + Sync>;
@@ -25,7 +24,7 @@ pub(super) type SharedEvent = Arc<dyn Any + Send + Sync>;
 #[derive(Clone, Copy)]
 pub(super) struct DeliveredEvent<'e> {
     pub(super) publisher: &'e Arc<NodeRef>,
-    /// The run of the publisher, as in a [batch](super::peer_queue::BatchHeader).
+    /// The run of the publisher, as in a [batch](super::logic::peer_queue::BatchHeader).
     pub(super) run: u64,
     pub(super) number: u64,
     pub(super) key: &'e [u8],
@@ -59,7 +58,6 @@ const TAKEN_AT_ONCE: usize = 64;
 const BUFFER_BYTES: usize = 4 << 20;
 
 /// A subscription.
-
 pub(super) struct LocalSubscription {
     pub(super) wanted: KeySelection,
     pub(super) is_lossless: bool,

@@ -13,9 +13,8 @@ use futures_util::Stream;
 use nebula::TraceContext;
 use nebula::call::NodeRef;
 
-use super::buffer::BufferedEvent;
 use super::event::Event;
-use super::missed::Missed;
+use super::logic::buffer::{BufferedEvent, Missed};
 use super::subscribe::SubscriptionGuard;
 use super::subscribers::BufferEntry;
 

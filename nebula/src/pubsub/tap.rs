@@ -11,9 +11,9 @@ use nebula::Node;
 use nebula::codec::{self, Format};
 use tokio::sync::mpsc;
 
-use super::frames::EncodedEvent;
 use super::hub::EventHub;
-use super::pattern::Pattern;
+use super::logic::frames::EncodedEvent;
+use super::logic::keys::Pattern;
 use super::topic::Topic;
 
 /// The number of events that wait for a slow tap.

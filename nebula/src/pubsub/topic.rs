@@ -14,14 +14,14 @@ use nebula::{Node, NodeId, ServiceHandle, TraceContext};
 use tokio::sync::Notify;
 
 use super::event::{Event, EventInfo};
-use super::key::key_bytes;
-use super::metrics::TopicMetrics;
-use super::missed::MissedReason;
-use super::newest::NewestEventTimes;
-use super::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
-use super::receiving::PublisherLink;
+use super::logic::buffer::MissedReason;
+use super::logic::kept::NewestEventTimes;
+use super::logic::keys::key_bytes;
+use super::logic::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
+use super::logic::subscribing_nodes::EventTypeKeys;
 use super::subscribers::{AfterUnlock, DeliveredEvent, LocalSubscriptions, SharedEvent};
-use super::subscribing_nodes::EventTypeKeys;
+use super::telemetry::TopicMetrics;
+use super::transfer::PublisherLink;
 
 /// The state of one type of events.
 pub(super) struct Topic {
@@ -34,7 +34,7 @@ pub(super) struct Topic {
     /// Whether its events have keys.
     pub(super) has_keys: bool,
     pub(super) decode: fn(&[u8], Format) -> Result<SharedEvent, CodecError>,
-    /// The [key](super::key) of an event.
+    /// The [key](super::logic::keys) of an event.
     pub(super) key_of: fn(&SharedEvent) -> Option<Bytes>,
     /// Converts a key from postcard to CBOR.
     pub(super) name_key: fn(&[u8]) -> Result<Bytes, CodecError>,

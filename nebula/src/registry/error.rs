@@ -1,5 +1,6 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Errors of the registry.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use crate::error::Error;
 

@@ -13,40 +13,30 @@
 //! until its guard is dropped. A *domain* keeps values by key until the node is shut down. A value
 //! is only found with its exact type.
 //!
-//! Protocol: the tables are plain values (`names`, `groups`, `values`), each behind a lock that is
+//! Protocol: the tables are plain values (`tables`), each behind a lock that is
 //! only held for a read or a swap. No application code runs under a lock: a value is created before
 //! and dropped after. An update of a domain's value holds an update guard for that value
-//! (`shared_values`) while application code runs.
+//! (`domain`) while application code runs.
 //!
 //! Limits: none of its own. It grows with what the program stores; names that are made from data of
 //! a peer need a limit where they are made. Any text is a valid name, key or domain, including the
 //! empty one.
 
-mod added;
-mod any_value;
 mod domain;
 mod error;
-mod groups;
-mod names;
-mod registered;
-mod shared_values;
-#[cfg(test)]
-mod tests;
-mod values;
+mod tables;
 
 use std::fmt;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use macula::sync::Mutex;
 
-pub use added::Added;
-pub(crate) use any_value::ErasedValue;
 pub use domain::Domain;
+use domain::DomainStore;
 pub use error::{NameTaken, ValueError};
-use groups::SharedNameTable;
-use names::UniqueNameTable;
-pub use registered::Registered;
-use shared_values::DomainStore;
+pub(crate) use tables::ErasedValue;
+use tables::{SharedNameTable, UniqueNameTable};
 
 /// Values by name, for all code that runs on a node: each node has one among its [extensions](crate::Node::extensions). A
 /// clone is another handle of the same registry; [`Registry::default`] creates one without a node,
@@ -164,3 +154,87 @@ impl fmt::Debug for Registry {
             .finish()
     }
 }
+
+/// A value that is registered under a name until this guard is dropped.
+///
+/// The name is free before the value is dropped; other owners may keep the `Arc` for longer. If the
+/// guard is never dropped, for example after [`std::mem::forget`], the name stays taken.
+#[must_use = "the name is free again once this is dropped"]
+pub struct Registered<T> {
+    value: Arc<T>,
+    name: Box<str>,
+    names: Arc<Mutex<UniqueNameTable>>,
+}
+
+impl<T> Registered<T> {
+    /// The name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl<T> Deref for Registered<T> {
+    type Target = Arc<T>;
+
+    fn deref(&self) -> &Arc<T> {
+        &self.value
+    }
+}
+
+impl<T> Drop for Registered<T> {
+    fn drop(&mut self) {
+        // This is not the last `Arc` of the value, which is dropped after this, without any lock.
+        self.names.lock().free(&self.name);
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Registered<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Registered").field("name", &self.name).field("value", &self.value).finish()
+    }
+}
+
+/// A value that is registered under a key until this guard is dropped.
+///
+/// The value is removed from the key before it is dropped; other owners may keep the `Arc` for
+/// longer. If the guard is never dropped, for example after [`std::mem::forget`], the value stays
+/// registered.
+#[must_use = "the value is taken away once this is dropped"]
+pub struct Added<T> {
+    value: Arc<T>,
+    key: Box<str>,
+    number: u64,
+    groups: Arc<Mutex<SharedNameTable>>,
+}
+
+impl<T> Added<T> {
+    /// The key.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+}
+
+impl<T> Deref for Added<T> {
+    type Target = Arc<T>;
+
+    fn deref(&self) -> &Arc<T> {
+        &self.value
+    }
+}
+
+impl<T> Drop for Added<T> {
+    fn drop(&mut self) {
+        let mut groups = self.groups.lock();
+        // This is not the last `Arc` of the value, which is dropped after this, without any lock.
+        groups.remove(&self.key, self.number);
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Added<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Added").field("key", &self.key).field("value", &self.value).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests;

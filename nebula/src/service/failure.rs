@@ -1,5 +1,6 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! The reason why a call has no reply, from the handler or the connection to the caller.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::any::Any;
 use std::time::Duration;

@@ -1,18 +1,18 @@
 //! The interface between a call and the generated dispatcher, which knows the types of the methods.
 
-#![deny(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::unwrap_used
-)]
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::Any;
 use std::fmt;
+use std::future::Future;
+use std::marker::PhantomData;
 use std::pin::Pin;
+use std::task::{Context as Task, Poll, ready};
 
-use super::handler::{ErasedHandlerFuture, TypedHandlerFuture};
+use pin_project_lite::pin_project;
+
+use super::failure::Failure;
 use super::method::Method;
 use super::payload::{CallValues, TypedPayload};
 use crate::context::Context;
@@ -120,5 +120,49 @@ impl fmt::Debug for Started {
             DispatchResult::Gone => "Gone",
             DispatchResult::Unknown => "Unknown",
         })
+    }
+}
+
+/// The future of a call: the handler alone, or the plugins around it.
+pub(crate) trait ErasedHandlerFuture: Send {
+    /// Polls the handler. The return value of the method is stored in `values`, which must be the
+    /// values that the handler was started with.
+    fn poll(
+        self: Pin<&mut Self>,
+        task: &mut Task<'_>,
+        values: &mut dyn TypedPayload,
+    ) -> Poll<Result<(), Box<Failure>>>;
+}
+
+pin_project! {
+    /// The handler of the method `M`.
+    pub(super) struct TypedHandlerFuture<M, F> {
+        #[pin]
+        future: F,
+        method: PhantomData<fn() -> M>,
+    }
+}
+
+impl<M, F> TypedHandlerFuture<M, F> {
+    #[inline]
+    pub(super) fn new(future: F) -> Self {
+        Self { future, method: PhantomData }
+    }
+}
+
+impl<M: Method, F: Future<Output = M::Reply> + Send> ErasedHandlerFuture
+    for TypedHandlerFuture<M, F>
+{
+    fn poll(
+        self: Pin<&mut Self>,
+        task: &mut Task<'_>,
+        values: &mut dyn TypedPayload,
+    ) -> Poll<Result<(), Box<Failure>>> {
+        let returned = ready!(self.project().future.poll(task));
+        let values: &mut dyn Any = values;
+        if let Some(values) = values.downcast_mut::<CallValues<M>>() {
+            values.set_reply(returned);
+        }
+        Poll::Ready(Ok(()))
     }
 }

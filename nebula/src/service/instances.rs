@@ -6,27 +6,26 @@
 //!
 //! Limits: the announcements of another node usually arrive within milliseconds. Those of a node
 //! that has crashed stay until its failure is detected.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-mod missing;
-pub(crate) mod watch;
-
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use macula::directory::{NodeRecord, ServiceRecord};
 use macula::identity::NodeId;
+use macula::text::Safe;
+use tokio::sync::watch;
 
 use crate::cluster::VersionRequirement;
-use crate::cluster::contract_conflict::MODULE_METADATA;
+use crate::cluster::logic::conflict::MODULE_METADATA;
+use crate::error::Error;
 use crate::service::info::ServiceInfo;
+use crate::service::info::method::SignatureKey;
 use crate::service::lifecycle::{ServiceState, ServiceStatus};
-use crate::service::signature_key::SignatureKey;
-
-pub use missing::MissingServices;
-pub use watch::DiscoveryWatch;
 
 /// An instance of a service on one node, as announced by that node.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -134,6 +133,120 @@ fn system_time(milliseconds: u64) -> SystemTime {
     epoch.checked_add(Duration::from_millis(milliseconds)).unwrap_or(epoch)
 }
 
+/// Watches the services that a node knows.
+///
+/// It keeps a handle of the node, and reads the services once for each change of the cluster.
+#[must_use = "nothing is watched until `changed` is awaited"]
+pub struct DiscoveryWatch<T> {
+    /// Reads the current value, and whether the node had stopped before.
+    read: Box<dyn Fn() -> (T, bool) + Send + Sync>,
+    changes: DiscoveryChanges,
+    last: Option<T>,
+}
+
+/// The changes that may affect service discovery.
+pub(crate) struct DiscoveryChanges {
+    pub(crate) cluster: watch::Receiver<u64>,
+    pub(crate) here: watch::Receiver<()>,
+}
+
+impl<T: PartialEq> DiscoveryWatch<T> {
+    pub(crate) fn new(
+        changes: DiscoveryChanges,
+        read: impl Fn() -> (T, bool) + Send + Sync + 'static,
+    ) -> Self {
+        Self { read: Box::new(read), changes, last: None }
+    }
+
+    /// The current value.
+    pub fn now(&self) -> T {
+        (self.read)().0
+    }
+
+    /// Returns the current value at the first call, and later waits until it differs from the last
+    /// one returned. Intermediate values may be skipped. `None` when the node has stopped. It is
+    /// cancel safe.
+    pub async fn changed(&mut self) -> Option<T>
+    where
+        T: Clone,
+    {
+        loop {
+            self.changes.mark_seen();
+            let (now, stopped) = (self.read)();
+            if self.last.as_ref() != Some(&now) {
+                self.last = Some(now.clone());
+                return Some(now);
+            }
+            if stopped || !self.changes.changed().await {
+                return None;
+            }
+        }
+    }
+}
+
+impl DiscoveryChanges {
+    /// Marks all changes so far as seen.
+    pub(crate) fn mark_seen(&mut self) {
+        self.cluster.mark_unchanged();
+        self.here.mark_unchanged();
+    }
+
+    /// Waits for the next change. Returns false if there can be none.
+    pub(crate) async fn changed(&mut self) -> bool {
+        tokio::select! {
+            came = self.cluster.changed() => came.is_ok(),
+            came = self.here.changed() => came.is_ok(),
+        }
+    }
+}
+
+impl<T> fmt::Debug for DiscoveryWatch<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DiscoveryWatch").finish_non_exhaustive()
+    }
+}
+
+/// The services that no node served before the timeout of
+/// [`Node::wait_for_services`](crate::Node::wait_for_services).
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct MissingServices {
+    /// Their names, sorted and without duplicates.
+    pub missing: Vec<String>,
+    /// The time that the call has waited.
+    pub waited: Duration,
+    /// Whether this node was shut down, which ends the wait.
+    pub stopped: bool,
+}
+
+/// The maximum number of names in the message.
+const MAX_NAMED: usize = 3;
+
+impl fmt::Display for MissingServices {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("no node serves ")?;
+        for (index, name) in self.missing.iter().take(MAX_NAMED).enumerate() {
+            write!(f, "{}`{}`", if index == 0 { "" } else { ", " }, Safe(name))?;
+        }
+        if let more @ 1.. = self.missing.len().saturating_sub(MAX_NAMED) {
+            write!(f, " and {more} more")?;
+        }
+        write!(f, " after {:?}: ", self.waited)?;
+        f.write_str(match self.stopped {
+            false => "check that their nodes run and have joined this cluster, or wait longer",
+            true => "this node has been shut down",
+        })
+    }
+}
+
+impl std::error::Error for MissingServices {}
+
+impl From<MissingServices> for Error {
+    fn from(error: MissingServices) -> Self {
+        Self::of(&error)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use macula::directory::{MethodRecord, NodeStatus};
@@ -172,5 +285,21 @@ mod tests {
         record.services[0].started = u64::MAX;
         let shown = ServiceInstance::of(&record, &record.services[0], false);
         assert!(shown.started >= SystemTime::UNIX_EPOCH);
+    }
+
+    #[test]
+    fn missing_services_names_at_most_three() {
+        let missing = ["a", "b\n", "c", "d", "e"].map(str::to_owned).to_vec();
+        let waited = Duration::from_secs(2);
+        let mut error = MissingServices { missing, waited, stopped: false };
+        assert_eq!(
+            error.to_string(),
+            "no node serves `a`, `b\\n`, `c` and 2 more after 2s: check that their nodes run and \
+             have joined this cluster, or wait longer"
+        );
+        error.missing.truncate(1);
+        error.stopped = true;
+        let text = "no node serves `a` after 2s: this node has been shut down";
+        assert_eq!(error.to_string(), text);
     }
 }

@@ -4,13 +4,8 @@
 //! compiled for each method: they encode arguments, decode replies, and restore the types when a
 //! handler is started.
 
-#![deny(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::unwrap_used
-)]
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::Any;
 use std::cell::Cell;
@@ -21,20 +16,20 @@ use std::sync::Arc;
 
 use macula::rpc::CallControl;
 
-use super::args::Args as _;
+use super::encoding::args::Args as _;
 #[cfg(feature = "testing")]
-use super::args::join_samples;
-use super::codec::CallCodec;
+use super::encoding::args::join_samples;
+use super::encoding::codec::CallCodec;
 #[cfg(feature = "json")]
-use super::codec::STATUS_KEY;
+use super::encoding::codec::STATUS_KEY;
+use super::encoding::shape::ShapeOf as _;
+#[cfg(feature = "json")]
+use super::encoding::wire::encode_json;
+use super::encoding::wire::{Malformed, Unencodable};
 use super::method::{Method, Value};
-use super::shape::ShapeOf as _;
 use super::streams::input::{InputSlot, MethodInput};
 use super::types::{TypesKey, types_of};
 use super::values::drop_deep;
-#[cfg(feature = "json")]
-use super::wire::encode_json;
-use super::wire::{Malformed, Unencodable};
 use crate::context::Context;
 #[cfg(feature = "json")]
 use crate::status::withheld::for_service;

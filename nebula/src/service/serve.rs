@@ -9,9 +9,8 @@ use std::sync::{Arc, Weak};
 use macula::rpc::RpcError;
 
 use super::failure::Failure;
-use super::handler::ErasedHandlerFuture;
 use super::info::ServiceInfo;
-use super::input::{DispatchResult, Input, Started};
+use super::input::{DispatchResult, ErasedHandlerFuture, Input, Started};
 use super::method::Service;
 use super::payload::TypedPayload;
 use crate::context::Context;

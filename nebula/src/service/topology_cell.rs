@@ -9,7 +9,7 @@ use macula::sorted::SortedSet;
 use macula::sync::Mutex;
 use tokio::runtime::Handle;
 
-use crate::cluster::topology::{Topology, TopologyHash};
+use crate::cluster::logic::topology::{Topology, TopologyHash};
 use crate::error::{Error, Result};
 use crate::service::info::{ServiceInfo, parse_selector};
 

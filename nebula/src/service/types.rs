@@ -10,10 +10,10 @@ use std::any::TypeId;
 use macula::sorted::SortedMap;
 use macula::sync::RwLock;
 
-use super::args::Args as _;
+use super::encoding::args::Args as _;
+use super::encoding::shape::ShapeOf as _;
 use super::info::MethodInfo;
 use super::method::Method;
-use super::shape::ShapeOf as _;
 use super::streams::input::MethodInput as _;
 use super::values::shape::ShapeError;
 use crate::util::fnv::{fnv1a, fnv1a_text};

@@ -1,18 +1,105 @@
-//! One object, as a program with its types reads it: [`ObjectHandle`].
+//! How a program names an object ([`Key`]), reads it with its own types, and follows its changes ([`Watch`]).
 
+use std::borrow::Cow;
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::marker::PhantomData;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
+use futures_util::Stream;
 use macula::sync::Mutex;
+use nebula::Node;
 
 use super::SharedError;
-use super::encoded::Encoded;
-use super::equal_keys::{KeyForms, KeyReader};
+use super::encoded::{Encoded, KeyForms, KeyReader};
 use super::hub::ObjectHub;
-use super::peers::ExchangeProtocol;
-use super::watch::KeyChange;
-use super::watchers::PendingChange;
+use super::objects::PendingChange;
+use super::protocol::ExchangeProtocol;
 use crate::builtin::cbor::has_list;
+
+/// The maximum length of a name in bytes.
+const MAX_NAME_BYTES: usize = 128;
+
+/// The name and the type of a shared object. All nodes that use the same name share one object, unless it is, for
+/// example, a [`Counter`](super::Counter) on one node and a [`Map`](super::Map) on the other: these are separate.
+/// Their programs must agree on the types of keys and values.
+///
+/// ```
+/// use nebula::shared::{Key, Presence};
+///
+/// const ONLINE: Key<Presence<u64, String>> = Key::new("online");
+/// assert_eq!(ONLINE.name(), "online");
+/// ```
+pub struct Key<T> {
+    name: Cow<'static, str>,
+    object: PhantomData<fn() -> T>,
+}
+
+impl<T> Key<T> {
+    /// A key with a fixed name.
+    ///
+    /// # Panics
+    ///
+    /// The name is empty or longer than 128 bytes. In a constant, this is a compile error.
+    pub const fn new(name: &'static str) -> Self {
+        assert!(!name.is_empty(), "a shared object needs a name");
+        assert!(name.len() <= MAX_NAME_BYTES, "the name of a shared object has 128 bytes at most");
+        Self { name: Cow::Borrowed(name), object: PhantomData }
+    }
+
+    /// A key with a name that is known at run time only, such as one for each room of a chat.
+    ///
+    /// ```
+    /// use nebula::shared::{Key, Presence};
+    ///
+    /// let room: Key<Presence<u64, String>> = Key::try_new(format!("room/{}", 7))?;
+    /// # Ok::<(), nebula::shared::SharedError>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::Name`]: it is empty or longer than 128 bytes.
+    pub fn try_new(name: impl Into<String>) -> Result<Self, SharedError> {
+        let name = name.into();
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
+            return Err(SharedError::Name { length: name.len(), limit: MAX_NAME_BYTES });
+        }
+        Ok(Self { name: Cow::Owned(name), object: PhantomData })
+    }
+
+    /// The name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl<T> Clone for Key<T> {
+    fn clone(&self) -> Self {
+        Self { name: self.name.clone(), object: PhantomData }
+    }
+}
+
+impl<T> fmt::Debug for Key<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Key").field(&self.name).finish()
+    }
+}
+
+/// A type of shared objects, such as [`Presence`](super::Presence).
+pub trait SharedObject: Sized + private::OpenObject {}
+
+pub(super) mod private {
+    use super::{Key, Node};
+
+    /// Opens an object. Only the types of this folder implement it.
+    pub trait OpenObject {
+        fn open(node: &Node, key: Key<Self>) -> Self
+        where
+            Self: Sized;
+    }
+}
 
 /// The number of changed keys that are taken at the same time, to read them.
 const MAX_READ_AT_ONCE: usize = 256;
@@ -135,5 +222,96 @@ macro_rules! impl_shared_object {
         }
     };
 }
-
 pub(super) use impl_shared_object;
+
+/// The changes of a shared object: first its content, then each change. Dropping it ends the watch.
+///
+/// Changes of one key that are not read yet become one: the last. So a slow reader never misses what
+/// the object is now. It is also a [`Stream`].
+#[must_use = "changes wait until `next` is awaited"]
+pub struct Watch<T> {
+    object: Arc<dyn WatchedObject>,
+    id: u64,
+    decode: DecodeChange<T>,
+}
+
+/// Makes an item of a change. `None` if there is nothing to tell, because this program cannot read it.
+pub(super) type DecodeChange<T> = fn(name: &str, change: &KeyChange) -> Option<T>;
+
+/// A key that has changed.
+pub(super) struct KeyChange {
+    pub(super) key: Encoded,
+    /// Whether the watcher was told a value before.
+    pub(super) was_there: bool,
+    /// Its values now.
+    pub(super) values: Vec<Encoded>,
+}
+
+/// An object with watchers.
+pub(super) trait WatchedObject: Send + Sync {
+    /// The name, for logs.
+    fn name(&self) -> &str;
+
+    /// Adds a watcher, and returns its id.
+    fn watch(&self) -> u64;
+
+    /// The next change. `None` after the node has stopped.
+    fn poll_next(&self, id: u64, task: &mut Context<'_>) -> Poll<Option<KeyChange>>;
+
+    /// Removes a watcher.
+    fn unwatch(&self, id: u64);
+}
+
+impl<T> Watch<T> {
+    pub(super) fn new(object: Arc<dyn WatchedObject>, decode: DecodeChange<T>) -> Self {
+        let id = object.watch();
+        Self { object, id, decode }
+    }
+
+    /// The next change. `None` when the node has stopped. It is cancel safe.
+    pub async fn next(&mut self) -> Option<T> {
+        poll_fn(|task| self.poll_change(task)).await
+    }
+
+    fn poll_change(&mut self, task: &mut Context<'_>) -> Poll<Option<T>> {
+        // A loop that reads must let the tasks that receive changes run.
+        ready!(pin!(tokio::task::coop::consume_budget()).poll(task));
+        loop {
+            let Some(change) = ready!(self.object.poll_next(self.id, task)) else {
+                return Poll::Ready(None);
+            };
+            if let Some(change) = (self.decode)(self.object.name(), &change) {
+                return Poll::Ready(Some(change));
+            }
+        }
+    }
+}
+
+impl<T> Stream for Watch<T> {
+    type Item = T;
+
+    fn poll_next(self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<Option<T>> {
+        self.get_mut().poll_change(task)
+    }
+}
+
+impl<T> Drop for Watch<T> {
+    fn drop(&mut self) {
+        self.object.unwatch(self.id);
+    }
+}
+
+impl<T> fmt::Debug for Watch<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watch").field("object", &self.object.name()).finish_non_exhaustive()
+    }
+}
+
+/// A change of one key.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Change<K, V> {
+    /// The key has this value now.
+    Put(K, V),
+    /// The key has gone.
+    Gone(K),
+}

@@ -15,28 +15,22 @@
 //! public APIs of nebula and macula, and the folder `builtin`.
 
 mod encoded;
-mod equal_keys;
 mod error;
 mod handle;
 mod hub;
-mod key;
 mod metrics;
 mod objects;
-mod peers;
 mod presence;
+mod protocol;
 mod replicated;
-mod sending;
-mod watch;
-mod watchers;
 
 use nebula::Node;
 
 pub use error::SharedError;
-pub use key::{Key, SharedObject};
+pub use handle::{Change, Key, SharedObject, Watch};
 pub use presence::{Presence, Tracked};
 pub use replicated::{Counter, Map, Register, ReplicatedWrite, Set, SetChange};
 pub(crate) use replicated::{hand_over, storage_error};
-pub use watch::{Change, Watch};
 
 /// The limit for the entries of one kind of objects, of all nodes together. A node refuses to add entries
 /// beyond it.

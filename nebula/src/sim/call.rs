@@ -1,5 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-
 use macula::rpc::DeadlineBudget;
 
 use super::fanout::FanoutStrategy;
@@ -170,5 +168,5 @@ pub(super) struct Attempt {
     /// Whether the caller has sent a cancellation.
     pub(super) cancelled: bool,
     /// The entry for outlier detection, if the server is another node.
-    pub(super) noted: Option<crate::cluster::outliers::EndedAttempt>,
+    pub(super) noted: Option<crate::cluster::choices::EndedAttempt>,
 }

@@ -1,17 +1,14 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-
 use std::time::Duration;
 
 use macula::identity::NodeId;
 use tokio::time::Instant;
 
 use super::world::{SECOND, Time};
-use crate::client::latency::LatencyEstimate;
 use crate::client::strategy::retry::RetryBudget;
+use crate::client::strategy::timing::LatencyEstimate;
 use crate::cluster::StickyKey;
-use crate::cluster::choices::CallRandomSource;
-use crate::cluster::outliers::OutlierDetector;
-use crate::cluster::policy::Candidate;
+use crate::cluster::choices::{CallRandomSource, OutlierDetector};
+use crate::cluster::logic::policy::Candidate;
 
 /// The time for which a reported load is used, as in links.
 const LOAD_HOLDS: Time = 2 * SECOND;

@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! The callers: how calls and attempts begin and end.
 
 use std::time::Duration;
@@ -13,10 +12,10 @@ use super::cluster::{Cluster, Event, PING_EVERY};
 use super::invariants;
 use super::server::Health;
 use super::world::{MS, Time};
-use crate::client::attempt::verdict;
+use crate::client::attempt::request;
 use crate::client::error::attempt::Executed;
 use crate::cluster::Policy;
-use crate::cluster::outliers::{AttemptVerdict, EndedAttempt};
+use crate::cluster::choices::{AttemptVerdict, EndedAttempt};
 
 /// The time without messages after which a server counts as silent.
 const SILENT_AFTER: Time = 500 * MS;
@@ -244,7 +243,7 @@ impl Cluster {
 
 /// The verdict of outlier detection about a response, computed as for real calls.
 fn verdict(response: &Response) -> AttemptVerdict {
-    verdict::verdict(&match response {
+    request::verdict(&match response {
         Response::Value(_) | Response::Error => Ok(bytes::Bytes::new()),
         Response::Failure(failure) => Err(failure.clone()),
     })

@@ -1,22 +1,20 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Calls to several nodes, as `client::driver` makes them, checked against an independent count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use macula::rpc::{Headers, RpcError};
 
 use super::call::{CallMode, Outcome, Progress, Response};
 use super::caller::id;
 use super::cluster::{Cluster, value};
 use super::unicast::attempt;
 use crate::client::error::CallError;
-use crate::client::error::attempt::Executed;
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::attempt::{AttemptLog, Executed};
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::error::fanout_error::{FirstError, QuorumError};
 use crate::client::reply::{Entry, NodeRef};
 use crate::client::strategy::fanout::{FanoutDecision, FanoutMachine, TargetResult};
-use macula::rpc::Headers;
-use macula::rpc::RpcError;
 
 /// The strategy of a call, and the responses that it received.
 pub(super) struct FanoutStrategy {

@@ -1,5 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-
 use super::call::{CallState, Progress};
 use super::cluster::Cluster;
 use super::world::Time;

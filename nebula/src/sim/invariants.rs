@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Invariants that are checked after every event, and checks of the results of calls.
 
 use std::time::Duration;
@@ -8,7 +7,7 @@ use super::cluster::{Cluster, value};
 use super::leases::ServerLease;
 use super::server::{Health, Server};
 use crate::client::error::attempt::Executed;
-use crate::cluster::policy::Candidate;
+use crate::cluster::logic::policy::Candidate;
 
 /// Checked after every event.
 pub(super) fn hold(all: &Cluster) -> Result<(), String> {

@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Calls whose deadlines are extended, with the real leases of servers and the real deadlines of
 //! callers. Each side keeps its own deadline, and only extension messages pass between them.
 

@@ -13,6 +13,8 @@
 //! detected after half a second, as in links, and pinged once a second. All callers know all
 //! servers at all times, since membership is tested separately.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 mod call;
 mod caller;
 mod calling;

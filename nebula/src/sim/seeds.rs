@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Selects the seeds of a scenario, and reports failures.
 
 use std::env;

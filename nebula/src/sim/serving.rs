@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! The servers: how they handle requests and change their state.
 
 use std::time::Duration;

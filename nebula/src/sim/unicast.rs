@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Calls to one node, as `client::driver` makes them.
 
 use std::time::Duration;

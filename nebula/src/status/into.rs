@@ -1,12 +1,12 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! The trait [`IntoStatus`], which converts errors into statuses.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::any::type_name;
 use std::convert::Infallible;
 use std::fmt;
 
-use super::reference::Reference;
-use super::value::Status;
+use super::value::{Reference, Status};
 use super::withheld;
 
 /// An error that can be converted into a [`Status`]. Logs and other services of the cluster see the

@@ -19,17 +19,13 @@
 
 mod bytes;
 pub(crate) mod into;
-mod reference;
 #[cfg(feature = "axum")]
 mod response;
-mod table;
 #[cfg(test)]
 mod tests;
-mod text;
 mod value;
 pub(crate) mod withheld;
 
 pub use bytes::{MAX_BYTES, MalformedStatus};
 pub use into::IntoStatus;
-pub use reference::Reference;
-pub use value::Status;
+pub use value::{Reference, Status};

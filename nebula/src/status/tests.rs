@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Executed, Outcome};
-use crate::client::error::attempt_log::AttemptLog;
-use crate::client::error::attempt_log::tests::attempt;
+use crate::client::error::attempt::tests::attempt;
+use crate::client::error::attempt::{AttemptLog, Executed, Outcome};
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 
 #[test]
@@ -97,7 +96,7 @@ mod calls {
     /// Every failure of a call has a status. Names of nodes are only in the internal one.
     #[test]
     fn every_call_error_has_a_status_whose_public_part_names_no_node() {
-        let key = crate::service::signature_key::SignatureKey::from_bytes([1; 8]);
+        let key = crate::service::info::method::SignatureKey::from_bytes([1; 8]);
         let rows: [(CallError<Status>, &str, u16, bool, &str); 11] = [
             (
                 CallError::NoProvider(CandidateReport::new("Users", "find").node("db@h1", "down")),
@@ -177,7 +176,7 @@ mod calls {
             let shown = error.public_as(Reference::from_bits(1));
             if public {
                 assert_eq!((shown.code(), shown.http()), (code, http));
-                assert_eq!(Some(shown.message()), table::text(code));
+                assert_eq!(Some(shown.message()), value::text(code));
                 // The internal message is marked in the data.
                 let data = status.data().filter(|pair| *pair != ("nebula.sentence", "internal"));
                 assert!(shown.data().eq(data), "{code}");
@@ -230,7 +229,7 @@ mod calls {
     mod several {
         use super::*;
         use crate::client::error::fanout_error::{FirstError, QuorumError};
-        use crate::client::reply::replies::Replies;
+        use crate::client::reply::Replies;
         use crate::client::reply::{Entry, NodeRef};
 
         type CallResult = Result<u8, CallError<Status>>;

@@ -1,15 +1,16 @@
+//! The type [`Status`], the built-in statuses, and the [`Reference`] that connects a withheld error
+//! with its entry in the log.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
-//! The type [`Status`].
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
 use macula::text::Safe;
-
-use super::reference::Reference;
-use super::table;
+use serde::de::{Deserialize, Deserializer, Error};
+use serde::ser::{Serialize, Serializer};
 
 /// The maximum length of a code, in bytes.
 pub(super) const MAX_CODE: usize = 64;
@@ -67,7 +68,7 @@ impl Status {
         let code = as_code(code.into());
         let mut message = message.into();
         if message.is_empty() {
-            message = table::text(&code).map_or_else(|| code.clone(), Cow::Borrowed);
+            message = text(&code).map_or_else(|| code.clone(), Cow::Borrowed);
         }
         let http = if is_http(http) { http } else { 500 };
         let data = BTreeMap::new();
@@ -108,7 +109,7 @@ impl Status {
     pub(super) fn with_public_sentence(mut self) -> Self {
         if self.get(SENTENCE) == Some(INTERNAL_SENTENCE) {
             self.0.data.remove(SENTENCE);
-            let usual = table::text(&self.0.code);
+            let usual = text(&self.0.code);
             self.0.message = usual.map_or_else(|| self.0.code.clone(), Cow::Borrowed);
         }
         self
@@ -206,4 +207,172 @@ fn as_code(text: Cow<'static, str>) -> Cow<'static, str> {
     let letters = text.chars().map(|c| c.to_ascii_lowercase()).take(MAX_CODE);
     let code: String = letters.map(|c| if is_in_code(c) { c } else { '_' }).collect();
     if code.is_empty() { "unknown".into() } else { code.into() }
+}
+
+/// A row of the table: code, HTTP status code, default message.
+pub(super) type BuiltinStatus = (&'static str, u16, &'static str);
+
+/// Constructors of `plain` statuses take a message, those of `named` ones the name that the message
+/// is about, and those of `fixed` ones nothing.
+macro_rules! table {
+    (
+        fixed { $($fixed:ident $fixed_http:literal $fixed_text:literal,)* }
+        plain { $($plain:ident $plain_http:literal $plain_text:literal,)* }
+        named { $($named:ident $named_http:literal $named_text:literal $key:literal $form:literal,)* }
+    ) => {
+        pub(super) const ROWS: &[BuiltinStatus] = &[
+            $((stringify!($fixed), $fixed_http, $fixed_text),)*
+            $((stringify!($plain), $plain_http, $plain_text),)*
+            $((stringify!($named), $named_http, $named_text),)*
+        ];
+
+        /// The built-in statuses.
+        impl Status {
+            $(
+                #[doc = concat!(
+                    "The built-in `", stringify!($fixed), "`, ", $fixed_http, ": *", $fixed_text,
+                    "*."
+                )]
+                pub fn $fixed() -> Self {
+                    Self::new(stringify!($fixed), $fixed_http, $fixed_text)
+                }
+            )*
+            $(
+                #[doc = concat!(
+                    "The built-in `", stringify!($plain), "`, ", $plain_http, ", with a sentence \
+                     of its own; *", $plain_text, "* if that is empty."
+                )]
+                pub fn $plain(message: impl Into<Cow<'static, str>>) -> Self {
+                    Self::new(stringify!($plain), $plain_http, message)
+                }
+            )*
+            $(
+                #[doc = concat!(
+                    "The built-in `", stringify!($named), "`, ", $named_http, ": the sentence \
+                     names what is meant, and so does `", $key, "` in the data."
+                )]
+                pub fn $named(name: impl fmt::Display) -> Self {
+                    Self::new(stringify!($named), $named_http, format!($form, name))
+                        .with($key, name)
+                }
+            )*
+        }
+    };
+}
+
+table! {
+    fixed {
+        ok 200 "Success",
+        created 201 "Created",
+        deleted 200 "Deleted",
+    }
+    plain {
+        bad_request 400 "Bad request",
+        unauthorized 401 "Unauthorized",
+        forbidden 403 "Forbidden",
+        not_found 404 "Not found",
+        timeout 408 "Timeout",
+        conflict 409 "Conflict",
+        too_large 413 "Too large",
+        too_many_requests 429 "Too many requests",
+        cancelled 499 "Cancelled",
+        internal_error 500 "Internal error",
+        not_implemented 501 "Not implemented",
+        service_not_available 503 "Service not available",
+    }
+    named {
+        field_invalid 400 "A field is invalid" "field" "Field `{}` is invalid",
+        field_missing 400 "A field is missing" "field" "Field `{}` is missing",
+        field_unknown 400 "A field is unknown" "field" "Field `{}` is unknown",
+        parameter_invalid 400 "A parameter is invalid" "parameter" "Parameter `{}` is invalid",
+        parameter_missing 400 "A parameter is missing" "parameter" "Parameter `{}` is missing",
+        resource_invalid 400 "The resource is invalid" "resource" "Resource `{}` is invalid",
+        method_not_allowed 405 "Method not allowed" "method" "Method `{}` is not allowed",
+        service_not_found 409 "Service not found" "service" "Service `{}` is not found",
+    }
+}
+
+impl Status {
+    /// The built-in status with this code, with its default message; `None` if the code is not
+    /// built in.
+    ///
+    /// ```
+    /// use nebula::Status;
+    ///
+    /// let status = Status::builtin("conflict").unwrap();
+    /// assert_eq!(status.to_string(), "conflict (409): Conflict");
+    /// ```
+    pub fn builtin(code: &str) -> Option<Self> {
+        let (code, http, text) = row(code)?;
+        Some(Self::new(*code, *http, *text))
+    }
+}
+
+/// The default message of a code.
+pub(super) fn text(code: &str) -> Option<&'static str> {
+    row(code).map(|(_, _, text)| *text)
+}
+
+fn row(code: &str) -> Option<&'static BuiltinStatus> {
+    ROWS.iter().find(|(known, _, _)| *known == code)
+}
+
+/// Identifies one failure whose details are withheld. It has 128 bits, and is unique as long as the
+/// bits are random.
+///
+/// `Display` is 32 hexadecimal digits. Serde uses the same text in human-readable formats, and 16
+/// bytes in others.
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Reference(u128);
+
+impl Reference {
+    /// Makes a reference of these bits, which must be random or otherwise unique.
+    pub const fn from_bits(bits: u128) -> Self {
+        Self(bits)
+    }
+
+    /// Its bits.
+    pub const fn to_bits(self) -> u128 {
+        self.0
+    }
+}
+
+impl fmt::Display for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl fmt::Debug for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl Serialize for Reference {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        if to.is_human_readable() {
+            to.collect_str(self)
+        } else {
+            self.0.to_be_bytes().serialize(to)
+        }
+    }
+}
+
+/// Reads the 32 hexadecimal digits of `Display`, or 16 bytes in formats that are not
+/// human-readable.
+///
+/// # Errors
+///
+/// Returns an error for any other text.
+impl<'de> Deserialize<'de> for Reference {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        if !from.is_human_readable() {
+            return <[u8; 16]>::deserialize(from).map(|bytes| Self(u128::from_be_bytes(bytes)));
+        }
+        let text = String::deserialize(from)?;
+        let digits = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+        let bits = digits.then(|| u128::from_str_radix(&text, 16).ok()).flatten();
+        bits.map(Self).ok_or_else(|| D::Error::custom("a reference is 32 hexadecimal digits"))
+    }
 }

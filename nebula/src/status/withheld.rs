@@ -2,8 +2,7 @@
 
 use std::cell::Cell;
 
-use super::reference::Reference;
-use super::value::Status;
+use super::value::{Reference, Status};
 use crate::context::current_service;
 
 thread_local! {

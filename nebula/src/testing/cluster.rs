@@ -11,10 +11,8 @@ use macula::{Faults, MemoryNetwork};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::builder::TestNodeBuilder;
 use super::links::{LinkSelection, Links};
-use super::machine::SimulatedMachine;
-use super::node::TestNode;
+use super::node::{SimulatedMachine, TestNode, TestNodeBuilder};
 use super::settle::{self, RunningNodes};
 use crate::error::{Error, Result};
 use crate::node::Node;

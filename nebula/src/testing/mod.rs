@@ -66,22 +66,19 @@
 //!
 //! [`MemoryNetwork`]: macula::MemoryNetwork
 
-mod builder;
 mod cluster;
 mod contract;
 mod links;
-mod machine;
 mod node;
 mod realm;
 mod settle;
 
 use std::time::Duration;
 
-pub use builder::TestNodeBuilder;
 pub use cluster::Cluster;
 pub use contract::assert_contract;
 pub use links::Links;
-pub use node::TestNode;
+pub use node::{TestNode, TestNodeBuilder};
 pub use realm::TestRealm;
 
 /// A duration in milliseconds.

@@ -1,9 +1,21 @@
+//! A node of a test cluster: its handle, its builder, and the machine on which it starts.
+
 use std::fmt;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
+
+use macula::MemoryNetwork;
+use macula::identity::SecretKey;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
 
 use super::cluster::SimulatedCluster;
+use crate::error::{Error, Result};
 use crate::node::Node;
+use crate::node::builder::NodeBuilder;
+use crate::service::serve::{Dispatch, Serve};
 
 /// The handle of a node in a [`Cluster`](super::Cluster): a [`Node`], and the machine on which it
 /// runs, for the methods of the cluster.
@@ -47,5 +59,190 @@ impl From<&TestNode> for Node {
 impl fmt::Debug for TestNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TestNode").field("node", &self.node).finish_non_exhaustive()
+    }
+}
+
+/// The builder of a node in a [`Cluster`](super::Cluster):
+/// `cluster.node("db@h1").tags(["db"]).serve(store).start().await`.
+///
+/// The cluster sets its address, key and seeds: at its first start it joins through the nodes that
+/// run then ([`Cluster::restart`](super::Cluster::restart) describes later starts). All settings
+/// apply to each restart too.
+#[must_use = "a node does nothing until it is started: `.start().await`"]
+pub struct TestNodeBuilder {
+    builder: NodeBuilder,
+    services: Vec<ServiceFactory>,
+    place: usize,
+    shared: Arc<SimulatedCluster>,
+}
+
+impl TestNodeBuilder {
+    pub(super) fn new(builder: NodeBuilder, place: usize, shared: Arc<SimulatedCluster>) -> Self {
+        Self { builder, services: Vec::new(), place, shared }
+    }
+
+    /// Adds a tag that selectors can match.
+    pub fn tag(self, tag: impl Into<String>) -> Self {
+        self.with(|builder| builder.tag(tag))
+    }
+
+    /// Adds tags that selectors can match.
+    pub fn tags<T: Into<String>>(self, tags: impl IntoIterator<Item = T>) -> Self {
+        self.with(|builder| builder.tags(tags))
+    }
+
+    /// Serves a value that implements a `#[service]` trait. A restart serves the same value again,
+    /// so its state survives, like data on a disk; use [`serve_fresh`](Self::serve_fresh) for state
+    /// that does not.
+    pub fn serve<ServeAs, S: Serve<ServeAs>>(mut self, service: S) -> Self {
+        let service = service.erase();
+        self.services.push(Arc::new(move || Arc::clone(&service)));
+        self
+    }
+
+    /// Serves a value as the service of the client `C`: `.serve_as::<UsersClient>(store)`.
+    pub fn serve_as<C>(self, service: impl Serve<C>) -> Self {
+        self.serve::<C, _>(service)
+    }
+
+    /// Serves the value that `make` returns. It is called at each start of the node, so the state
+    /// is lost in a restart, like the memory of a process.
+    pub fn serve_fresh<ServeAs, S: Serve<ServeAs>>(
+        mut self,
+        make: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Self {
+        self.services.push(Arc::new(move || make().erase()));
+        self
+    }
+
+    /// Changes any other setting of the node: `.with(|node|
+    /// node.topology(topology).policy(Policy::RoundRobin))`. The cluster sets the address and the
+    /// key. Nodes with another realm or cookie cannot connect to the others, and the cluster then
+    /// never [settles](super::Cluster::settle).
+    pub fn with(self, set: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
+        Self { builder: set(self.builder), ..self }
+    }
+
+    /// Starts the node, and waits until it has connected to another one if one is reachable (for
+    /// five virtual seconds at most). It receives the records of the others a moment later:
+    /// [`Cluster::settle`](super::Cluster::settle) waits for that.
+    ///
+    /// If the node does not start, with the reason: its settings are invalid
+    /// ([`NodeBuilder::start`]). [`try_start`](Self::try_start) returns the error instead.
+    pub async fn start(self) -> TestNode {
+        let (shared, place) = (self.shared.clone(), self.place);
+        let started = self.try_start().await;
+        started.unwrap_or_else(|error| shared.does_not_start(place, &error))
+    }
+
+    /// Starts the node.
+    ///
+    /// # Errors
+    /// Those of [`NodeBuilder::start`]. A [`Service`](crate::Service) cannot be given to the builder,
+    /// since the node may be started more than once: start it with `node.serve(service)`.
+    pub async fn try_start(self) -> Result<TestNode> {
+        if self.builder.has_managed_services() {
+            return Err(Error::msg(
+                "a node of a test cluster may start more than once, and a `Service` that is given to its \
+                 builder could not: start it with `node.serve(service)`",
+            ));
+        }
+        self.shared.machine(self.place, |machine| {
+            (machine.base, machine.services) = (self.builder, self.services);
+        });
+        self.shared.launch(self.place).await
+    }
+}
+
+impl fmt::Debug for TestNodeBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TestNodeBuilder").field("builder", &self.builder).finish_non_exhaustive()
+    }
+}
+
+/// The time of day at which a cluster begins, in milliseconds since 1970: in 2030, so that a clock
+/// that is years behind is still after 1970.
+const BEGIN: u64 = 1_893_456_000_000;
+/// The port of every node; their IP addresses differ.
+const PORT: u16 = 7000;
+
+/// Creates a service for each start of the node.
+pub(super) type ServiceFactory = Arc<dyn Fn() -> Arc<dyn Dispatch> + Send + Sync>;
+
+/// A machine of the cluster, which runs at most one node at a time.
+pub(super) struct SimulatedMachine {
+    pub(super) name: String,
+    pub(super) addr: SocketAddr,
+    /// The node of this machine; it may have stopped by itself.
+    pub(super) node: Option<Node>,
+    /// The settings and the services that all starts share.
+    pub(super) base: NodeBuilder,
+    pub(super) services: Vec<ServiceFactory>,
+    /// The seeds of the node, set at its first start.
+    seeds: Option<Vec<SocketAddr>>,
+    rng: StdRng,
+    key: SecretKey,
+    /// The offset of its clock, in milliseconds.
+    pub(super) clock: i64,
+    /// The incarnation of the latest start.
+    life: u64,
+}
+
+impl SimulatedMachine {
+    /// Creates the machine number `place` of a cluster, without a running node.
+    pub(super) fn new(seed: u64, place: u16, name: String) -> Self {
+        let mut bytes = [0; 32];
+        bytes[..8].copy_from_slice(&seed.to_be_bytes());
+        bytes[8..10].copy_from_slice(&place.to_be_bytes());
+        let mut rng = StdRng::from_seed(bytes);
+        let key = SecretKey::from_bytes(rng.random());
+        let base = Node::builder(&name).realm("testing").cookie("of a cluster in a test");
+        let base = base.random_seed(rng.random()).encode_local_calls(true);
+        let [high, low] = place.to_be_bytes();
+        let addr = SocketAddr::from((Ipv4Addr::new(10, 0, high, low), PORT));
+        let services = Vec::new();
+        Self { name, addr, node: None, base, services, seeds: None, rng, key, clock: 0, life: 0 }
+    }
+
+    /// The builder of the next start, while nodes run at the addresses `running`. `age` is the time
+    /// since the cluster was created.
+    pub(super) fn next_life(
+        &mut self,
+        network: &MemoryNetwork,
+        running: &[SocketAddr],
+        age: Duration,
+    ) -> NodeBuilder {
+        // Computed like the incarnation of a node with a key file: from the clock, and always
+        // increasing.
+        let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let now = BEGIN.saturating_add(age).saturating_add_signed(self.clock);
+        self.life = now.max(self.life + 1);
+        let builder = self.base.again().memory(network.clone(), self.addr);
+        let builder = builder.key(self.key.clone(), self.life);
+        let seeds = self.seeds(running).iter();
+        let builder = seeds.fold(builder, |builder, seed| builder.seed(seed.to_string()));
+        self.services.iter().fold(builder, |builder, service| builder.serve_erased(service()))
+    }
+
+    /// The seeds of the next start. A process restarts with the same configuration, in which some
+    /// seeds may be down. If all are down, or the node had none because it was the first, it would
+    /// form a cluster of its own; all running nodes are its seeds then. Seeds that the test has set
+    /// are not changed.
+    fn seeds<'s>(&'s mut self, running: &'s [SocketAddr]) -> &'s [SocketAddr] {
+        let named = self.base.has_seeds();
+        let given = self.seeds.get_or_insert_with(|| running.to_vec());
+        let lost = !given.iter().any(|seed| running.contains(seed));
+        if lost && !named && !running.is_empty() { running } else { given }
+    }
+
+    /// Changes the key, so that the next start is a different node.
+    pub(super) fn change_key(&mut self) {
+        self.life = 0;
+        self.key = SecretKey::from_bytes(self.rng.random());
+    }
+
+    /// The running node, if there is one.
+    pub(super) fn running(&self) -> Option<&Node> {
+        self.node.as_ref().filter(|node| !node.has_stopped())
     }
 }

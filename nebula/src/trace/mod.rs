@@ -5,13 +5,12 @@
 //! made inside a handler automatically continues the trace of the call that the handler serves.
 //! Without these headers, nothing is parsed or generated.
 
-mod context;
-pub(crate) mod propagation;
-mod state;
+mod headers;
 
-pub use context::{BadTraceContext, TraceContext};
-
+use macula::rpc::Headers;
 use tracing::level_filters::LevelFilter;
+
+pub use headers::{BadTraceContext, TraceContext};
 
 /// Whether a subscriber may record spans. This is one atomic load while there is none.
 #[inline]
@@ -28,4 +27,111 @@ pub(crate) fn new_span(parent: Option<TraceContext>) -> TraceContext {
 pub(crate) fn random() -> u64 {
     use rand::Rng as _;
     rand::rng().next_u64()
+}
+
+/// The key of the header with the parent span of a call.
+pub(crate) const PARENT: &str = "traceparent";
+/// The key of the header with vendor data, which is sent beside it.
+const STATE: &str = "tracestate";
+
+/// The parent span in these headers; `None` if it is absent or invalid.
+pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
+    headers.get(PARENT)?.parse().ok()
+}
+
+/// The headers of a call: those `said` by the caller, and a new span below the one in `outer`, if
+/// there is one. With `own`, the call has that span.
+///
+/// An explicit `traceparent` wins. If the headers have no room for the trace, the call is sent
+/// without it.
+#[cold]
+#[inline(never)]
+pub(crate) fn continued(mut said: Headers, outer: &Headers, own: Option<TraceContext>) -> Headers {
+    if said.get(PARENT).is_some() {
+        return said;
+    }
+    let around = named(outer);
+    let own = own.or_else(|| Some(around?.child(random)));
+    if let Some(own) = own
+        && said.insert_optional(PARENT, &own.to_string())
+        && around.is_some()
+        && said.get(STATE).is_none()
+        && let Some(state) = valid_state(outer)
+    {
+        said.insert_optional(STATE, state);
+    }
+    said
+}
+
+/// The headers that nested calls inherit inside the span `own`, for a call with these headers.
+#[cold]
+pub(crate) fn below(headers: &Headers, own: &TraceContext) -> Headers {
+    let mut handed = Headers::new();
+    // There is always room for these two headers.
+    let _ = handed.insert(PARENT, &own.to_string());
+    if named(headers).is_some()
+        && let Some(state) = valid_state(headers)
+    {
+        let _ = handed.insert(STATE, state);
+    }
+    handed
+}
+
+fn valid_state(headers: &Headers) -> Option<&str> {
+    headers.get(STATE).filter(|text| headers::is_valid(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TEXT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+
+    fn headers(pairs: &[(&str, &str)]) -> Headers {
+        let mut headers = Headers::new();
+        pairs.iter().for_each(|(key, value)| headers.insert(key, value).unwrap());
+        headers
+    }
+
+    #[test]
+    fn nested_call_continues_the_outer_trace() {
+        let outer = headers(&[(PARENT, TEXT), (STATE, "a=1"), ("tenant", "acme")]);
+        let made = continued(headers(&[("k", "v")]), &outer, None);
+        let (around, own) = (named(&outer).unwrap(), named(&made).unwrap());
+        assert_eq!(own.trace_id(), around.trace_id());
+        assert_ne!(own.span_id(), around.span_id());
+        assert_eq!((made.get(STATE), made.get("k"), made.len()), (Some("a=1"), Some("v"), 3));
+        let known = TraceContext::root(|| 7);
+        let made = continued(Headers::new(), &outer, Some(known));
+        assert_eq!((named(&made), made.get(STATE)), (Some(known), Some("a=1")));
+        assert_eq!(below(&made, &around), headers(&[(PARENT, TEXT), (STATE, "a=1")]));
+    }
+
+    #[test]
+    fn explicit_trace_headers_win_and_invalid_ones_are_dropped() {
+        let outer = headers(&[(PARENT, TEXT), (STATE, "a=1")]);
+        let said = headers(&[(PARENT, "mine")]);
+        assert_eq!(continued(said.clone(), &outer, Some(TraceContext::root(|| 7))), said);
+        // A `tracestate` is not combined with another trace, and an invalid one is dropped.
+        let wrong = headers(&[(PARENT, "wrong"), (STATE, "a=1")]);
+        assert!(continued(Headers::new(), &wrong, None).is_empty());
+        let made = continued(Headers::new(), &wrong, Some(TraceContext::root(|| 7)));
+        assert_eq!((made.len(), made.get(STATE)), (1, None));
+        let made = continued(Headers::new(), &headers(&[(PARENT, TEXT), (STATE, "A")]), None);
+        assert_eq!((made.len(), made.get(STATE)), (1, None));
+        let own = continued(headers(&[(STATE, "b=2")]), &outer, None);
+        assert_eq!((own.len(), own.get(STATE)), (2, Some("b=2")));
+    }
+
+    #[test]
+    fn trace_headers_are_left_out_when_there_is_no_room() {
+        let keys: Vec<_> = (0..macula::rpc::MAX_HEADERS).map(|at| format!("k{at}")).collect();
+        let full: Vec<_> = keys.iter().map(|key| (key.as_str(), "v")).collect();
+        let outer = headers(&[(PARENT, TEXT), (STATE, "a=1")]);
+        let said = headers(&full);
+        assert_eq!(continued(said.clone(), &outer, None), said);
+        let said = headers(&full[1..]);
+        let made = continued(said, &outer, None);
+        assert!(named(&made).is_some() && made.get(STATE).is_none());
+    }
 }

@@ -6,13 +6,11 @@ use bytes::Bytes;
 use foca::Timer;
 use tokio::time::Instant;
 
-use super::super::Member;
-use super::super::claims::{ClaimVerdict, MemberClaim, Packet};
-use super::super::config::config_for;
-use super::super::news::MembershipOutput;
 use super::{LEFT, MembershipMachine};
-use crate::directory::list::{ListCodecError, decode_list};
+use crate::directory::encoding::{ListCodecError, decode_list};
 use crate::identity::NodeId;
+use crate::membership::claims::{ClaimVerdict, MemberClaim, Packet};
+use crate::membership::{Member, MembershipOutput, config_for};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// The smallest size of a claim: an id, an address, and four small numbers.

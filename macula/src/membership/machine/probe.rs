@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use foca::{AccumulatingRuntime, Notification, Runtime, Timer};
 
-use super::super::claims::Packet;
 use super::{Member, MembershipMachine};
 use crate::identity::NodeId;
+use crate::membership::claims::Packet;
 
 /// Every 32nd probe may go to any member, so that the connections of a large cluster keep changing,
 /// and a member that has none is probed too.

@@ -1,11 +1,11 @@
+mod forgetting;
+
 use bytes::Bytes;
 
 use super::belief::ClaimSource;
 use super::*;
 use crate::identity::NodeId;
 use crate::membership::Packet;
-
-mod forgetting;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,7 +1,9 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Estimates how long calls hold their slots, and whether a call finishes in time after a wait.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 /// The mean moves by one part in this many with each sample, once there are as many.

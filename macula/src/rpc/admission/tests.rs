@@ -1,6 +1,7 @@
 mod waits;
 
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 
 use futures_util::poll;
 use rand::{RngExt, SeedableRng};
@@ -68,7 +69,7 @@ async fn retry_after_follows_the_duration_of_calls() {
         other => panic!("{other:?}"),
     };
     let running = admitted(&gate);
-    assert_eq!(refused(&gate), estimate::UNMEASURED);
+    assert_eq!(refused(&gate), UNMEASURED);
     tokio::time::advance(Duration::from_secs(2)).await;
     drop(running);
     let running = admitted(&gate);

@@ -7,11 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Channel;
-use super::health::{SilenceDetector, SilenceEvent};
-use super::port_evidence::{LifeSigns, PortEvidence};
+use super::health::{LifeSigns, PortEvidence, SilenceDetector, SilenceEvent};
 use crate::rpc::RpcError;
 use crate::sync::Mutex;
-use crate::transport::port_probe::PortProbe;
+use crate::transport::endpoint::PortProbe;
 use crate::wire::Message;
 
 /// The time that a remote port has to refuse a probe, in addition to two round trips.

@@ -14,11 +14,11 @@ use crate::identity::{Cookie, Member, NodeId, Realm, SecretKey};
 use crate::io::CallSpawner;
 use crate::rpc::admission::Gate;
 use crate::rpc::client::ChannelProvider;
-use crate::rpc::services::ServiceTable;
+use crate::rpc::logic::service_table::ServiceTable;
 use crate::rpc::{
-    Answer, Executed, Handler, HandlerError, Headers, Incoming, Method, ResponseFuture,
+    Answer, DeadlineBudget, Executed, Handler, HandlerError, Headers, Incoming, Method, Request,
+    ResponseFuture, Service,
 };
-use crate::rpc::{DeadlineBudget, Request, Service};
 use crate::transport::admission;
 use crate::transport::endpoint::Endpoint;
 use crate::util::log_throttle::LogThrottle;

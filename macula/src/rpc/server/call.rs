@@ -13,14 +13,13 @@ use tokio::time::{Instant, sleep_until};
 
 use super::polls::{BLOCKING_THRESHOLD, note, time_polls};
 use crate::limits::{LANE_THRESHOLD, MAX_DENIED_BYTES, UNSENT_REPLIES};
-use crate::rpc::HeaderError;
 use crate::rpc::admission::Permit;
-use crate::rpc::call_counters::CallCounters;
 use crate::rpc::channel::Channel;
+use crate::rpc::logic::call_counters::CallCounters;
 use crate::rpc::service::panicked;
 use crate::rpc::{
-    Answer, CallControl, Handled, HandlerError, HandlerFuture, Incoming, Method, Service,
-    StopReason,
+    Answer, CallControl, Handled, HandlerError, HandlerFuture, HeaderError, Incoming, Method,
+    Service, StopReason,
 };
 use crate::transport::link::ProtocolViolation;
 use crate::wire::{Message, ReplyStatus};

@@ -6,13 +6,12 @@ mod packets;
 mod rises;
 mod views;
 
+use super::world::Time;
 pub(super) use converged::views_are;
 pub(super) use directory::{SignedRecords, Stamps};
 pub(super) use packets::fits;
 pub(super) use rises::{Highest, is_over, rises};
 pub(super) use views::views_agree;
-
-use super::world::Time;
 
 /// A change of one node's view: another node is up or down.
 #[derive(Clone, Copy, Debug)]

@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Simulates a cluster of nodes with the membership machine, their faults and their messages.
 
 use std::collections::BTreeMap;
@@ -7,13 +6,13 @@ use bytes::Bytes;
 use rand::{Rng, RngExt};
 use tokio::sync::oneshot;
 
-use super::super::invariants::{self, ViewChange};
-use super::super::link::{Conditions, Network};
-use super::super::trace::Trace;
-use super::super::world::{MS, SECOND, Time, World};
 use super::node::{Link, Node, id_of, index_of, member};
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput, MembershipMachine};
+use crate::sim::invariants::{self, ViewChange};
+use crate::sim::link::{Conditions, Network};
+use crate::sim::trace::Trace;
+use crate::sim::world::{MS, SECOND, Time, World};
 
 /// A scheduled event.
 #[derive(Debug)]

@@ -1,6 +1,4 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-
-use super::super::world::{SECOND, Time};
+use crate::sim::world::{SECOND, Time};
 
 /// Measured times, which are reported in probe periods.
 #[derive(Clone, Debug, Default)]

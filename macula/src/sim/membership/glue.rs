@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Applies the events of the membership: links, dials, seeds and pings. It corresponds to
 //! `connections.rs`, `connections/pool.rs`, `join.rs` and `verify.rs` of `mesh/`.
 
@@ -6,13 +5,13 @@ use bytes::Bytes;
 use rand::{Rng, RngExt};
 use tokio::sync::oneshot;
 
-use super::super::invariants::{self, ViewChange};
-use super::super::world::{MS, SECOND, Time};
 use super::cluster::{Cluster, Event};
 use super::node::{Link, id_of, index_of};
 use super::records::PendingClaim;
 use crate::membership::{Member, MembershipInput, MembershipOutput, Packet};
 use crate::mesh::verify::PING_INTERVAL;
+use crate::sim::invariants::{self, ViewChange};
+use crate::sim::world::{MS, SECOND, Time};
 
 /// The default limits of a node.
 const DIAL_TIMEOUT: Time = 3 * SECOND;

@@ -1,14 +1,13 @@
 //! Tests that clusters recover from faults.
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use rand::RngExt;
 
-use super::super::invariants::views_are;
-use super::super::link::{Bursts, Conditions, chance};
-use super::super::seeds;
-use super::super::trace::Trace;
-use super::super::world::{MS, SECOND, Time};
 use super::cluster::Cluster;
+use crate::sim::invariants::views_are;
+use crate::sim::link::{Bursts, Conditions, chance};
+use crate::sim::seeds;
+use crate::sim::trace::Trace;
+use crate::sim::world::{MS, SECOND, Time};
 
 /// Checks that all views are correct. Returns the first difference.
 fn converged(cluster: &Cluster) -> Result<(), String> {

@@ -1,17 +1,16 @@
 //! Contains the measurements. Each function runs one scenario with one seed and returns its
 //! figures.
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rand::RngExt;
 
-use super::super::link::Conditions;
-use super::super::trace::Trace;
-use super::super::world::{MS, SECOND, Time};
 use super::cluster::Cluster;
 use super::figures::Figures;
 use super::heal::heals;
+use crate::sim::link::Conditions;
+use crate::sim::trace::Trace;
+use crate::sim::world::{MS, SECOND, Time};
 
 /// The time until a new cluster is stable.
 const WARM_UP: Time = 20 * SECOND;

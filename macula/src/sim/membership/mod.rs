@@ -1,5 +1,7 @@
 //! Simulates clusters of nodes that run the membership machine.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 mod cluster;
 mod figures;
 mod glue;

@@ -1,15 +1,13 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::invariants::Highest;
-use super::super::world::Time;
 use super::cluster::{Event, machine};
 use super::records::PendingClaim;
 use crate::identity::NodeId;
 use crate::membership::{Member, MembershipMachine};
+use crate::sim::invariants::Highest;
+use crate::sim::world::Time;
 
 /// A simulated process with its connections and its view.
 pub(super) struct Node {

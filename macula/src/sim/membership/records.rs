@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Simulates how a node verifies claims about other nodes, as in `mesh/verify.rs`, and the
 //! necessary part of the directory: the generation in each record. Records are sent on a new
 //! connection, when their owner changes its generation, and on request. Directories are not
@@ -6,7 +5,6 @@
 
 use rand::Rng;
 
-use super::super::world::Time;
 use super::cluster::{Cluster, Event};
 use super::node::{id_of, index_of};
 use crate::identity::NodeId;
@@ -14,6 +12,7 @@ use crate::membership::{
     CLAIM_TIMEOUT, Member, MembershipInput, RecordVersionHint, SUSPECT_TIMEOUT,
 };
 use crate::mesh::verify::RECORD_TIMEOUT;
+use crate::sim::world::Time;
 
 /// A claim about a generation of a node, and its sender, or `None` if it comes from the probes of
 /// this node.
@@ -138,11 +137,11 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::link::Conditions;
-    use super::super::super::trace::Trace;
-    use super::super::super::world::{MS, SECOND};
     use super::super::node::member;
     use super::*;
+    use crate::sim::link::Conditions;
+    use crate::sim::trace::Trace;
+    use crate::sim::world::{MS, SECOND};
 
     /// A later generation is accepted only after its record has arrived. If no node has the record,
     /// the claim is rejected.

@@ -2,13 +2,12 @@
 //!
 //! The tests that run with every change use few seeds, and check the targets. `prints_membership_figures_of_10_and_100_nodes` and
 //! `prints_membership_figures_of_1000_nodes` print the figures in `docs/reliability.md`.
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use super::super::link::{Bursts, Conditions};
-use super::super::seeds;
-use super::super::world::{MS, SECOND};
 use super::figures::Figures;
 use super::measure::{Detection, End, IdleFigures, ends, partition, restart, run_idle};
+use crate::sim::link::{Bursts, Conditions};
+use crate::sim::seeds;
+use crate::sim::world::{MS, SECOND};
 
 fn bursts(of_nodes: bool) -> Conditions {
     let bursts = Some(Bursts { share: 250, longest: SECOND, of_nodes });

@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Simulates the faults between two addresses in one direction.
 //!
 //! A [`SimulatedPath`] receives the faults, the length of a datagram and its sending time, and returns the
@@ -6,6 +5,8 @@
 //! and the two addresses, and every datagram takes equally many of them. So under equal faults the
 //! n-th datagram of a direction has the same result in every run of a seed, whatever the other
 //! directions carry.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::net::SocketAddr;
 use std::time::Duration;

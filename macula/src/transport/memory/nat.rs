@@ -1,4 +1,5 @@
 //! Network address translation in a network in memory.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::net::{IpAddr, SocketAddr};

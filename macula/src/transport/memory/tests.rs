@@ -5,7 +5,7 @@ use quinn::udp::EcnCodepoint;
 use quinn::{Endpoint, EndpointConfig};
 use tokio::time::timeout;
 
-use super::inbox::QUEUE_LIMIT;
+use super::delivery::QUEUE_LIMIT;
 use super::*;
 use crate::identity::SecretKey;
 use crate::identity::tls::{TlsIdentity, server_name};

@@ -3,12 +3,7 @@
 //! Such a node keeps connections to one or two relays, which are nodes that everybody can reach. Others send packets to
 //! it through these, and then both look for a direct way.
 
-mod batches;
 pub(crate) mod frame;
-pub(crate) mod node_addr;
-mod probes;
-mod quota;
-mod received;
 pub(crate) mod socket;
 mod table;
 

@@ -1,15 +1,16 @@
 //! A socket that also reaches nodes which have no address of their own: [`RelaySocket`].
 //!
-//! It lies between QUIC and the UDP socket. A packet to the [address of a node](super::node_addr) leaves in a [`RelayFrame`] to
+//! It lies between QUIC and the UDP socket. A packet to the [address of a node](super::frame) leaves in a [`RelayFrame`] to
 //! a relay, which passes it on, and comes out of the other node's socket as if it came from the address of this node. So
 //! the relay sees encrypted packets only, and nothing above the socket knows of relays. All other packets pass unchanged.
 
+use std::collections::VecDeque;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit};
@@ -17,14 +18,13 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::batches::{PacketBatch, PacketKind, has_frames, packet_batches, remove_headers};
-use super::frame::{self, HEADER_BYTES, LinkToken, RelayFrame};
-use super::node_addr::NodeIdPrefix;
-use super::probes::PendingProbes;
-use super::received::ReceivedPacketQueue;
-use super::table::{Forwarding, PeerAddr, RelayTable};
+use super::frame::{
+    self, HEADER_BYTES, LinkToken, NodeIdPrefix, PacketBatch, PacketKind, RelayFrame, has_frames,
+    packet_batches, remove_headers,
+};
+use super::table::{Forwarding, PeerAddr, PendingProbes, RelayTable};
+use crate::reports::{TrafficCount, TrafficCounter};
 use crate::sync::Mutex;
-use crate::traffic::{TrafficCount, TrafficCounter};
 
 /// The number of times that the socket is read before other tasks run, if all that arrives is for other nodes.
 const MAX_READS: usize = 32;
@@ -318,5 +318,42 @@ impl AsyncUdpSocket for RelaySocket {
 
     fn may_fragment(&self) -> bool {
         self.udp.may_fragment()
+    }
+}
+
+/// Packets for QUIC that arrived in one buffer with other ones.
+#[derive(Debug, Default)]
+pub(super) struct ReceivedPacketQueue {
+    queue: Mutex<VecDeque<(RecvMeta, Vec<u8>)>>,
+    /// Read without the lock, since there are none most of the time.
+    has_some: AtomicBool,
+}
+
+impl ReceivedPacketQueue {
+    /// Adds packets of `stride` bytes, of which the last one may be shorter.
+    pub(super) fn push(&self, info: RecvMeta, stride: usize, packets: &[u8]) {
+        let info = RecvMeta { len: packets.len(), stride, ..info };
+        self.queue.lock().push_back((info, packets.to_vec()));
+        self.has_some.store(true, Ordering::Release);
+    }
+
+    /// Whether there are packets. One task takes them.
+    #[inline]
+    pub(super) fn has_some(&self) -> bool {
+        self.has_some.load(Ordering::Acquire)
+    }
+
+    /// Fills buffers, and returns how many. The packets fit, because they have arrived in such buffers.
+    pub(super) fn pop(&self, bufs: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]) -> usize {
+        let mut queue = self.queue.lock();
+        let mut count = 0;
+        for (buf, info) in bufs.iter_mut().zip(meta) {
+            let Some((arrived, packets)) = queue.pop_front() else { break };
+            buf.iter_mut().zip(&packets).for_each(|(to, from)| *to = *from);
+            *info = arrived;
+            count += 1;
+        }
+        self.has_some.store(!queue.is_empty(), Ordering::Release);
+        count
     }
 }

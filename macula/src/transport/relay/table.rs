@@ -1,17 +1,17 @@
 //! Which nodes this one is connected to, and through which relays it reaches others: [`RelayTable`].
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
-#![deny(clippy::expect_used, clippy::indexing_slicing, clippy::unwrap_used)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::frame::LinkToken;
-use super::node_addr::NodeIdPrefix;
-use super::quota::RelayQuota;
+use super::frame::{LinkToken, NodeIdPrefix};
+use crate::sorted::SortedMap;
 
 /// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
 /// forgotten.
@@ -230,6 +230,117 @@ impl RelayTable {
     }
 }
 
+/// The time for which a node may save up what it has not used.
+const BURST: Duration = Duration::from_millis(100);
+
+/// The bytes that a relay still passes on for one node at this moment.
+#[derive(Debug)]
+pub(super) struct RelayQuota {
+    left: f64,
+    at: Instant,
+}
+
+impl RelayQuota {
+    /// A full one.
+    pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
+        Self { left: burst(bytes_per_second), at: now }
+    }
+
+    /// Takes these bytes, or returns false if there are too few. So QUIC sees a loss, and sends more slowly.
+    pub(super) fn take(&mut self, bytes: usize, bytes_per_second: u64, now: Instant) -> bool {
+        let earned = now.saturating_duration_since(self.at).as_secs_f64() * bytes_per_second as f64;
+        self.left = (self.left + earned).min(burst(bytes_per_second));
+        self.at = now;
+        let has_room = self.left >= bytes as f64;
+        if has_room {
+            self.left -= bytes as f64;
+        }
+        has_room
+    }
+}
+
+/// At least one large batch of packets.
+fn burst(bytes_per_second: u64) -> f64 {
+    (bytes_per_second as f64 * BURST.as_secs_f64()).max(f64::from(1 << 16))
+}
+
+/// What this node has asked others, and what they may ask it.
+#[derive(Debug, Default)]
+pub(crate) struct PendingProbes {
+    /// The searches for a direct way to the other end of a connection.
+    searches: SortedMap<LinkToken, HolePunch>,
+    addr_requests: SortedMap<[u8; 8], oneshot::Sender<SocketAddr>>,
+}
+
+/// The probes that one search may send, since the peer names the addresses.
+const MAX_PROBES: u32 = 400;
+
+#[derive(Debug)]
+struct HolePunch {
+    node: NodeIdPrefix,
+    probes_left: u32,
+    found: watch::Sender<Option<SocketAddr>>,
+}
+
+impl PendingProbes {
+    /// A question with this token is sent to a relay.
+    pub(super) fn request_addr(&mut self, token: [u8; 8]) -> oneshot::Receiver<SocketAddr> {
+        self.addr_requests.retain(|_, request| !request.is_closed());
+        let (sender, receiver) = oneshot::channel();
+        self.addr_requests.insert(token, sender);
+        receiver
+    }
+
+    /// A relay has answered.
+    pub(super) fn observed(&mut self, token: [u8; 8], addr: SocketAddr) {
+        if let Some(request) = self.addr_requests.remove(&token) {
+            // Nobody may wait any more.
+            let _ = request.send(addr);
+        }
+    }
+
+    /// Begins to look for a way to the node at the other end of a connection through a relay. The
+    /// receiver is told the address at which that node answers.
+    pub(crate) fn begin(
+        &mut self,
+        link: LinkToken,
+        node: NodeIdPrefix,
+    ) -> watch::Receiver<Option<SocketAddr>> {
+        let found = watch::Sender::new(None);
+        let receiver = found.subscribe();
+        self.searches.insert(link, HolePunch { node, probes_left: MAX_PROBES, found });
+        receiver
+    }
+
+    /// Counts a probe that this node is about to send.
+    pub(super) fn may_probe(&mut self, link: LinkToken) -> bool {
+        let Some(search) = self.searches.get_mut(&link) else { return false };
+        let left = search.probes_left.checked_sub(1);
+        search.probes_left = left.unwrap_or_default();
+        left.is_some()
+    }
+
+    pub(crate) fn end(&mut self, link: LinkToken) {
+        self.searches.remove(&link);
+    }
+
+    /// Whether the node was found already, if this node looks for it. A probe of this node itself, which has come back
+    /// from an address that both have in their own networks, is none of another node.
+    pub(super) fn is_found(&self, link: LinkToken, from: NodeIdPrefix) -> Option<bool> {
+        let search = self.searches.get(&link).filter(|search| search.node == from)?;
+        Some(search.found.borrow().is_some())
+    }
+
+    /// The node answers at this address. The first answer is from the fastest way.
+    pub(super) fn found(&mut self, link: LinkToken, from: NodeIdPrefix, addr: SocketAddr) {
+        if self.is_found(link, from) == Some(false)
+            && let Some(search) = self.searches.get(&link)
+        {
+            search.found.send_replace(Some(addr));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -313,5 +424,37 @@ mod tests {
             assert!(table.relay_for(node(7)).is_some());
         }
         assert!(table.routes.len() <= MAX_ROUTES);
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    fn quota_passes_what_is_allowed_per_second_however_much_is_sent() {
+        const RATE: u64 = 10 << 20;
+        let (start, mut passed) = (Instant::now(), 0);
+        let mut quota = RelayQuota::new(RATE, start);
+        for millis in 0..10_000 {
+            let now = start + Duration::from_millis(millis);
+            // Twice as much as is allowed.
+            for _ in 0..20 {
+                passed += if quota.take(1100, RATE, now) { 1100 } else { 0 };
+            }
+        }
+        let share = f64::from(passed) / (10 * RATE) as f64;
+        assert!((0.99..1.02).contains(&share), "{share}");
+    }
+
+    #[test]
+    fn direct_way_is_found_only_when_the_other_node_answers() {
+        let (link, me, other) = ([1; 8], NodeIdPrefix([1; 14]), NodeIdPrefix([2; 14]));
+        let addr: SocketAddr = "192.168.1.2:7".parse().unwrap();
+        let mut probes = PendingProbes::default();
+        probes.found(link, other, addr);
+        assert_eq!(probes.is_found(link, other), None, "nobody looks for it");
+        let found = probes.begin(link, other);
+        probes.found(link, me, addr);
+        assert_eq!(probes.is_found(link, other), Some(false), "this node has the same address");
+        probes.found(link, other, addr);
+        probes.found(link, other, "10.0.0.1:7".parse().unwrap());
+        assert_eq!(*found.borrow(), Some(addr));
     }
 }

@@ -7,16 +7,15 @@ use std::time::Duration;
 use macula::rpc::{self, DeadlineBudget, RpcError};
 
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::attempt::{Attempt, AttemptLog, Executed, Outcome, Phase};
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::client::strategy::retry::RetryFacts;
-use crate::cluster::node_ref::Path;
+use crate::cluster::logic::snapshot::Path;
 use crate::service::failure::Failure;
+use crate::service::info::method::SignatureKey;
 use crate::service::plugin::Refusal;
-use crate::service::signature_key::SignatureKey;
 use crate::status::Status;
 
 /// An attempt that ended without a reply of the method.
@@ -228,7 +227,7 @@ pub(crate) mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::client::error::attempt_log::tests::attempt as made;
+    use crate::client::error::attempt::tests::attempt as made;
     use crate::client::method::ClientType;
     use crate::client::reply::tests::node;
     use crate::service::info::{MethodInfo, ServiceInfo};

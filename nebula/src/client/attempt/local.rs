@@ -1,11 +1,12 @@
-//! An attempt on a service of this process, unless [`in_place`](super::in_place) has ended the call. It
-//! passes the same gates as calls from other nodes, and needs no task unless the method asks for one.
+//! An attempt on a service of this process. It passes the same gates as calls from other nodes, and
+//! needs no task unless the method asks for one. Most end in their first poll: [`run_in_place`].
 //!
-//! The attempt takes the values of the call, and gives them back with the reply, or with a refusal
+//! Any other takes the values of the call, and gives them back with the reply, or with a refusal
 //! after which another node may be asked. At the deadline the handler is dropped at once, unless it
 //! has extended the call by then.
 
 use std::future::{pending, ready};
+use std::hint::cold_path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,25 +20,24 @@ use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcErro
 use tokio::time::Instant;
 
 use super::AttemptResult;
+use super::encoding::{is_encoded, round_trip_args, round_trip_reply};
 use super::failed::{FailedAttempt, FailureContext};
-use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalEnd};
-use super::local_streams::LocalStreams;
-use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
+use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalEnd, LocalStreams};
+use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
 use crate::client::method::CalledMethod;
-use crate::client::outside::enter;
-use crate::client::plan::{CallPlan, StreamOptions};
+use crate::client::observe::record_attempt;
+use crate::client::plan::{CallPlan, CallStart, StreamOptions};
 use crate::client::reply::{IN_PROCESS, NodeRef};
-use crate::client::runtime::CallingNode;
-use crate::client::span::record_attempt;
 use crate::client::streams::source::{OpenedStream, StreamOrigin};
-use crate::cluster::node_ref::Path;
-use crate::context::Context;
-use crate::service::codec::{CallCodec, STREAM_HEADER};
+use crate::cluster::logic::snapshot::Path;
+use crate::context::{Context, HandlerScope};
+use crate::service::encoding::codec::{CallCodec, STREAM_HEADER};
 use crate::service::failure::Failure;
 use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::plugin::Refusal;
-use crate::service::running::{RunningCall, decode};
+use crate::service::running::{RunningCall, Unfinished, decode, poll_in_place};
 use crate::service::served::ServedService;
+use crate::trace::wanted;
 
 /// The point from which an attempt goes on.
 pub(crate) enum LocalStart {
@@ -310,4 +310,51 @@ impl UnadmittedCall {
         // The service may have been closed as idle after the lookup, before this permit was taken.
         if self.served.is_closed() { Err(RpcError::Draining.into()) } else { Ok(permit) }
     }
+}
+
+/// Runs a handler of this process at once. Most calls need nothing else: nothing is merged, cloned,
+/// boxed or timed in case it is needed later.
+///
+/// # Errors
+///
+/// Returns the point from which the call goes on, or its error.
+#[inline(always)]
+pub(crate) fn run_in_place(
+    (served, position): (&Arc<ServedService>, u16),
+    own_node: Option<&Arc<CallingNode>>,
+    start: &CallStart,
+    payload: &mut dyn CallPayload,
+    task: &mut Task<'_>,
+) -> Result<Headers, LocalStart> {
+    // The work of plugins and of the handler belongs to the client span of the call, if it has one.
+    // A handler may need a runtime, which the attempt enters.
+    let Some(values) = payload.values().filter(|_| !wanted() && is_in_runtime()) else {
+        cold_path();
+        return Err(LocalStart::New(None));
+    };
+    let Some(place) = served.gate(position).pass() else {
+        cold_path();
+        return Err(LocalStart::New(None));
+    };
+    if served.is_closed() {
+        cold_path();
+        // The service may have been closed as idle after the lookup, before this permit was taken.
+        return Err(LocalStart::New(None));
+    }
+    let is_encoded = is_encoded(own_node.map(|own| &**own), served);
+    if is_encoded {
+        round_trip_args(values).map_err(LocalStart::Failed)?;
+    }
+    let CallStart { term, headers, .. } = start;
+    let scope = HandlerScope::new(*term, None, headers.clone());
+    let caller = || own_node.map(|own| Arc::clone(&own.caller));
+    let cx = || Context::new(caller(), *term, None, headers.clone());
+    let polled = poll_in_place((served, position, true), cx, scope, values, task);
+    if is_encoded && polled.is_ok() {
+        round_trip_reply(values).map_err(LocalStart::Failed)?;
+    }
+    polled.map_err(|why| match why {
+        Unfinished::Pending(call) => LocalStart::Running(call, place.keep()),
+        Unfinished::Failed(error) => LocalStart::Failed(error),
+    })
 }

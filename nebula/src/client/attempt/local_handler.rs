@@ -1,26 +1,35 @@
-//! Runs a handler of this process until it ends, or its call does.
+//! Runs a handler of this process, with its streams, until it ends or its call does.
 
-use std::future::poll_fn;
-use std::pin::pin;
+use std::future::{self, poll_fn};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::{Poll, ready};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use macula::rpc::admission::Permit;
 use macula::rpc::{CallControl, Executed, Headers, Phase, RpcError, run_blocking};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use crate::client::calling_node::CallingNode;
 use crate::client::candidates::cancelled;
-use crate::client::runtime::CallingNode;
+use crate::client::plan::StreamOptions;
 use crate::client::streams::source::OpenedItems;
+use crate::context::Context as CallContext;
 use crate::service::failure::Failure;
 use crate::service::payload::TypedPayload;
 use crate::service::running::RunningCall;
+use crate::service::served::ServedService;
+use crate::service::streams::input::InputSlot;
+use crate::service::streams::output::{EncodeItems, HandlerOutput};
+use crate::service::streams::stop::{IdleTimer, StopRule};
 
 /// Shorter calls do not watch whether their node stops: all of them would contend for one lock.
 const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);
@@ -130,5 +139,105 @@ impl Drop for HandlerTaskGuard {
             self.control.cancel();
             self.task.abort();
         }
+    }
+}
+
+/// The streams of one attempt.
+pub(super) struct LocalStreams {
+    /// Resolves when the handler begins to send items.
+    opened: oneshot::Receiver<Box<dyn EncodeItems>>,
+    /// The number of items that it has sent.
+    sent: Arc<AtomicU64>,
+    stop: StopRule,
+    upload: Option<UploadLimits>,
+}
+
+/// The limits of a caller that sends a stream, until the method replies or opens its own.
+struct UploadLimits {
+    input: Arc<dyn InputSlot>,
+    idle: IdleTimer,
+    reply_timeout: Duration,
+    /// Runs once the handler has read all of its input.
+    reply: Option<Pin<Box<Sleep>>>,
+}
+
+impl UploadLimits {
+    fn poll(&mut self, task: &mut Context<'_>) -> Poll<Box<Failure>> {
+        let progress = self.input.progress();
+        let Some(read_at) = progress.read_at() else {
+            return self.idle.poll(progress.items(), task).map(|()| RpcError::Idle.into());
+        };
+        let deadline = || Box::pin(sleep_until(read_at + self.reply_timeout));
+        ready!(unconstrained(self.reply.get_or_insert_with(deadline)).poll_unpin(task));
+        Poll::Ready(Box::new(Failure::Late(Phase::Run, Executed::Yes)))
+    }
+}
+
+impl LocalStreams {
+    /// Adds the place for the items of the handler to its context.
+    pub(super) fn new(
+        options: StreamOptions,
+        (served, position): (&Arc<ServedService>, u16),
+        cx: &mut CallContext,
+        input: Option<Arc<dyn InputSlot>>,
+    ) -> Self {
+        let (sent, opened) = HandlerOutput::for_caller(cx);
+        let stop = StopRule::new(served, position, input.clone());
+        let StreamOptions { idle, reply_timeout } = options;
+        let limits =
+            |input| UploadLimits { input, idle: IdleTimer::new(idle), reply_timeout, reply: None };
+        Self { opened, sent, stop, upload: input.map(limits) }
+    }
+
+    /// Runs the handler until it ends or begins to send items.
+    pub(super) async fn run(
+        self,
+        mut handler: BoxFuture<'static, LocalEnd>,
+        control: CallControl,
+    ) -> LocalEnd {
+        let Self { opened, sent, mut stop, mut upload } = self;
+        // The handler may send its items and end with the last of the task's budget.
+        let mut opened = unconstrained(opened).fuse();
+        let begun = poll_fn(|task| {
+            let ended = poll_handler(&mut handler, &stop, task);
+            if let Poll::Ready(Ok(items)) = opened.poll_unpin(task) {
+                return Poll::Ready(Ok((items, ended)));
+            }
+            let failure = match (ended, stop.poll(None, task), &mut upload) {
+                (Poll::Ready(ended), ..) => return Poll::Ready(Err(ended)),
+                (_, Poll::Ready(reason), _) => reason.into(),
+                (.., Some(upload)) => ready!(upload.poll(task)),
+                (.., None) => return Poll::Pending,
+            };
+            Poll::Ready(Err(LocalEnd::Failed(None, failure)))
+        });
+        let (items, ended) = match begun.await {
+            Ok(opened) => opened,
+            Err(ended) => return ended,
+        };
+        if let Poll::Ready(ended) = ended {
+            handler = future::ready(ended).boxed();
+        }
+        let call = poll_fn(move |task| match poll_handler(&mut handler, &stop, task) {
+            Poll::Ready(LocalEnd::Failed(_, failure)) => Poll::Ready(Err(failure)),
+            Poll::Ready(_) => Poll::Ready(Ok(())),
+            Poll::Pending => {
+                stop.poll(Some(sent.load(Relaxed)), task).map(|reason| Err(reason.into()))
+            }
+        });
+        let items = OpenedItems::Here { items, call: call.boxed() };
+        LocalEnd::Opened(Box::new(items), control.reply_headers())
+    }
+}
+
+fn poll_handler(
+    handler: &mut BoxFuture<'static, LocalEnd>,
+    stop: &StopRule,
+    task: &mut Context<'_>,
+) -> Poll<LocalEnd> {
+    let polled = handler.poll_unpin(task);
+    match stop.poll_input(task) {
+        Poll::Ready(reason) => Poll::Ready(LocalEnd::Failed(None, reason.into())),
+        Poll::Pending => polled,
     }
 }

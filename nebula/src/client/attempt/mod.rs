@@ -2,34 +2,27 @@
 //!
 //! Attempts do not know the types of the call. The payload that each poll receives has them.
 
-pub(crate) mod arguments;
 pub(crate) mod encoding;
 pub(crate) mod failed;
-pub(crate) mod in_place;
 pub(crate) mod local;
 mod local_handler;
-mod local_streams;
 pub(crate) mod remote;
-mod reply_check;
-mod request;
-mod round_trip;
-pub(crate) mod verdict;
+pub(crate) mod request;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use macula::rpc::Headers;
 
-use crate::client::attempt::arguments::EncodedArgs;
-use crate::client::attempt::encoding::NegotiatedEncoding;
-use crate::client::attempt::failed::FailedAttempt;
-use crate::client::attempt::local::{LocalAttempt, LocalStart};
-use crate::client::attempt::remote::{AttemptOptions, RemoteAttempt};
+use self::encoding::{EncodedArgs, NegotiatedEncoding};
+use self::failed::FailedAttempt;
+use self::local::{LocalAttempt, LocalStart};
+use self::remote::{AttemptOptions, RemoteAttempt};
+use crate::client::calling_node::CallingNode;
 use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNode;
-use crate::cluster::node_ref::Path;
+use crate::cluster::logic::snapshot::Path;
 use crate::service::payload::CallPayload;
 
 /// An attempt that is under way. Dropping it cancels it.

@@ -13,24 +13,20 @@ use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::AttemptResult;
-use super::arguments::EncodedArgs;
-use super::encoding::NegotiatedEncoding;
+use super::encoding::{EncodedArgs, NegotiatedEncoding, check_replies};
 use super::failed::{FailedAttempt, FailureContext};
-use super::reply_check::check_replies;
-use super::request::RemoteRequest;
-use super::verdict::verdict;
+use super::request::{RemoteRequest, verdict};
+use crate::client::calling_node::{CallingNode, enter};
 use crate::client::error::attempt::Executed;
 use crate::client::history::MethodHistory;
-use crate::client::measures;
-use crate::client::outside::enter;
+use crate::client::observe;
+use crate::client::observe::record_attempt;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNode;
-use crate::client::span::record_attempt;
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
-use crate::cluster::node_ref::{Path, path_to};
-use crate::cluster::outliers::{AttemptVerdict, EndedAttempt};
-use crate::service::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
+use crate::cluster::choices::{AttemptVerdict, EndedAttempt};
+use crate::cluster::logic::snapshot::{Path, path_to};
+use crate::service::encoding::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
 use crate::service::failure::Failure;
 use crate::service::payload::CallPayload;
 use crate::service::types::NO_KEY;
@@ -338,7 +334,7 @@ impl RemoteAttempt {
                 .then_some(Executed::No),
         };
         let failed = FailedAttempt::new(failure, &asked);
-        measures::failed(&self.request.own_node.name, &failed.attempt.outcome);
+        observe::failed(&self.request.own_node.name, &failed.attempt.outcome);
         failed
     }
 

@@ -3,16 +3,19 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use macula::rpc::{DeadlineBudget, DeadlineExtension, Request, ResponseFuture, SentFlag};
+use bytes::Bytes;
+use macula::rpc::{
+    DeadlineBudget, DeadlineExtension, Phase, Request, ResponseFuture, RpcError, SentFlag,
+};
 use tokio::time::Instant;
 
-use super::arguments::EncodedArgs;
-use super::encoding::NegotiatedEncoding;
+use super::encoding::{EncodedArgs, NegotiatedEncoding};
+use crate::client::calling_node::CallingNode;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNode;
 use crate::client::streams::upload;
-use crate::service::codec::RUN_TIME_HEADER;
+use crate::cluster::choices::AttemptVerdict;
+use crate::service::encoding::codec::RUN_TIME_HEADER;
 use crate::service::payload::CallPayload;
 
 /// What a node is asked, besides the arguments and the options of the call.
@@ -76,5 +79,29 @@ impl RemoteRequest {
                 mesh.open_to(node, request, input.map(start))
             }
         })
+    }
+}
+
+/// Returns what the result of an attempt shows about the reliability of the node.
+pub(crate) fn verdict(result: &Result<Bytes, RpcError>) -> AttemptVerdict {
+    match result {
+        Ok(_)
+        | Err(
+            RpcError::Panicked(_)
+            | RpcError::Overran
+            | RpcError::Input(_)
+            | RpcError::Idle
+            | RpcError::ReplyTooLarge { .. }
+            | RpcError::ReplyUnwritable(_),
+        ) => AttemptVerdict::Answered,
+        // The node answers, and is only busy.
+        Err(RpcError::Deadline { phase: Phase::Queue }) => AttemptVerdict::Neither,
+        Err(
+            RpcError::Unreachable(_)
+            | RpcError::Disconnected
+            | RpcError::Silent
+            | RpcError::Deadline { .. },
+        ) => AttemptVerdict::Failed,
+        Err(_) => AttemptVerdict::Neither,
     }
 }

@@ -4,11 +4,8 @@
 //! caches the result, [`waiting`] waits while there is no candidate, and [`order`] sorts the
 //! candidates.
 
-pub(crate) mod call_batcher;
 pub(crate) mod order;
-mod others;
 pub(crate) mod query;
-pub(crate) mod routes;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -20,22 +17,21 @@ use macula::directory::{NodeView, View};
 use macula::identity::NodeId;
 use tokio_util::sync::CancellationToken;
 
+use self::order::{CandidateOrder, CandidateRanking};
+use self::query::{FoundProviders, ProviderQuery};
 use crate::client::call_spec::NodePicker;
-use crate::client::candidates::call_batcher::CallBatcher;
-use crate::client::candidates::order::{CandidateOrder, CandidateRanking};
-use crate::client::candidates::query::{FoundProviders, ProviderQuery};
+use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::attempt::{Attempt, AttemptLog, Executed, Outcome, Phase};
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNode;
+use crate::client::strategy::timing::CallBatcher;
 use crate::cluster::choices::{CallRandom, RoundRobinKey};
 use crate::cluster::live::info;
-use crate::cluster::node_ref::Path;
+use crate::cluster::logic::snapshot::Path;
 use crate::cluster::{NodeInfo, Nodes, Policy, Selector, Topology};
-use crate::service::signature_key::SignatureKey;
+use crate::service::info::method::SignatureKey;
 use crate::util::panics::panic_message;
 
 /// The nodes that serve a method and match the targets of the call, sorted by name.

@@ -12,12 +12,12 @@ use rand::rngs::SmallRng;
 use rand::seq::index::sample;
 use tokio::time::Instant;
 
+use crate::client::calling_node::CallingNode;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNode;
 use crate::cluster::Policy;
 use crate::cluster::choices::CallRandom;
-use crate::cluster::node_ref::{Path, path_to};
-use crate::cluster::policy::Candidate;
+use crate::cluster::logic::policy::Candidate;
+use crate::cluster::logic::snapshot::{Path, path_to};
 use crate::service::served::ServedService;
 
 /// Up to this many nodes, all are compared.

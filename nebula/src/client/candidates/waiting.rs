@@ -10,8 +10,8 @@ use macula::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Candidates, NoCandidates, WaitUntil, cancelled};
+use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
-use crate::client::runtime::CallingNode;
 use crate::service::info::ProviderWaitLimit;
 
 /// The time that a call waits for the records of living nodes, once this node has joined the
@@ -70,7 +70,7 @@ fn missing(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> 
 
 impl NoCandidates {
     /// Whether the call waits for this to change, if all living nodes are known.
-    pub(super) fn may_change(&self, wait: ProviderWaitLimit) -> bool {
+    pub(crate) fn may_change(&self, wait: ProviderWaitLimit) -> bool {
         match self {
             Self::Why(_) => wait != ProviderWaitLimit::No,
             Self::Incompatible(..) => wait == ProviderWaitLimit::ToDeadline,
@@ -108,7 +108,7 @@ impl NoCandidates {
 
 impl Candidates {
     /// Whether a call without a candidate waits for one, though all living nodes are known.
-    pub(super) fn may_come(
+    pub(crate) fn may_come(
         own_node: &CallingNode,
         plan: &CallPlan,
         view: &View,
@@ -118,7 +118,7 @@ impl Candidates {
         none.may_change(plan.wait) && gives_up_at(own_node, plan, view, now) > now
     }
 
-    pub(super) async fn wait_for(
+    pub(crate) async fn wait_for(
         own_node: &CallingNode,
         plan: &mut CallPlan,
         wait: WaitUntil,

@@ -1,11 +1,10 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Explains why no node could be asked.
 
 use std::fmt;
 
 use macula::text::Safe;
 
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::attempt::AttemptLog;
 use crate::error::Error;
 
 /// The text for a node that can be asked.
@@ -364,7 +363,7 @@ mod tests {
     #[test]
     fn attempt_outcome_replaces_the_earlier_reason_of_its_node() {
         use crate::client::error::attempt::Executed;
-        use crate::client::error::attempt_log::tests::attempt;
+        use crate::client::error::attempt::tests::attempt;
         let mut log = AttemptLog::from(attempt("a@h", Executed::No));
         log.push(attempt("b@h", Executed::No));
         let why = CandidateReport::new("Users", "find")

@@ -1,11 +1,11 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! The errors of a call to one node.
 //!
 //! Promise: every error contains whether the method ran (`No`, `Yes`, or `Unknown`, never a guess)
 //! and the attempts. `Display` is one sentence that a person can act on; `{:#}` adds the attempts.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 pub(crate) mod attempt;
-pub(crate) mod attempt_log;
 pub(crate) mod candidate_report;
 pub(crate) mod fanout_error;
 mod sentence;
@@ -15,15 +15,13 @@ use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
+use self::attempt::{Attempt, AttemptLog, Executed, Outcome};
+use self::candidate_report::{CandidateReport, NoTarget};
 use crate::error::Error;
-use crate::status::Status;
-
-use crate::client::error::attempt::{Attempt, Executed, Outcome};
-use crate::client::error::attempt_log::AttemptLog;
-use crate::client::error::candidate_report::{CandidateReport, NoTarget};
+use crate::service::info::method::SignatureKey;
 use crate::service::plugin::Refusal;
 use crate::service::plugin::refusal::plugin_failure;
-use crate::service::signature_key::SignatureKey;
+use crate::status::Status;
 
 /// The error of a call. `E` is the method's own error; [`Infallible`] if it returns no `Result`.
 ///

@@ -6,8 +6,7 @@ use macula::rpc::STREAMING_CALLS;
 use macula::text::Safe;
 
 use super::CallError;
-use super::attempt::{Attempt, Executed, Outcome};
-use super::attempt_log::AttemptLog;
+use super::attempt::{Attempt, AttemptLog, Executed, Outcome};
 
 impl<E: fmt::Display> fmt::Display for CallError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Converts the errors of calls into statuses.
 //!
 //! The sentence of a failed call names nodes, tags and services, which must not be visible outside.
@@ -12,7 +11,7 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::Executed;
 use crate::client::error::candidate_report::NoTarget;
 use crate::client::error::fanout_error::{FirstError, QuorumError};
-use crate::client::reply::replies::Replies;
+use crate::client::reply::Replies;
 use crate::status::{IntoStatus, Status};
 
 /// The method's own status, else one for the failure: no candidate or no connection is

@@ -1,5 +1,5 @@
 use super::*;
-use crate::client::error::attempt_log::tests::attempt;
+use crate::client::error::attempt::tests::attempt;
 
 const ZERO: SignatureKey = SignatureKey::from_bytes([0; 8]);
 

@@ -5,12 +5,11 @@ use futures_util::stream::{self, Stream, StreamExt};
 
 use super::{FanoutCall, MachineOf, fan_out};
 use crate::client::call_spec::UnsentCall;
+use crate::client::calling_node::in_runtime;
 use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::NoTarget;
-use crate::client::outside::in_runtime;
-use crate::client::reply::Entry;
-use crate::client::reply::replies::Replies;
-use crate::client::span::{CallObservers, span_of, within};
+use crate::client::observe::{CallObservers, span_of, within};
+use crate::client::reply::{Entry, Replies};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::CallValues;
@@ -143,7 +142,7 @@ mod tests {
 
     use super::*;
     use crate::client::error::CallError;
-    use crate::client::error::attempt_log::AttemptLog;
+    use crate::client::error::attempt::AttemptLog;
     use crate::client::reply::tests::node;
 
     #[test]

@@ -8,9 +8,6 @@
 //! Dropping the future before that cancels them all.
 
 pub(crate) mod all;
-mod deadlines;
-pub(crate) mod disagreement;
-pub(crate) mod first;
 pub(crate) mod quorum;
 mod targets;
 
@@ -28,19 +25,17 @@ use macula::rpc::Headers;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
+use self::targets::OpenDeadlines;
 use crate::client::call_spec::UnsentCall;
+use crate::client::calling_node::{CallingNode, in_runtime, spawn};
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::attempt::{Attempt, AttemptLog, Executed, Outcome, Phase};
 use crate::client::error::candidate_report::CandidateReport;
-use crate::client::fanout::deadlines::OpenDeadlines;
-use crate::client::fanout::disagreement::TopologyMismatch;
-use crate::client::outside::{in_runtime, spawn};
+use crate::client::error::fanout_error::TopologyMismatch;
+use crate::client::observe::{span_of, within};
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNode;
-use crate::client::span::{span_of, within};
 use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
-use crate::cluster::node_ref::Path;
+use crate::cluster::logic::snapshot::Path;
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::{CallValues, TypedPayload};

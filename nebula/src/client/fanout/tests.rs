@@ -1,17 +1,18 @@
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream};
 use macula::rpc::DeadlineExtension;
 
-use super::deadlines::AttemptDeadline;
+use super::targets::AttemptDeadline;
 use super::*;
 use crate::client::reply::tests::node;
-use crate::service::codec::CallCodec;
+use crate::service::encoding::codec::CallCodec;
+use crate::service::encoding::shape::Shape;
 use crate::service::info::{MethodInfo, ServiceInfo};
 use crate::service::method::Service;
 use crate::service::payload::CallPayload as _;
-use crate::service::shape::Shape;
 
 pub(crate) struct Api;
 pub(crate) struct Next;

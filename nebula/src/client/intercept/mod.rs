@@ -35,28 +35,27 @@
 
 #[cfg(feature = "metrics")]
 mod client_metrics;
-mod finished_call;
-mod outgoing;
 
+use std::any::Any;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::client::options::Options;
+use crate::client::reply::ReplyMetadataSlot;
+use crate::service::plugin::Refusal;
+use crate::util::panics::panic_message;
 #[cfg(feature = "metrics")]
 pub use client_metrics::ClientMetrics;
-pub use finished_call::FinishedCall;
-pub use outgoing::Outgoing;
 
 /// The former name of [`FinishedCall`].
 #[deprecated(note = "write `FinishedCall`")]
 pub type Made<'c> = FinishedCall<'c>;
-
-use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-
-use tokio::time::Instant;
-
-use crate::client::reply::metadata::ReplyMetadataSlot;
-use crate::service::plugin::Refusal;
-use crate::util::panics::panic_message;
 
 /// Intercepts the calls that its node makes:
 /// [`NodeBuilder::intercept`](crate::NodeBuilder::intercept).
@@ -171,5 +170,110 @@ impl InterceptedCall {
                 tracing::error!(%message, "an interceptor panicked after a call");
             }
         }
+    }
+}
+
+/// A call that is about to be made.
+pub struct Outgoing<'c> {
+    pub(crate) names: (&'c str, &'c str),
+    pub(crate) kind: &'static str,
+    pub(crate) options: &'c mut Options,
+    /// The options of the client.
+    pub(crate) client_options: &'c Options,
+    pub(crate) args: Option<&'c mut (dyn Any + 'static)>,
+}
+
+impl Outgoing<'_> {
+    /// The wire name of the service.
+    pub fn service(&self) -> &str {
+        self.names.0
+    }
+
+    /// The wire name of the method.
+    pub fn method(&self) -> &str {
+        self.names.1
+    }
+
+    /// The kind of the call: `one`, `all`, `first`, `quorum`, `cast`, or `raw` for a call by name.
+    pub fn kind(&self) -> &str {
+        self.kind
+    }
+
+    /// The header of this key on the call, or on its client. The trace that the call belongs to is
+    /// not included yet.
+    pub fn header(&self, key: &str) -> Option<&str> {
+        self.options.header_or(self.client_options, key)
+    }
+
+    /// Sets a header of the call and replaces an existing one with this key, like
+    /// [`Call::header`](crate::Call::header): the call fails if the header is invalid.
+    pub fn set_header(&mut self, key: &str, value: &str) {
+        self.options.set_header(key, value);
+    }
+
+    /// The arguments, as a tuple of their types, also for one argument or none; `None` if `A` is
+    /// another type. A call by name has a `serde_json::Value`.
+    pub fn args<A: 'static>(&mut self) -> Option<&mut A> {
+        self.args.as_mut()?.downcast_mut()
+    }
+}
+
+impl fmt::Debug for Outgoing<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Arguments are never printed: they belong to the application.
+        f.debug_struct("Outgoing")
+            .field("service", &self.names.0)
+            .field("method", &self.names.1)
+            .field("kind", &self.kind)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A call that has ended, as its caller sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct FinishedCall<'c> {
+    pub(crate) names: (&'c str, &'c str),
+    pub(crate) kind: &'c str,
+    pub(crate) outcome: &'c str,
+    pub(crate) elapsed: Duration,
+    pub(crate) metadata: Option<&'c ReplyMetadataSlot>,
+}
+
+impl FinishedCall<'_> {
+    /// The wire name of the service.
+    pub fn service(&self) -> &str {
+        self.names.0
+    }
+
+    /// The wire name of the method.
+    pub fn method(&self) -> &str {
+        self.names.1
+    }
+
+    /// The kind of the call, as in [`Outgoing::kind`](Outgoing::kind).
+    pub fn kind(&self) -> &str {
+        self.kind
+    }
+
+    /// The outcome of the call, as its span has it: `ok`, `error` for an error of the method,
+    /// `deadline` and so on for those of [`CallError`](crate::CallError), `failed` if several nodes
+    /// were asked and too few succeeded, and `dropped` if the caller dropped the call. For `all` it
+    /// is `ok` if every node succeeded, `partial` if some did, and `failed` if none did.
+    pub fn outcome(&self) -> &str {
+        self.outcome
+    }
+
+    /// The reply header of this key, which is written in lower case. Replies with the method's own
+    /// error have headers too: see [`Context::reply_header`](crate::Context::reply_header). The
+    /// node that replied sets the value, so it is only as reliable as that node. It is available
+    /// for calls to one node, `one` or `raw`; calls to several nodes have headers for each node and
+    /// return `None` here, and a `cast` has none.
+    pub fn header(&self, key: &str) -> Option<&str> {
+        self.metadata?.header(key)
+    }
+
+    /// The time from its first poll to its end.
+    pub fn elapsed(&self) -> Duration {
+        self.elapsed
     }
 }

@@ -3,9 +3,10 @@
 //! They are made like those of a client. The node that is called decodes the arguments into the
 //! types of its method, whatever their shape there.
 
-mod json;
 mod nearest;
 
+use std::any::Any;
+use std::cell::Cell;
 use std::fmt;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -19,23 +20,27 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use self::json::JsonPayload;
 use self::nearest::nearest;
 use crate::client::call_spec::{CallSpec, CallTarget};
+use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
-use crate::client::error::attempt::{Attempt, Outcome};
+use crate::client::error::attempt::{Attempt, AttemptLog, Outcome};
 use crate::client::future::UnicastState;
 use crate::client::method::CalledMethod;
 use crate::client::options::Options;
-use crate::client::reply::FullReply;
-use crate::client::reply::metadata::ReplyMetadataSlot;
-use crate::client::runtime::CallingNode;
-use crate::client::shared::ClientState;
+use crate::client::reply::{FullReply, ReplyMetadataSlot};
+use crate::client::state::ClientState;
+use crate::client::streams::source::OpenedStream;
 use crate::client::streams::streaming::Streaming;
 use crate::cluster::IntoSelector;
-use crate::service::codec::{ERRORS_HEADER, HEADER, JSON, PUBLIC, STATUS_KEY, STREAM_HEADER};
-use crate::service::description::{DESCRIBE, ServiceDescription};
-use crate::service::wire::Wire;
+use crate::service::encoding::codec::{
+    CallCodec, ERRORS_HEADER, HEADER, JSON, PUBLIC, STATUS_KEY, STREAM_HEADER,
+};
+use crate::service::encoding::wire::{Malformed, Unencodable, Wire, decode, encode_json};
+use crate::service::info::description::{DESCRIBE, ServiceDescription};
+use crate::service::payload::{CallPayload, TypedPayload};
+use crate::service::types::TypesKey;
+use crate::service::values::{Format, drop_deep};
 use crate::status::Status;
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and
@@ -271,6 +276,81 @@ impl<V: Wire> fmt::Debug for RawCall<'_, V> {
     }
 }
 
+/// The arguments and the reply of a call by name, each a `V`: JSON as a value or as its text.
+struct JsonPayload<V: Wire> {
+    args: Option<V>,
+    reply: Option<Result<V, V>>,
+    /// The stream that the method has opened, if it has.
+    stream: Option<OpenedStream>,
+    /// The description of the service, if the node has sent it.
+    description: Option<ServiceDescription>,
+    /// The arguments are nested too deeply for the usual recursive drop.
+    is_deep: Cell<bool>,
+}
+
+impl<V: Wire> Drop for JsonPayload<V> {
+    fn drop(&mut self) {
+        if self.is_deep.get() {
+            drop_deep(Box::new(self.args.take()));
+        }
+    }
+}
+
+impl<V: Wire> JsonPayload<V> {
+    fn new(args: V) -> Self {
+        Self {
+            args: Some(args),
+            reply: None,
+            stream: None,
+            description: None,
+            is_deep: Cell::new(false),
+        }
+    }
+
+    /// Returns the value that the method returned, or its own error.
+    fn into_reply(mut self) -> Result<V, CallError<V>> {
+        let reply = self.reply.take().or_else(|| serde_json::from_str("null").ok().map(Ok));
+        reply.ok_or_else(|| CallError::Protocol(AttemptLog::default()))?.map_err(CallError::App)
+    }
+}
+
+impl<V: Wire> CallPayload for JsonPayload<V> {
+    fn args(&mut self) -> Option<&mut dyn Any> {
+        self.args.as_mut().map(|args| args as &mut dyn Any)
+    }
+
+    fn write_args(&self, _: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+        let args = self.args.as_ref().ok_or_else(Unencodable::taken)?;
+        encode_json(args, out).inspect_err(|error| self.is_deep.set(error.is_too_deep()))
+    }
+
+    fn types(&self) -> TypesKey {
+        TypesKey::Json
+    }
+
+    fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed> {
+        if codec == CallCodec::Cbor {
+            // Results are JSON, as the arguments.
+            self.description = Some(decode(bytes, Format::Cbor)?);
+            return Ok(());
+        }
+        self.reply = Some(serde_json::from_slice(bytes).map_err(Malformed::of)?);
+        Ok(())
+    }
+
+    fn is_error(&mut self) -> bool {
+        matches!(self.reply, Some(Err(_)))
+    }
+
+    fn values(&mut self) -> Option<&mut dyn TypedPayload> {
+        None
+    }
+
+    fn open(&mut self, stream: &mut dyn Any) {
+        self.stream = stream.downcast_mut::<Option<OpenedStream>>().and_then(Option::take);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use macula::rpc::{CallControl, DeadlineBudget, Headers};
@@ -278,7 +358,7 @@ mod tests {
 
     use super::*;
     use crate::Node;
-    use crate::client::error::attempt_log::AttemptLog;
+    use crate::client::error::attempt::AttemptLog;
     use crate::context::HandlerScope;
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,5 @@
 //! Suggests a known method for a name that no node is known to have.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -6,7 +7,7 @@ use std::collections::BTreeSet;
 
 use macula::sorted::SortedMap;
 
-use crate::client::runtime::CallingNode;
+use crate::client::calling_node::CallingNode;
 use crate::cluster::closest;
 
 /// The known methods, by the names of their services.

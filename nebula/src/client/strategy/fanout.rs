@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Decides when a call to several nodes is over, and with which result.
 //!
 //! Promise: a node counts once, however often it is a target and however many results arrive for
@@ -14,12 +13,12 @@ use std::time::Duration;
 use macula::rpc::Headers;
 
 use crate::client::error::CallError;
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::attempt::AttemptLog;
 use crate::client::error::candidate_report::{CandidateReport, NoTarget};
 use crate::client::error::fanout_error::{FirstError, QuorumError};
-use crate::client::reply::replies::{QuorumTally, Replies};
-use crate::client::reply::votes::Votes;
-use crate::client::reply::{Entry, NodeRef, Reply, ReplyHeadersByNode};
+use crate::client::reply::{
+    Entry, NodeRef, QuorumTally, Replies, Reply, ReplyHeadersByNode, Votes,
+};
 
 /// The result of a call that no later reply can change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

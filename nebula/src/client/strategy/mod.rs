@@ -1,9 +1,11 @@
 //! State machines that decide on replies and failures of a call. They are plain values without
 //! clocks.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 pub(crate) mod fanout;
 pub(crate) mod retry;
-pub(crate) mod threshold;
-
 #[cfg(test)]
 mod tests;
+pub(crate) mod threshold;
+pub(crate) mod timing;

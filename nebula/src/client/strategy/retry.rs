@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Decides whether a call that failed on one node is tried on the next.
 //!
 //! Promise: a method that is not idempotent is never tried again once it ran or may have run, so it

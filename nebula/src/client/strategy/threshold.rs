@@ -1,7 +1,7 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! The number of successes that make a quorum.
-
-use crate::client::targets::{AnyTarget, Configured};
+//!
+//! Marker types for the source of a call's targets: the targets are set once, and some thresholds
+//! apply to some sources only.
 
 /// More than half of the *configured* nodes, live or not.
 ///
@@ -120,11 +120,25 @@ impl sealed::Required for AtLeast {
     }
 }
 
+/// The call itself sets no targets: those of the client or the attributes apply, else any node that
+/// serves the method.
+#[derive(Clone, Copy, Debug)]
+pub struct AnyTarget;
+
+/// The targets follow from the configuration: tags, names, or a node's id. Their expected number is
+/// known whether they are live or not.
+#[derive(Clone, Copy, Debug)]
+pub struct Configured;
+
+/// A closure chose the targets among the live nodes: there is no configured number to compare with.
+#[derive(Clone, Copy, Debug)]
+pub struct PickedTarget;
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::strategy::threshold::PickedTarget;
     use crate::client::strategy::threshold::sealed::Required;
-    use crate::client::targets::PickedTarget;
 
     /// QUO-18
     #[test]

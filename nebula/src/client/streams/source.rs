@@ -1,5 +1,7 @@
-//! The items of a stream that a call has opened.
+//! The items of a stream that a call has opened, and the formats in which they are read.
 
+use std::any::Any;
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -8,22 +10,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, MaybeDone};
 use futures_util::{FutureExt, Stream};
+#[cfg(feature = "json")]
+use macula::rpc::ItemBuffer;
 use macula::rpc::{DeadlineBudget, ReplyItems, RpcError};
 use tokio::time::Instant;
 
 use crate::client::attempt::failed::{FailedAttempt, FailureContext};
+use crate::client::calling_node::{CallingNode, enter};
 use crate::client::error::CallError;
-use crate::client::error::attempt::Executed;
-use crate::client::error::attempt_log::AttemptLog;
+use crate::client::error::attempt::{AttemptLog, Executed};
 use crate::client::method::CalledMethod;
-use crate::client::outside::enter;
 use crate::client::reply::NodeRef;
-use crate::client::runtime::CallingNode;
-use crate::cluster::node_ref::Path;
-use crate::service::codec::CallCodec;
+use crate::cluster::logic::snapshot::Path;
+use crate::service::encoding::codec::CallCodec;
+use crate::service::encoding::shape::ShapeOf;
+#[cfg(feature = "json")]
+use crate::service::encoding::wire::Wire;
 use crate::service::failure::Failure;
-use crate::service::streams::idle::IdleTimer;
-use crate::service::streams::output::EncodeItems;
+use crate::service::streams::output::{EncodeItems, HandlerItems, read_item};
+use crate::service::streams::stop::IdleTimer;
 
 /// A stream that a call has opened. The type of its items is known where it is read.
 pub(crate) struct OpenedStream {
@@ -196,3 +201,57 @@ impl<F: ItemFormat> Stream for ReplyStream<F> {
 
 // No part of it is pinned in place.
 impl<F: ItemFormat> Unpin for ReplyStream<F> {}
+
+/// Items of the type `R`, whose shape is `S`.
+pub(super) struct TypedItems<S, R>(PhantomData<fn() -> (S, R)>);
+
+impl<S: ShapeOf<R>, R: Send + 'static> ItemFormat for TypedItems<S, R> {
+    type Here = HandlerItems<S, R>;
+    type Value = S::Value;
+    type Error = S::Error;
+
+    fn here(items: Box<dyn EncodeItems>) -> Option<Self::Here> {
+        let items: Box<dyn Any> = items;
+        items.downcast().ok().map(|items| *items)
+    }
+
+    fn poll_here(here: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<DecodedItem<Self>>> {
+        here.items.poll_recv(task).map(|item| item.map(|item| Ok(S::split(item))))
+    }
+
+    fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
+        read_item::<S, R>(item, codec).map(S::split)
+    }
+}
+
+/// Items as JSON, for callers that do not know the types: as a value or as its text.
+#[cfg(feature = "json")]
+pub(crate) struct JsonItems<V>(PhantomData<fn() -> V>);
+
+#[cfg(feature = "json")]
+impl<V: Wire> ItemFormat for JsonItems<V> {
+    type Here = Box<dyn EncodeItems>;
+    type Value = V;
+    type Error = V;
+
+    fn here(items: Box<dyn EncodeItems>) -> Option<Self::Here> {
+        Some(items)
+    }
+
+    fn poll_here(here: &mut Self::Here, task: &mut Context<'_>) -> Poll<Option<DecodedItem<Self>>> {
+        let mut items = ItemBuffer::default();
+        let encoded = here.poll_encode(CallCodec::Json, &mut items, task);
+        let mut read = || {
+            let item = items.take_items().pop().unwrap_or_default();
+            Self::read(&item, CallCodec::Json)
+        };
+        encoded.map(|encoded| encoded.map(|encoded| encoded.and_then(|()| read())))
+    }
+
+    fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
+        use crate::service::streams::output::split;
+
+        let (_, value) = split(item, codec).map_err(|error| error.to_string())?;
+        serde_json::from_slice(&value).map_err(|error| error.to_string())
+    }
+}

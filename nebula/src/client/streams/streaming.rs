@@ -1,5 +1,12 @@
+//! The shape of replies that are streams.
+//!
+//! Such a reply is never encoded as a whole: the caller gets a stream. What is encoded is the error of
+//! a method that returns none, and samples of items, with which nodes compare their types.
+
+use std::any::Any;
 use std::convert::Infallible;
 use std::fmt;
+use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context as Task, Poll};
 
@@ -7,13 +14,16 @@ use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 
 #[cfg(feature = "json")]
-use super::format::JsonItems;
-use super::format::TypedItems;
-use super::source::{OpenedStream, ReplyStream};
+use super::source::JsonItems;
+use super::source::{OpenedStream, ReplyStream, TypedItems};
 use crate::client::error::CallError;
-use crate::service::shape::ShapeOf;
-#[cfg(feature = "json")]
-use crate::service::wire::Wire;
+use crate::context::Context;
+use crate::service::encoding::shape::ShapeOf;
+use crate::service::encoding::wire::{self, Malformed, Unencodable, Wire};
+use crate::service::streams::output::send_all;
+use crate::service::values::Format;
+use crate::service::values::shape::{ShapeError, samples_of, shape_of};
+use crate::util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 
 /// The items that a method returns, as its caller reads them.
 ///
@@ -107,5 +117,143 @@ impl<T, E> Stream for Streaming<T, E> {
 impl<T, E> fmt::Debug for Streaming<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Streaming").finish_non_exhaustive()
+    }
+}
+
+/// The shape of a stream (`false`), or of a `Result` with one (`true`). Its items have the type `R` and
+/// the shape `S`.
+pub struct StreamShape<const RESULT: bool, S, R>(PhantomData<fn() -> (S, R)>);
+
+impl<const RESULT: bool, S, R> fmt::Debug for StreamShape<RESULT, S, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StreamShape")
+    }
+}
+
+/// Sends the items of a handler to its caller, and resolves when the last one is on its way.
+pub async fn send_items<S: ShapeOf<R>, R: Send + 'static, I: Stream<Item = R>>(
+    cx: &Context,
+    stream: I,
+) -> Streaming<S::Value, S::Error> {
+    send_all::<S, R>(cx, stream).await;
+    Streaming::empty()
+}
+
+fn shape_of_items<S: ShapeOf<R>, R>() -> Result<u64, ShapeError> {
+    Ok(fnv1a(fnv1a_text(FNV_OFFSET, "stream"), &S::shape()?.to_le_bytes()))
+}
+
+fn take<S, R>(stream: &mut dyn Any) -> Option<Streaming<S::Value, S::Error>>
+where
+    S: ShapeOf<R>,
+    R: Send + 'static,
+{
+    let opened = stream.downcast_mut::<Option<OpenedStream>>()?.take()?;
+    Some(Streaming::open::<S, R>(opened))
+}
+
+impl<S, R> ShapeOf<Streaming<S::Value, S::Error>> for StreamShape<false, S, R>
+where
+    S: ShapeOf<R>,
+    R: Send + 'static,
+{
+    type Value = Streaming<S::Value, S::Error>;
+    type Error = Infallible;
+
+    fn encode(_: &Self::Value, _: Format, _: &mut Vec<u8>) -> Result<(), Unencodable> {
+        Err(Unencodable::stream())
+    }
+
+    #[cfg(feature = "json")]
+    fn encode_json(_: &Self::Value, _: &mut Vec<u8>) -> Result<(), Unencodable> {
+        Err(Unencodable::stream())
+    }
+
+    fn decode(bytes: &[u8], format: Format) -> Result<Self::Value, Malformed> {
+        S::decode(bytes, format).map(|_| Streaming::empty())
+    }
+
+    fn shape() -> Result<u64, ShapeError> {
+        shape_of_items::<S, R>()
+    }
+
+    fn samples() -> Vec<Vec<u8>> {
+        S::samples()
+    }
+
+    fn split(reply: Self::Value) -> Result<Self::Value, Infallible> {
+        Ok(reply)
+    }
+
+    fn whole(value: Self::Value) -> Self::Value {
+        value
+    }
+
+    fn value(reply: &mut Self::Value) -> Option<&mut Self::Value> {
+        Some(reply)
+    }
+
+    fn open(stream: &mut dyn Any) -> Option<Self::Value> {
+        take::<S, R>(stream)
+    }
+}
+
+impl<S, R, E> ShapeOf<Result<Streaming<S::Value, S::Error>, E>> for StreamShape<true, S, R>
+where
+    S: ShapeOf<R>,
+    R: Send + 'static,
+    E: Wire,
+{
+    type Value = Streaming<S::Value, S::Error>;
+    type Error = E;
+
+    fn encode(
+        reply: &Result<Self::Value, E>,
+        format: Format,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Unencodable> {
+        match reply {
+            Ok(_) => Err(Unencodable::stream()),
+            Err(error) => wire::encode_error(error, format, out),
+        }
+    }
+
+    #[cfg(feature = "json")]
+    fn encode_json(reply: &Result<Self::Value, E>, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+        match reply {
+            Ok(_) => Err(Unencodable::stream()),
+            Err(error) => wire::encode_json(&Err::<(), _>(error), out),
+        }
+    }
+
+    fn decode(bytes: &[u8], format: Format) -> Result<Result<Self::Value, E>, Malformed> {
+        match wire::split_result(bytes, format)? {
+            Ok(item) => S::decode(item, format).map(|_| Ok(Streaming::empty())),
+            Err(error) => wire::decode(error, format).map(Err),
+        }
+    }
+
+    fn shape() -> Result<u64, ShapeError> {
+        Ok(fnv1a(shape_of_items::<S, R>()?, &shape_of::<E>()?.to_le_bytes()))
+    }
+
+    fn samples() -> Vec<Vec<u8>> {
+        wire::result_samples(S::samples(), samples_of::<E>())
+    }
+
+    fn split(reply: Result<Self::Value, E>) -> Result<Self::Value, E> {
+        reply
+    }
+
+    fn whole(value: Self::Value) -> Result<Self::Value, E> {
+        Ok(value)
+    }
+
+    fn value(reply: &mut Result<Self::Value, E>) -> Option<&mut Self::Value> {
+        reply.as_mut().ok()
+    }
+
+    fn open(stream: &mut dyn Any) -> Option<Result<Self::Value, E>> {
+        take::<S, R>(stream).map(Ok)
     }
 }

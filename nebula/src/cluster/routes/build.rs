@@ -1,5 +1,5 @@
 //! Builds the routing map. These functions are pure: the caller passes all state.
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,18 +1,23 @@
-//! The settings of a node, without its services.
+//! The settings of a node, without its services, and their checks before anything starts.
 
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use macula::identity::{Cookie, SecretKey};
+use macula::sorted::SortedSet;
+use macula::text::Safe;
 use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits};
 
-use crate::boot::Roles;
+use super::NodeBuilder;
+use crate::boot::{NodeStartDecision, Roles, boot};
 use crate::client::intercept::InterceptorChain;
+use crate::cluster::logic::topology::{name_fault, tag_fault};
 use crate::cluster::{Policy, Topology};
-use crate::error::Error;
-use crate::error::Result;
+use crate::context::limits::TIMEOUT_MAX;
+use crate::error::{Error, Result};
 
 /// The default grace period of a shutdown.
 const GRACE: Duration = Duration::from_secs(10);
@@ -138,5 +143,97 @@ pub(crate) struct Secret(pub(crate) String);
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Secret")
+    }
+}
+
+/// Returns an error if a node cannot be started with these settings.
+pub(super) fn check(settings: &NodeSettings) -> Result<()> {
+    let name = ("the name of a node", &settings.name, MAX_NODE_NAME_BYTES);
+    let tags = settings.tags.iter().map(|tag| ("a tag", tag, MAX_TAG_BYTES));
+    for (what, text, most) in std::iter::once(name).chain(tags) {
+        if text.is_empty() || text.len() > most {
+            return Err(Error::msg(format!(
+                "{what} has 1 to {most} bytes, and `{}` has {}",
+                text.chars().take(32).collect::<String>(),
+                text.len(),
+            )));
+        }
+    }
+    if let Some(why) = name_fault(&settings.name) {
+        return Err(Error::msg(format!(
+            "a node cannot be called `{}`: {why}",
+            Safe(&settings.name)
+        )));
+    }
+    for tag in &settings.tags {
+        if let Some(why) = tag_fault(tag) {
+            return Err(Error::msg(format!("a node cannot have the tag `{}`: {why}", Safe(tag))));
+        }
+    }
+    let tags = settings.tags.iter().collect::<SortedSet<_>>().len();
+    if tags > MAX_TAGS {
+        return Err(Error::msg(format!("a node has at most {MAX_TAGS} tags, and this one {tags}")));
+    }
+    match settings.default_timeout {
+        Some(Duration::ZERO) => {
+            Err(Error::msg("a default timeout of zero leaves no time for any call"))
+        }
+        Some(timeout) if timeout > TIMEOUT_MAX => Err(Error::msg(format!(
+            "a default timeout of {timeout:?} is too long: a call takes 24 hours at most"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+impl NodeBuilder {
+    /// Sets which roles this build includes: `.roles(nebula::roles![db, web])`. The roles of a node
+    /// are its tags and its short name. A node does not start if the build leaves out one of its
+    /// roles, or if the build leaves out some roles and the node has none of those included.
+    /// Without this setting, the build is assumed to include everything.
+    ///
+    /// ```
+    /// # use nebula::{Node, Roles};
+    /// # #[tokio::main]
+    /// # async fn main() {
+    /// // What `nebula::roles![db, web]` gives when built for `db` alone:
+    /// const ROLES: Roles = Roles::new(&[("db", true), ("web", false)]);
+    /// let refused = Node::builder("n1").tag("web").roles(ROLES).start().await.unwrap_err();
+    /// assert!(refused.to_string().contains("add `--features web` to the build"));
+    /// # }
+    /// ```
+    pub fn roles(mut self, roles: Roles) -> Self {
+        self.settings.roles = Some(roles);
+        self
+    }
+
+    /// Whether to start a node that [`roles`](Self::roles) would refuse anyway, with a warning.
+    /// Such a node serves nothing: its services are neither announced nor used by its own calls,
+    /// which go to other nodes. False unless set.
+    ///
+    /// It is meant for an operator who needs a shell on a machine with another role. The library
+    /// reads no environment variable for it, but a program can:
+    ///
+    /// ```
+    /// # use nebula::Node;
+    /// let builder = Node::builder("shell")
+    ///     .generic_on_mismatch(std::env::var("ALLOW_GENERIC").as_deref() == Ok("1"));
+    /// # drop(builder);
+    /// ```
+    pub fn generic_on_mismatch(mut self, on: bool) -> Self {
+        self.settings.generic_on_mismatch = on;
+        self
+    }
+}
+
+/// Whether the node must serve nothing.
+pub(super) fn is_generic(settings: &NodeSettings) -> Result<bool> {
+    let NodeSettings { name, tags, roles, generic_on_mismatch, .. } = settings;
+    match boot(*roles, name, tags, *generic_on_mismatch) {
+        NodeStartDecision::Serve => Ok(false),
+        NodeStartDecision::Generic { why } => {
+            tracing::warn!(%why, "this node serves nothing; its calls go to other nodes");
+            Ok(true)
+        }
+        NodeStartDecision::Refuse { why } => Err(Error::msg(why)),
     }
 }

@@ -1,46 +1,41 @@
-//! Starts a node.
+//! Starts a node and its services.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::sorted::SortedMap;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::NodeBuilder;
-use super::check::check;
-use super::roles::is_generic;
-use super::start_services::start_services;
-use super::table::table;
+use super::settings::{check, is_generic};
 use crate::client::background::BackgroundCalls;
-use crate::client::candidates::routes::ProviderCache;
-use crate::client::failed_calls::FailedCallLog;
-use crate::client::history::MethodHistories;
-use crate::client::runtime::{CallingNode, NodeCallDefaults};
+use crate::client::calling_node::{CallingNode, FailedCallLog, NodeCallDefaults};
+use crate::client::history::{MethodHistories, ProviderCache};
 use crate::client::strategy::retry::RetryBudget;
-use crate::cluster::callers::CallerDirectory;
 use crate::cluster::choices::CallRandomSource;
-use crate::cluster::live::{LiveCluster, follow};
+use crate::cluster::live::{CallerDirectory, LiveCluster, follow};
 use crate::context::Caller;
 use crate::diagnostics::{DiagnosticsService, HistoryRecorder, NodeCell, NodeHistory};
 use crate::error::{Error, Result};
 use crate::node::monitor::NodeMonitor;
-use crate::node::signal::ReceivedSignals;
+use crate::node::shutdown::ReceivedSignals;
 use crate::node::{Node, SharedNodeState};
 use crate::registry::Registry;
-use crate::service::contracts::ContractRegistry;
 use crate::service::exported::{ExportOptions, export};
-use crate::service::extensions::Extensions;
 use crate::service::info::ServiceInfo;
-use crate::service::instance::Service;
-use crate::service::runtime::ServingNode;
-use crate::service::serve::Serve as _;
-use crate::service::served::ServedService;
-use crate::service::services::LocalServiceRegistry;
-use crate::service::slot::{ServiceSlot, ServiceSlots};
+use crate::service::info::by_name::ContractRegistry;
+use crate::service::instance::{Service, ServiceError};
+use crate::service::plugin::host::Extensions;
+use crate::service::serve::{Dispatch, Serve as _};
+use crate::service::served::{ServedService, ServiceSlot, ServiceSlots};
+use crate::service::serving_node::{LocalServiceRegistry, ServingNode};
 use crate::service::topology_cell::{self, TopologyCell, UncountedVotesWarning};
 
 /// The retry budget: retries per thousand calls, and the burst that an outage may need at once.
@@ -210,4 +205,68 @@ impl NodeBuilder {
             Ok(node)
         })
     }
+}
+
+/// Returns the services by name, or an error if two have the same name.
+pub(super) fn table(
+    services: Vec<Arc<dyn Dispatch>>,
+    node: &str,
+) -> Result<SortedMap<&'static str, Arc<ServedService>>> {
+    let mut table = SortedMap::new();
+    for service in services {
+        let info = service.info();
+        check_ids(info)?;
+        if table.insert(info.service_name(), ServedService::new(service)).is_some() {
+            return Err(Error::msg(format!(
+                "two services named `{}` on one node, `{node}`: serve one of them elsewhere, \
+                 name it apart with `#[service(name = \"…\")]`, or serve another instance of one \
+                 contract by `.service(Service::new(..).name(\"…\"))`",
+                info.service_name(),
+            )));
+        }
+    }
+    Ok(table)
+}
+
+/// Returns an error if two methods of a service have the same wire id.
+fn check_ids(info: &'static ServiceInfo) -> Result<()> {
+    let mut seen = SortedMap::new();
+    for method in info.methods() {
+        if let Some(other) = seen.insert(method.wire_id(), method.method_name()) {
+            return Err(Error::msg(format!(
+                "the methods `{other}` and `{}` of `{}` have one wire id: name one of them apart \
+                 with `#[api(name = \"…\")]`",
+                method.method_name(),
+                info.service_name(),
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The maximum delay of the announcement of started services while the next one starts.
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(50);
+
+/// Starts the services after the node has started. They are announced to other nodes together,
+/// unless one takes longer than [`ANNOUNCE_DELAY`] to start.
+pub(super) async fn start_services(
+    services: Vec<Arc<ServedService>>,
+    managed: Vec<Service>,
+    node: &Node,
+) -> Result<(), ServiceError> {
+    for served in services {
+        Service::adopt(served, node.server()).await?;
+    }
+    let mut hold = node.mesh().hold_services();
+    for service in managed {
+        let mut start = pin!(node.serve(service));
+        if let Ok(started) = timeout(ANNOUNCE_DELAY, &mut start).await {
+            started?;
+            continue;
+        }
+        drop(hold);
+        start.await?;
+        hold = node.mesh().hold_services();
+    }
+    Ok(())
 }

@@ -15,9 +15,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::intensity::RestartLimiter;
-use super::spec::{ChildResult, ChildSpec, Children, MOST};
-use super::supervisor::{ChildEndReaction, Supervisor};
+use super::supervisor::{ChildEndReaction, RestartLimiter, Supervisor};
+use super::{ChildResult, ChildSpec, Children, MOST};
 use crate::util::panics::panicked;
 use crate::util::wait::{deadline_after, or_pending};
 

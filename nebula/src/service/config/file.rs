@@ -7,10 +7,10 @@ use std::path::{Path, absolute};
 
 use macula::text::decode;
 
-use super::error::ConfigError;
-use super::given::LayerValues;
-use super::state::ConfigChange;
-use super::text::MAX_TEXT;
+use super::logic::error::ConfigError;
+use super::logic::given::LayerValues;
+use super::logic::parse::MAX_TEXT;
+use super::logic::snapshot::ConfigChange;
 
 /// Reads the file and the variables with the prefix, if there are any. This blocks the thread.
 ///
@@ -56,7 +56,7 @@ fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::layer::Layer;
+    use super::super::logic::location::Layer;
     use super::*;
 
     #[test]

@@ -15,40 +15,19 @@
 //! TOML: from `i64::MIN` to `i64::MAX`.
 
 mod cell;
-mod environment;
-mod error;
-mod fault;
 mod file;
-mod given;
-mod invalid;
-mod key;
-mod layer;
-mod layers;
-mod losses;
-mod node;
-mod patch;
-mod reader;
-mod schema;
-mod section;
-mod shown;
-mod state;
+mod logic;
 #[cfg(test)]
 mod tests;
-mod text;
-mod to_table;
-mod unused;
-mod watched;
-mod written;
 
 pub(crate) use cell::ConfigCell;
-pub use error::ConfigError;
-pub(crate) use error::SectionId;
+pub use cell::Watched;
 pub(crate) use file::read_layers;
-pub(crate) use given::LayerValues;
-pub use invalid::Invalid;
-pub use layer::{Layer, Origin};
-pub use patch::Patch;
-pub use schema::Schema;
-pub(crate) use section::{AnyConfig, SectionDefinition, SectionDefinitions};
-pub(crate) use state::ConfigChange;
-pub use watched::Watched;
+pub(crate) use logic::error::SectionId;
+pub use logic::error::{ConfigError, Invalid};
+pub(crate) use logic::given::LayerValues;
+pub use logic::given::Patch;
+pub use logic::location::{Layer, Origin};
+pub use logic::section::Schema;
+pub(crate) use logic::section::{AnyConfig, SectionDefinition, SectionDefinitions};
+pub(crate) use logic::snapshot::ConfigChange;

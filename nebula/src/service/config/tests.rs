@@ -6,12 +6,11 @@ mod losses;
 mod types;
 
 use std::collections::BTreeMap;
-
-use macula::sorted::SortedMap;
 use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
+use macula::sorted::SortedMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -2,12 +2,12 @@ use std::any::TypeId;
 use std::time::Duration;
 
 use super::*;
-use crate::service::args::Args;
+use crate::service::encoding::args::Args;
+use crate::service::encoding::shape::{Shape, ShapeOf};
 use crate::service::input::{DispatchResult, Input, Started};
 use crate::service::method::{Method, Service};
 use crate::service::payload::CallValues;
 use crate::service::serve::Dispatch;
-use crate::service::shape::{Shape, ShapeOf};
 use crate::service::values::Format;
 
 const INFO: &ServiceInfo = &ServiceInfo::new("Numbers", &[Double::INFO, Half::INFO]);

@@ -1,7 +1,5 @@
 //! The builder of a service: its implementation and its settings.
 
-mod launch;
-
 use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,5 @@
-//! Contains the task that drives one service: it sends events to the state machine and executes the
-//! returned actions.
-
-mod context;
-mod readiness;
+//! The task that drives one service: it sends events to the state machine, executes the returned
+//! actions, and answers the commands of handles.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -15,17 +12,15 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::backoff::jitter;
-use super::error::LifecycleError;
-use super::event::{DualClockTime, LifecycleAction, LifecycleEvent, LifecycleWork};
-use super::hooks::log_panic;
-use super::managed::{FailureCause, FailureReporter};
-use super::reconcile::LifecycleMachine;
-use super::status::{DesiredState, ServiceState, ServiceStatus};
+use super::managed::{FailureCause, FailureReporter, NotReady, log_panic};
+use super::reconcile::{
+    DualClockTime, LifecycleAction, LifecycleEvent, LifecycleMachine, LifecycleWork, jitter,
+};
+pub(crate) use super::runner::HookRunner;
+pub(super) use super::runner::READY_LIMIT;
+use super::runner::ReadinessPoller;
+use super::status::{DesiredState, Failure, ServiceState, ServiceStatus};
 use crate::util::wait::or_pending;
-pub(crate) use context::HookRunner;
-pub(super) use readiness::READY_LIMIT;
-use readiness::ReadinessPoller;
 
 /// The maximum number of waiting callers for each service. Further commands stay in the channel.
 const WAITERS: usize = 64;
@@ -261,6 +256,30 @@ async fn caller_gone(waiters: &mut [LifecycleRequest]) {
         false => Poll::Pending,
     })
     .await;
+}
+
+/// The error of an operation that did not reach the requested state.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LifecycleError {
+    /// The service failed and is neither active nor paused. It is restarted automatically while its
+    /// requested state is active.
+    #[error("the service has failed: {0}")]
+    Failed(Failure),
+    /// The service has been stopped permanently, or is being stopped. Nothing was changed.
+    #[error("the service has been stopped for good: start a new one")]
+    Stopped,
+    /// Another request replaced this one before it was completed. The last request counts.
+    #[error("somebody asked the service for something else meanwhile")]
+    Superseded,
+    /// These parts still have work after the timeout. The service keeps refusing new calls: drain
+    /// it again, or stop it.
+    #[error("the service is not drained: {}", NotReady::list(.0))]
+    NotDrained(Vec<NotReady>),
+    /// The operation was called in a hook of the same service, where it would deadlock. Nothing was
+    /// changed.
+    #[error("a hook cannot wait for its own service: spawn a task that does")]
+    WithinHook,
 }
 
 #[cfg(test)]

@@ -1,14 +1,27 @@
-//! Contains the interface between the lifecycle driver and the service.
+//! What a service and its lifecycle driver share: the operations that the driver calls, the scope
+//! that limits the time of hooks and catches their panics, and the cell with the status.
+//!
+//! Guarantee: reading the status takes no lock. Calls do not read it: the gates of the service admit
+//! or refuse them.
 
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::SeqCst;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::text::Safe;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 
-use super::status::ServiceStatus;
+use super::status::{DesiredState, ServiceState, ServiceStatus};
+use crate::util::panics::{panic_message, panicked};
 
 /// The source of a failure that no plugin caused.
 pub(crate) const SERVICE: &str = "service";
@@ -122,8 +135,141 @@ impl FailureReporter {
     }
 }
 
+tokio::task_local! {
+    /// The service whose hook the current task runs.
+    static CURRENT: HookScope;
+}
+
+/// The scope in which the hooks of one service run. It is identified by the address of the status
+/// cell of the service.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct HookScope(pub(crate) usize);
+
+impl HookScope {
+    /// Returns whether this is called in a hook of the service. Such a hook must not wait for other
+    /// hooks. Tasks that a hook spawns are outside its scope.
+    pub(crate) fn within_hook(self) -> bool {
+        CURRENT.try_with(|service| *service == self).unwrap_or(false)
+    }
+
+    /// Awaits hooks that have their own timeouts. The error contains the panic message.
+    pub(crate) async fn contain<T>(self, hooks: impl Future<Output = T>) -> Result<T, String> {
+        let hooks = CatchPanicOnDrop(Some(Box::pin(CURRENT.scope(self, hooks))));
+        AssertUnwindSafe(hooks).catch_unwind().await.map_err(panicked)
+    }
+
+    /// Awaits a hook with a timeout. The error describes the panic or the timeout.
+    pub(crate) async fn call<T>(
+        self,
+        limit: Duration,
+        hook: impl Future<Output = T>,
+    ) -> Result<T, String> {
+        match timeout(limit, self.contain(hook)).await {
+            Ok(contained) => contained,
+            Err(_) => Err(format!("it took longer than {limit:?} and was given up")),
+        }
+    }
+}
+
+/// A future that catches panics when it is dropped.
+struct CatchPanicOnDrop<F>(Option<Pin<Box<F>>>);
+
+impl<F: Future> Future for CatchPanicOnDrop<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {
+        // The future is present until the drop.
+        self.0.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(task))
+    }
+}
+
+impl<F> Drop for CatchPanicOnDrop<F> {
+    fn drop(&mut self) {
+        log_panic("drop a hook", || drop(self.0.take()));
+    }
+}
+
+/// Calls a function, and logs its panic.
+pub(crate) fn log_panic(what: &str, work: impl FnOnce()) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
+        tracing::error!("to {what} panicked: {}", panic_message(panic));
+    }
+}
+
+/// The layout of the packed byte: three bits of `ServiceState`, then two of `DesiredState`.
+const RUNNING: u8 = 0b111;
+const ADMIN_AT: u8 = 3;
+
+/// The status of one service.
+pub(crate) struct StatusCell {
+    packed: AtomicU8,
+    current: ArcSwap<ServiceStatus>,
+    watch: watch::Sender<Arc<ServiceStatus>>,
+    /// Receives the old and the new status of each change.
+    listener: Box<dyn Fn(Arc<ServiceStatus>, Arc<ServiceStatus>) + Send + Sync>,
+}
+
+impl StatusCell {
+    /// Creates a cell with an initial status.
+    pub(crate) fn new(
+        status: ServiceStatus,
+        listener: impl Fn(Arc<ServiceStatus>, Arc<ServiceStatus>) + Send + Sync + 'static,
+    ) -> Self {
+        let status = Arc::new(status);
+        Self {
+            packed: AtomicU8::new(pack(&status)),
+            current: ArcSwap::new(Arc::clone(&status)),
+            watch: watch::Sender::new(status),
+            listener: Box::new(listener),
+        }
+    }
+
+    /// Sets the status and notifies watchers and the listener.
+    pub(crate) fn set(&self, status: Arc<ServiceStatus>) {
+        self.packed.store(pack(&status), SeqCst);
+        let old = self.current.swap(Arc::clone(&status));
+        self.watch.send_replace(Arc::clone(&status));
+        (self.listener)(old, status);
+    }
+
+    /// Returns the actual state.
+    #[inline]
+    pub(crate) fn running(&self) -> ServiceState {
+        let number = self.packed.load(SeqCst) & RUNNING;
+        ServiceState::ALL.get(usize::from(number)).copied().unwrap_or(ServiceState::Stopped)
+    }
+
+    /// Returns the requested state.
+    #[inline]
+    pub(crate) fn admin(&self) -> DesiredState {
+        let number = self.packed.load(SeqCst) >> ADMIN_AT;
+        DesiredState::ALL.get(usize::from(number)).copied().unwrap_or(DesiredState::Inactive)
+    }
+
+    /// Returns the complete status.
+    pub(crate) fn status(&self) -> Arc<ServiceStatus> {
+        self.current.load_full()
+    }
+
+    /// Watches the status. A slow receiver sees the latest status, not each one.
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<ServiceStatus>> {
+        self.watch.subscribe()
+    }
+
+    /// The scope of the hooks of this service.
+    pub(crate) fn hook_scope(&self) -> HookScope {
+        HookScope(std::ptr::from_ref(self).addr())
+    }
+}
+
+fn pack(status: &ServiceStatus) -> u8 {
+    status.running as u8 | (status.admin as u8) << ADMIN_AT
+}
+
 #[cfg(test)]
 mod tests {
+    use std::time::SystemTime;
+
     use super::*;
 
     #[test]
@@ -141,5 +287,69 @@ mod tests {
     fn not_ready_list_is_one_line() {
         let all = [NotReady::new("db", "cold"), NotReady::new("calls", "3\trun")];
         assert_eq!(NotReady::list(&all), "db: cold; calls: 3\\trun");
+    }
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn hook_panics_and_timeouts_become_errors() {
+        let service = HookScope(1);
+        assert_eq!(service.call(SECOND, async { 7 }).await, Ok(7));
+        let panicked = service.call(SECOND, async { panic!("oh") }).await;
+        assert_eq!(panicked, Err::<(), _>("it panicked: oh".into()));
+        let hung = service.call(SECOND, std::future::pending::<()>()).await.unwrap_err();
+        assert_eq!(hung, "it took longer than 1s and was given up");
+        log_panic("test this", || panic!("oh"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hook_panic_on_drop_is_caught() {
+        struct Bad;
+        impl Drop for Bad {
+            fn drop(&mut self) {
+                panic!("oh")
+            }
+        }
+        let bad = async || {
+            let _bad = Bad;
+            std::future::pending::<()>().await;
+        };
+        let service = HookScope(1);
+        let hung = service.call(SECOND, bad()).await.unwrap_err();
+        assert_eq!(hung, "it took longer than 1s and was given up");
+        // Also if the caller drops the future before the timeout.
+        assert!(timeout(SECOND, service.call(2 * SECOND, bad())).await.is_err());
+        assert!(timeout(SECOND, service.contain(bad())).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn within_hook_is_true_only_in_hooks_of_the_same_service() {
+        let inside = HookScope(1).call(SECOND, async {
+            let spawned = tokio::spawn(async { HookScope(1).within_hook() });
+            let other = HookScope(2).call(SECOND, async { HookScope(1).within_hook() }).await;
+            (HookScope(1).within_hook(), HookScope(2).within_hook(), spawned.await.unwrap(), other)
+        });
+        assert_eq!(inside.await, Ok((true, false, false, Ok(false))));
+        assert!(!HookScope(1).within_hook());
+    }
+
+    #[test]
+    fn all_reads_of_a_status_cell_return_the_last_stored_status() {
+        // LC-19: the value read without a lock follows each transition.
+        let fresh = ServiceStatus::fresh(SystemTime::UNIX_EPOCH);
+        let cell = StatusCell::new(fresh.clone(), |_, _| {});
+        let mut watch = cell.watch();
+        for admin in DesiredState::ALL {
+            for running in ServiceState::ALL {
+                for draining in [false, true] {
+                    let status = ServiceStatus { admin, running, draining, ..fresh.clone() };
+                    cell.set(Arc::new(status.clone()));
+                    assert_eq!((cell.admin(), cell.running()), (admin, running));
+                    assert_eq!(*cell.status(), status);
+                    assert!(watch.has_changed().unwrap());
+                    assert_eq!(**watch.borrow_and_update(), status);
+                }
+            }
+        }
     }
 }

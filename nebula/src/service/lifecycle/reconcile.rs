@@ -34,15 +34,15 @@
 //!   Activation restarts it at once.
 //!
 //! Limits: the state has a constant size.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
-use super::backoff::{MAX_WAIT, backoff};
-use super::event::{DualClockTime, LifecycleAction, LifecycleEvent, LifecycleWork};
 use super::managed::FailureCause;
 use super::status::{DesiredState, Failure, ServiceState, ServiceStatus};
 
@@ -130,7 +130,7 @@ impl LifecycleMachine {
     }
 
     /// Applies an event and returns the actions in the order of their execution. `jitter` comes
-    /// from [`jitter`](super::backoff::jitter).
+    /// from [`jitter`](jitter).
     pub(crate) fn on(
         &mut self,
         event: LifecycleEvent,
@@ -331,5 +331,103 @@ impl LifecycleMachine {
     }
 }
 
+/// A point in time on both clocks: the monotonic one for computations, the system clock for
+/// display.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DualClockTime {
+    pub(crate) at: Instant,
+    pub(crate) time: SystemTime,
+}
+
+/// An input of the state machine.
+#[derive(Clone, Debug)]
+pub(crate) enum LifecycleEvent {
+    /// The operator requests a state, with a reason.
+    SetAdmin(DesiredState, Arc<str>),
+    /// The operator requests a drain.
+    Drain,
+    /// The start has ended. A failed start has already been cleaned up.
+    Started(Result<(), FailureCause>),
+    Stopped,
+    /// No calls are left, or the grace period is over.
+    Drained,
+    /// A started part of the service has failed.
+    ChildFailed(FailureCause),
+    /// The readiness hooks have returned whether the service is ready.
+    Ready(bool),
+    /// The time of [`LifecycleMachine::retry_at`](LifecycleMachine::retry_at) is reached.
+    RetryDue,
+    /// The service must stop permanently, with a reason.
+    Shutdown(Arc<str>),
+}
+
+/// Asynchronous work of the driver.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum LifecycleWork {
+    Start,
+    Stop,
+    Drain,
+}
+
+/// An instruction for the driver.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum LifecycleAction {
+    /// Set the new status and call the status hooks with the old and the new one.
+    Announce(Arc<ServiceStatus>, Arc<ServiceStatus>),
+    /// Set the new status without calling hooks, because `running` has not changed.
+    Publish(Arc<ServiceStatus>),
+    /// Begin this work.
+    Begin(LifecycleWork),
+    /// Cancel the current drain.
+    Cancel,
+    Advertise,
+    Withdraw,
+    /// End the driver. This is the last action.
+    Finish,
+}
+
+/// The first and the longest delay, before jitter.
+const BASE: Duration = Duration::from_secs(1);
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
+/// The jitter in thousandths, so that services that failed together do not restart together.
+pub(crate) const JITTER: u32 = 100;
+
+/// Returns the delay after `attempt` consecutive failures, counted from 1: one second, doubled with
+/// each further failure, at most one minute, ± 10 %. `jitter` comes from [`jitter`].
+pub(crate) fn backoff(attempt: u32, jitter: u32) -> Duration {
+    let doubled = 2_u32.saturating_pow(attempt.saturating_sub(1));
+    let wait = BASE.saturating_mul(doubled).min(MAX_WAIT);
+    wait * (1000 - JITTER + jitter.min(2 * JITTER)) / 1000
+}
+
+/// Returns a random jitter for [`backoff`]: thousandths, at most twice [`JITTER`].
+pub(crate) fn jitter(rng: &mut impl Rng) -> u32 {
+    rng.random_range(0..=2 * JITTER)
+}
+
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod backoff_tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn backoff_doubles_up_to_a_minute() {
+        let seconds = |attempt| backoff(attempt, JITTER).as_secs();
+        let waits: Vec<_> = (1..=8).map(seconds).collect();
+        assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);
+        assert_eq!(seconds(0), 1);
+        assert_eq!(seconds(u32::MAX), 60);
+    }
+
+    proptest! {
+        #[test]
+        fn jitter_is_at_most_a_tenth(attempt: u32, jitter: u32) {
+            let (exact, wait) = (backoff(attempt, JITTER), backoff(attempt, jitter));
+            prop_assert!(wait >= exact * 9 / 10 && wait <= exact * 11 / 10);
+        }
+    }
+}

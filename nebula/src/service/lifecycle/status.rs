@@ -1,4 +1,5 @@
 //! Defines the requested state, the actual state and the complete status of a service.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fmt;

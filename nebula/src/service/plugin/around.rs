@@ -1,25 +1,22 @@
 //! Calls inside the `around` hooks of plugins.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::ops::{Deref, DerefMut};
 use std::panic::resume_unwind;
 use std::pin::Pin;
 use std::task::{self, Poll, ready};
-use std::thread;
+use std::{fmt, thread};
 
 use macula::rpc::StopReason;
 use pin_project_lite::pin_project;
 
-use super::call_state::HookProgress;
-use super::end::AfterHooksGuard;
+use super::call::{Ended, HookProgress, Inbound};
+use super::chain::AfterHooksGuard;
 use super::erased::HostedPlugin;
-use super::finished::Ended;
-use super::inbound::Inbound;
 use super::refusal::Refusal;
 use crate::context::ReplyHeadersGuard;
 use crate::service::failure::Failure;
-use crate::service::handler::ErasedHandlerFuture;
+use crate::service::input::ErasedHandlerFuture;
 use crate::service::payload::TypedPayload;
 use crate::service::served::ServedService;
 use crate::util::panics::panic_message;

@@ -1,16 +1,27 @@
-//! The plugins of a service in their order, grouped by their call hooks.
+//! Takes a local or remote call through the plugins of a service: runs the `before` hooks, starts
+//! the `around` hooks or the handler, and runs the `after` hooks at the end.
 
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{self, Poll, ready};
 
-use super::call_state::HookProgress;
+use macula::rpc::RpcError;
+use tokio::time::Instant;
+
+use super::around::AroundCall;
+use super::call::{Ended, Finished, HookProgress, Inbound};
 use super::erased::HostedPlugin;
 use super::hooks::Hooks;
-use super::inbound::Inbound;
 use super::refusal::Refusal;
 use crate::context::Context;
+use crate::service::failure::Failure;
 use crate::service::info::MethodInfo;
+use crate::service::input::ErasedHandlerFuture;
 use crate::service::payload::TypedPayload;
+use crate::service::running::HandlerExecution;
+use crate::service::served::ServedService;
 use crate::util::panics::panic_message;
 
 /// The plugins of a service in their order. A chain is immutable: if the plugins change, the
@@ -81,5 +92,118 @@ impl fmt::Debug for PluginChain {
             .field("around", &names(&self.around))
             .field("after", &names(&self.after))
             .finish()
+    }
+}
+
+/// Runs the `before` hooks of a call. If no plugin answers or refuses the call, this starts the
+/// `around` hooks, or the handler if there are none. If a plugin refuses the call of a `local`
+/// caller, the original arguments are restored, since the caller may retry on another node.
+#[inline(never)]
+pub(crate) fn begin_with_plugins(
+    execution: &mut Option<HandlerExecution>,
+    served: &Arc<ServedService>,
+    position: u16,
+    mut cx: Context,
+    (values, local): (&mut dyn TypedPayload, bool),
+) -> Result<(), Box<Failure>> {
+    let (chain, info) = (served.chain(), served.info());
+    let Some(method) = info.at(position) else { return Err(RpcError::UnknownMethod.into()) };
+    let mut progress = HookProgress::new(local && info.is_global());
+    let began = (!chain.after.is_empty()).then(Instant::now);
+    let result = chain.before(method, &mut cx, values, &mut progress);
+    let ends_here = result.is_err() || values.reply().is_some();
+    if began.is_none() && !ends_here && !chain.has_around_hooks() {
+        *execution =
+            Some(HandlerExecution::Handler(served.dispatch().start_handler(position, cx, values)?));
+        return Ok(());
+    }
+    let mut end = AfterHooksGuard { service: Arc::clone(served), method, cx, began };
+    if ends_here {
+        let ended = result.map_err(|refusal| Failure::refused(refusal, false));
+        end.report_result(&ended, values);
+        progress.restore_args(values);
+        return ended;
+    }
+    *execution = Some(match chain.around.first() {
+        Some(top) => {
+            let call = AroundCall { end, values: values.take(), progress };
+            HandlerExecution::Handler(Arc::clone(&top.plugin).wrap(call))
+        }
+        None => HandlerExecution::WithAfterHooks(
+            served.dispatch().start_handler(position, end.cx.local_clone(), values)?,
+            end,
+        ),
+    });
+    Ok(())
+}
+
+/// Runs the `after` hooks of a call exactly once, even if the call is dropped.
+pub(crate) struct AfterHooksGuard {
+    pub(super) service: Arc<ServedService>,
+    pub(super) method: &'static MethodInfo,
+    pub(super) cx: Context,
+    /// The start of the call, until the `after` hooks have run. `None` if there are no such hooks.
+    pub(super) began: Option<Instant>,
+}
+
+impl AfterHooksGuard {
+    /// Polls the handler of the call, and runs the `after` hooks at its end.
+    #[inline(never)]
+    pub(crate) fn watch(
+        &mut self,
+        handler: Pin<&mut dyn ErasedHandlerFuture>,
+        values: &mut dyn TypedPayload,
+        task: &mut task::Context<'_>,
+    ) -> Poll<Result<(), Box<Failure>>> {
+        match catch_unwind(AssertUnwindSafe(|| handler.poll(task, values))) {
+            Ok(polled) => {
+                let ended = ready!(polled);
+                self.report_result(&ended, values);
+                Poll::Ready(ended)
+            }
+            Err(panic) => {
+                let message = panic_message(panic);
+                self.report(Ended::Panicked(&message), None);
+                // The caller catches this panic, as it does without `after` hooks.
+                resume_unwind(Box::new(message))
+            }
+        }
+    }
+
+    /// Runs the `after` hooks with the result of the call.
+    pub(super) fn report_result(
+        &mut self,
+        ended: &Result<(), Box<Failure>>,
+        values: &mut dyn TypedPayload,
+    ) {
+        if self.began.is_none() {
+            return;
+        }
+        match ended.as_ref().map_err(Box::as_ref) {
+            Ok(()) if values.is_error() => self.report(Ended::Failed, Some(values)),
+            Ok(()) => self.report(Ended::Replied, Some(values)),
+            Err(Failure::Refused { refusal, .. }) => self.report(Ended::Refused(refusal), None),
+            Err(_) => self.report(Ended::Cancelled, None),
+        }
+    }
+
+    /// Runs the `after` hooks, unless they have run.
+    pub(super) fn report(&mut self, ended: Ended<'_>, mut values: Option<&mut dyn TypedPayload>) {
+        let Some(began) = self.began.take() else { return };
+        let (method, cx, elapsed) = (self.method, &self.cx, began.elapsed());
+        for HostedPlugin { plugin, host } in &self.service.chain().after {
+            let values = values.as_mut().map(|values| &mut **values as _);
+            let mut finished = Finished { method, cx, host, elapsed, ended, values };
+            if let Err(panic) = catch_unwind(AssertUnwindSafe(|| plugin.after(&mut finished))) {
+                let (plugin, message) = (plugin.name(), panic_message(panic));
+                tracing::error!(%plugin, %message, "a plugin panicked after a call");
+            }
+        }
+    }
+}
+
+impl Drop for AfterHooksGuard {
+    fn drop(&mut self) {
+        self.report(Ended::Cancelled, None);
     }
 }

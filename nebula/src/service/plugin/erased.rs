@@ -14,7 +14,7 @@ use super::around::{AroundCall, AroundHandler};
 use super::{Around, Finished, Hooks, Host, Inbound, Order, Plugin, Refusal, Updated};
 use crate::service::children::Children;
 use crate::service::config::Schema;
-use crate::service::handler::ErasedHandlerFuture;
+use crate::service::input::ErasedHandlerFuture;
 use crate::service::lifecycle::ServiceStatus;
 
 /// The object-safe form of [`Plugin`].

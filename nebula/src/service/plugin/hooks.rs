@@ -1,4 +1,5 @@
 //! The set of hooks that a plugin implements. Other hooks are never called.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fmt;

@@ -30,17 +30,13 @@
 //! Plugins that most services need are in [`plugins`](crate::plugins).
 
 mod around;
-mod call_state;
+mod call;
 pub(crate) mod chain;
-pub(crate) mod end;
 pub(crate) mod erased;
-mod finished;
 mod hooks;
-mod host;
-mod inbound;
+pub(crate) mod host;
 pub(crate) mod order;
 pub(crate) mod refusal;
-pub(crate) mod run;
 
 use std::borrow::Cow;
 
@@ -48,13 +44,11 @@ use crate::error::Result;
 use crate::service::children::Children;
 use crate::service::config::Schema;
 use crate::service::lifecycle::ServiceStatus;
-
 pub use around::Around;
-pub use finished::{Ended, Finished};
+pub use call::{Ended, Finished, Inbound, WrongType};
 pub use hooks::Hooks;
 pub use host::Host;
 pub(crate) use host::HostedService;
-pub use inbound::{Inbound, WrongType};
 pub use order::{MAX_PLUGINS, Order, OrderError};
 pub use refusal::Refusal;
 

@@ -4,6 +4,7 @@
 //! Guarantee: the order depends only on the list. Each plugin occurs once. A dependency that is not
 //! listed is added after all plugins that need it. Plugins that do not depend on each other keep
 //! their listed order.
+
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::any::TypeId;

@@ -1,27 +1,29 @@
+//! The stream that a method takes, and how far it was read.
+
 use std::any::Any;
-use std::fmt;
 use std::future::poll_fn;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context as Task, Poll, ready};
 use std::time::Duration;
+use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use futures_util::task::AtomicWaker;
 use futures_util::{FutureExt, Stream, StreamExt};
 use macula::rpc::{CallControl, ItemBuffer, ItemReader, ItemsError};
 use tokio::runtime::Handle;
 use tokio::task::coop::poll_proceed;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::input_progress::InputProgress;
-use super::item::{read_item, write_item};
-use super::output::EncodeItems;
-use crate::service::codec::CallCodec;
-use crate::service::shape::Shape;
-use crate::service::wire::Wire;
+use super::output::{EncodeItems, read_item, write_item};
+use crate::service::encoding::codec::CallCodec;
+use crate::service::encoding::shape::Shape;
+use crate::service::encoding::wire::Wire;
 use crate::util::panics::{catch_panic, panic_message};
 
 /// A handler that reads is dropped at once when its call is over. Who still reads after this time is a task or a
@@ -346,5 +348,62 @@ impl<T: Wire> EncodeItems for Incoming<T> {
 impl<T> fmt::Debug for Incoming<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Incoming").field("ended", &self.ended).finish_non_exhaustive()
+    }
+}
+
+/// Tells a call how its input is read, also by a task that is not the handler.
+#[derive(Debug, Default)]
+pub struct InputProgress {
+    ended: OnceLock<(Instant, Result<(), String>)>,
+    items: AtomicU64,
+    is_awaited: AtomicBool,
+    reader: AtomicWaker,
+    call: AtomicWaker,
+}
+
+impl InputProgress {
+    /// Wakes this task, which runs the call, at the end of the input.
+    pub(crate) fn wake_at_end(&self, task: &Task<'_>) {
+        self.call.register(task.waker());
+    }
+
+    /// When the end was read or the stream was dropped, if it was.
+    pub(crate) fn read_at(&self) -> Option<Instant> {
+        self.ended.get().filter(|(_, ended)| ended.is_ok()).map(|(at, _)| *at)
+    }
+
+    /// The number of items that were read.
+    pub(crate) fn items(&self) -> u64 {
+        self.items.load(Relaxed)
+    }
+
+    /// The reason why the stream has failed, if it has.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        self.ended.get()?.1.as_ref().err().map(String::as_str)
+    }
+
+    /// Whether the reader has waited for an item since this was last asked. One that still waits is
+    /// woken, and says so again.
+    pub(crate) fn take_is_awaited(&self) -> bool {
+        let is_awaited = self.is_awaited.swap(false, Relaxed);
+        self.reader.wake();
+        is_awaited
+    }
+
+    pub(super) fn note_wait(&self, reader: &Task<'_>) {
+        self.reader.register(reader.waker());
+        self.is_awaited.store(true, Relaxed);
+    }
+
+    pub(super) fn note_item(&self) {
+        self.is_awaited.store(false, Relaxed);
+        self.items.fetch_add(1, Relaxed);
+    }
+
+    /// Only the first end counts.
+    pub(super) fn end(&self, ended: Result<(), String>) {
+        if self.ended.set((Instant::now(), ended)).is_ok() {
+            self.call.wake();
+        }
     }
 }

@@ -8,18 +8,17 @@ use std::sync::atomic::Ordering::SeqCst;
 use macula::rpc::CallControl;
 use macula::sync::Mutex;
 
-use super::incoming::Incoming;
-use super::input_progress::InputProgress;
+use super::incoming::{Incoming, InputProgress};
 use super::output::EncodeItems;
 use crate::context::Context;
-use crate::service::codec::CallCodec;
-use crate::service::shape::{Shape, ShapeOf};
+use crate::service::encoding::codec::CallCodec;
+use crate::service::encoding::shape::{Shape, ShapeOf};
+#[cfg(feature = "testing")]
+use crate::service::encoding::wire::Malformed;
+use crate::service::encoding::wire::Wire;
 #[cfg(feature = "testing")]
 use crate::service::values::Format;
 use crate::service::values::shape::ShapeError;
-#[cfg(feature = "testing")]
-use crate::service::wire::Malformed;
-use crate::service::wire::Wire;
 
 /// The stream that a method takes: [`Incoming`], or `()` for none.
 pub trait MethodInput: Sized + Send + 'static {

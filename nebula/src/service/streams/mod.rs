@@ -3,16 +3,13 @@
 //! A handler runs until its last item is sent, so plugins, limits and spans cover all of it. Its
 //! items go to another node, encoded (`serve.rs`), or one by one to a caller in this process.
 
-pub(crate) mod idle;
 pub(crate) mod incoming;
 pub(crate) mod input;
-pub(crate) mod input_progress;
-pub(crate) mod item;
 pub(crate) mod output;
 pub(crate) mod serve;
 pub(crate) mod stop;
 
-use super::shape::Shape;
+use super::encoding::shape::Shape;
 
 /// The input or the reply of a method whose calls can go to several nodes: neither is a stream.
 #[diagnostic::on_unimplemented(

@@ -8,9 +8,8 @@ use std::time::Duration;
 use macula::rpc::{CallControl, HandlerError, Headers, ItemWriter, ItemsError, StopReason};
 use macula::sync::Mutex;
 
-use super::idle::IdleTimer;
 use super::output::EncodedItems;
-use super::stop::StopRule;
+use super::stop::{IdleTimer, StopRule};
 use crate::service::payload::TypedPayload;
 use crate::service::running::RunningCall;
 

@@ -11,16 +11,18 @@
 //! [`ValueReader`](read::ValueReader) reads them, so that each type of an application is compiled
 //! once for both. The nesting depth is limited to [`MAX_DEPTH`].
 
-use std::any::Any;
-use std::mem::ManuallyDrop;
-
 pub(crate) mod cbor;
+#[cfg(test)]
+mod generated;
 mod probe;
 pub(crate) mod read;
 mod samples;
 pub(crate) mod shape;
 mod type_graph;
 pub(crate) mod write;
+
+use std::any::Any;
+use std::mem::ManuallyDrop;
 
 /// The maximum nesting depth of values. Each struct, list, map, variant with content, `Some` and
 /// newtype counts as one level. In a build without optimization, a struct of 1 KiB needs 8 KiB of
@@ -63,7 +65,5 @@ fn too_deep() -> String {
     format!("it nests deeper than {MAX_DEPTH} levels")
 }
 
-#[cfg(test)]
-mod generated;
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use super::Format;
 use super::probe::TypeProbe;
 use super::read::{ValueReader, read_next, take};
 use super::write::{WriteError, write};
-use crate::service::wire::{Wire, encode};
+use crate::service::encoding::wire::{Wire, encode};
 
 const MAX_PASSES: usize = 1_000;
 /// The number of random values that are checked once the shape is known. They are needed because a

@@ -9,7 +9,7 @@ use super::read::take;
 use super::shape::{ShapeError, shape_of};
 use super::write::{WriteError, write};
 use super::*;
-use crate::service::wire::Wire;
+use crate::service::encoding::wire::Wire;
 
 /// Decodes a value in postcard.
 fn read<T: Wire>(bytes: &[u8]) -> Result<(T, &[u8]), read::ReadError> {

@@ -7,14 +7,11 @@
 //! | `changes.rs` | the changes of this node, and those of others as they arrive |
 //! | `service.rs` | the service through which they are sent |
 
-mod contract;
-mod hub;
-mod own_entries;
-mod received;
+mod changes;
+mod service;
 #[cfg(test)]
 mod simulation;
 mod state;
-mod table;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -25,17 +22,13 @@ use nebula::call::NodeRef;
 use nebula::codec::Wire;
 use nebula::pubsub::IntoKey;
 
-use self::contract::SERVICE;
-use self::hub::presence_hub;
-use self::state::PresenceState;
-use self::table::PresenceEntry;
-use super::encoded::Encoded;
-use super::equal_keys::KeyReader;
-use super::handle::{ObjectHandle, impl_shared_object};
+use self::service::{SERVICE, presence_hub};
+use self::state::{PresenceEntry, PresenceState};
+use super::encoded::{Encoded, KeyReader};
+use super::handle::private::OpenObject;
+use super::handle::{KeyChange, ObjectHandle, WatchedObject as _, impl_shared_object};
 use super::hub::ObjectHub;
-use super::key::private::OpenObject;
-use super::peers::ExchangeProtocol as _;
-use super::watch::{KeyChange, WatchedObject as _};
+use super::protocol::ExchangeProtocol as _;
 use super::{Change, Key, SharedError, Watch};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 

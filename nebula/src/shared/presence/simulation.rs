@@ -10,11 +10,9 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::super::encoded::Encoded;
-use super::super::peers::ExchangeProtocol as _;
-use super::super::peers::SendDecision;
-use super::state::{Message, PresenceState};
-use super::table::EntryPlace;
+use super::state::{EntryPlace, Message, PresenceState};
+use crate::shared::encoded::Encoded;
+use crate::shared::protocol::{ExchangeProtocol as _, SendDecision};
 
 const NODES: usize = 7;
 const NAMES: [&str; 2] = ["online", "typing"];
@@ -208,7 +206,7 @@ fn nodes_show_the_same_entries_after_losses_partitions_and_crashes() {
         let bytes = entries
             .clone()
             .flatten()
-            .map(|(EntryPlace { name, key, .. }, value)| super::table::cost(&name, &key, &value));
+            .map(|(EntryPlace { name, key, .. }, value)| super::state::cost(&name, &key, &value));
         assert_eq!(table.bytes(), bytes.sum::<usize>());
         assert_eq!(table.entries(), entries.map(|entries| entries.len()).sum::<usize>());
     }

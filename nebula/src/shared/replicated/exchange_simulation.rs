@@ -9,11 +9,10 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::super::peers::ExchangeProtocol as _;
-use super::super::peers::SendDecision;
-use super::exchange::{Answer, Message, ReplicatedState};
-use super::state::Replica;
-use super::versions::{Kind, ObjectId, ValuePlace};
+use super::logic::exchange::{Answer, Message, ReplicatedState};
+use super::logic::replica::Replica;
+use super::logic::versions::{Kind, ObjectId, ValuePlace};
+use crate::shared::protocol::{ExchangeProtocol as _, SendDecision};
 
 struct World {
     rng: SmallRng,

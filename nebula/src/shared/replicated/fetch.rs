@@ -14,14 +14,12 @@ use rand::seq::SliceRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::super::MAX_RECEIVED_BYTES;
-use super::contract::{FirstPiece, ReplicaExchangeClient, SERVICE};
-use super::delta::Delta;
-use super::exchange::Answer;
-use super::hub::ReplicatedHub;
-use super::state::MergeError;
-use super::versions::Seen;
+use super::logic::exchange::Answer;
+use super::logic::replica::MergeError;
+use super::logic::versions::{Delta, Seen};
+use super::service::{FirstPiece, ReplicaExchangeClient, ReplicatedHub, SERVICE};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
+use crate::shared::MAX_RECEIVED_BYTES;
 
 /// The pause between comparisons with another node; up to a quarter more or less, so that nodes which started
 /// together do not all compare at the same time.

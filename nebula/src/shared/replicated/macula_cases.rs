@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
-use super::super::encoded::Encoded;
-use super::super::peers::ExchangeProtocol as _;
-use super::exchange::ReplicatedState;
-use super::state::Replica;
-use super::versions::{Kind, ObjectId, Seen, ValuePlace};
+use Step::{Add, Insert, Put, Remove, Send, Set};
+
+use super::logic::exchange::ReplicatedState;
+use super::logic::replica::Replica;
+use super::logic::versions::{Kind, ObjectId, Seen, ValuePlace};
+use crate::shared::encoded::Encoded;
+use crate::shared::protocol::ExchangeProtocol as _;
 
 /// The nodes. The number of the first one is the smallest.
 const A: usize = 0;
@@ -35,8 +37,6 @@ enum Step {
     /// Sends all that it has to another node.
     Send(usize, usize),
 }
-
-use Step::{Add, Insert, Put, Remove, Send, Set};
 
 /// The number of the case, the steps, and what is shown afterwards.
 type Case = (u8, &'static [Step], &'static str);

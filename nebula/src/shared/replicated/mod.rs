@@ -8,49 +8,36 @@
 //! | `fetch.rs` | how a node fetches what it lacks |
 //! | `disk.rs` | a copy on disk |
 
-mod contract;
+mod collections;
 mod counter;
-mod counters;
-mod delta;
 #[cfg(feature = "persist")]
 mod disk;
-mod exchange;
 #[cfg(test)]
 mod exchange_simulation;
 mod fetch;
-mod hand_over;
-mod hub;
-mod leaving;
+mod logic;
 #[cfg(test)]
 mod macula_cases;
-mod map;
 mod object;
-mod register;
-mod removals;
-mod set;
+mod service;
 #[cfg(test)]
 mod simulation;
-mod state;
-mod store;
-mod versions;
 
 use nebula::Node;
 
+pub use collections::{Map, Register, Set, SetChange};
 pub use counter::Counter;
 #[cfg(feature = "persist")]
 pub(super) use disk::persist;
-pub(crate) use hand_over::hand_over;
-pub use map::Map;
 pub use object::ReplicatedWrite;
-pub use register::Register;
-pub use set::{Set, SetChange};
+pub(crate) use service::hand_over;
 
 /// Why the copy on disk of a node is not up to date.
 pub(crate) fn storage_error(node: &Node) -> Option<String> {
-    node.extensions().get::<hub::ReplicatedHub>()?.with(|state| state.storage_error.clone())
+    node.extensions().get::<service::ReplicatedHub>()?.with(|state| state.storage_error.clone())
 }
 
 /// Begins to exchange changes with other nodes, unless this node does so already.
 pub(super) fn take_part(node: &Node) {
-    hub::ReplicatedHub::of(node);
+    service::ReplicatedHub::of(node);
 }

@@ -7,17 +7,14 @@ use std::time::SystemTime;
 
 use nebula::Node;
 
-use super::super::SharedError;
-use super::super::encoded::Encoded;
-use super::super::equal_keys::{KeyForms, KeyReader};
-use super::super::handle::ObjectHandle;
-use super::super::hub::ObjectHub;
-use super::super::watch::{KeyChange, WatchedObject};
-use super::contract::SERVICE;
-use super::exchange::ReplicatedState;
-use super::hub::ReplicatedHub;
-use super::versions::{Kind, ObjectId, ValuePlace};
+use super::logic::exchange::ReplicatedState;
+use super::logic::versions::{Kind, ObjectId, ValuePlace};
+use super::service::{ReplicatedHub, SERVICE};
 use crate::builtin::{others_serving, since_epoch};
+use crate::shared::SharedError;
+use crate::shared::encoded::{Encoded, KeyForms, KeyReader};
+use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
+use crate::shared::hub::ObjectHub;
 
 /// An object of a node.
 pub(super) struct ReplicatedObject {

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::super::encoded::Encoded;
-use super::delta::{Delta, DeltaBuilder, Removed};
-use super::state::{MergeError, Replica};
-use super::store::read_number;
-use super::versions::{ChangeId, Kind, ObjectId, Seen, ValuePlace, Version};
+use super::logic::replica::{MergeError, Replica};
+use super::logic::store::read_number;
+use super::logic::versions::{
+    ChangeId, Delta, DeltaBuilder, Kind, ObjectId, Removed, Seen, ValuePlace, Version,
+};
+use crate::shared::encoded::Encoded;
 
 const KINDS: [Kind; 4] = [Kind::COUNTER, Kind::REGISTER, Kind::SET, Kind::MAP];
 
@@ -175,7 +176,7 @@ impl World {
             assert_eq!(node.store.sum(&counter), sum);
             let bytes = versions(node)
                 .iter()
-                .map(|(place, version)| super::store::cost(place, &version.value))
+                .map(|(place, version)| super::logic::store::cost(place, &version.value))
                 .sum::<usize>();
             assert_eq!(node.store.bytes(), bytes);
         }

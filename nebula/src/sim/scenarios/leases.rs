@@ -1,15 +1,14 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Handlers that exceed their timeout and extend it in time, and handlers that hang.
 
 use rand::RngExt;
 
-use super::super::call::{CallMode, Plan};
-use super::super::cluster::Cluster;
-use super::super::seeds;
-use super::super::server::Health;
-use super::super::world::{MS, SECOND, Time};
 use super::votes::random_faults;
 use crate::cluster::Policy;
+use crate::sim::call::{CallMode, Plan};
+use crate::sim::cluster::Cluster;
+use crate::sim::seeds;
+use crate::sim::server::Health;
+use crate::sim::world::{MS, SECOND, Time};
 
 /// Calls with a timeout of 60 ms that can be extended by 300 ms. The invariants check that the
 /// caller waits for extended calls and receives their responses while the server is up, and that

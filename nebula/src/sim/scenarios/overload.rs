@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Twice the capacity of the servers, and then four fifths of it: the overload must end when the
 //! load drops.
 //!
@@ -6,11 +5,11 @@
 //! late that they reach their deadlines while they run. Calls that cannot finish in time are
 //! therefore refused instead of queued, and throughput is as high as with a short queue.
 
-use super::super::call::{CallMode, Plan};
-use super::super::cluster::Cluster;
-use super::super::seeds;
-use super::super::world::{MS, SECOND, Time};
 use crate::cluster::Policy;
+use crate::sim::call::{CallMode, Plan};
+use crate::sim::cluster::Cluster;
+use crate::sim::seeds;
+use crate::sim::world::{MS, SECOND, Time};
 
 const HARM: Time = SECOND;
 /// All calls that are queued when the overload ends have finished or expired by then.

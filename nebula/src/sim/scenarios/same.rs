@@ -1,14 +1,13 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! All kinds of calls under random faults; and a check that runs are deterministic.
 
 use rand::RngExt;
 
-use super::super::call::{CallMode, Plan};
-use super::super::cluster::Cluster;
-use super::super::seeds;
-use super::super::world::{MS, SECOND, Time};
 use super::votes::random_faults;
 use crate::cluster::Policy;
+use crate::sim::call::{CallMode, Plan};
+use crate::sim::cluster::Cluster;
+use crate::sim::seeds;
+use crate::sim::world::{MS, SECOND, Time};
 
 fn plan(seed: u64, traced: bool) -> Plan {
     let modes = [

@@ -1,16 +1,15 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! One server of four that fails and recovers.
 
 use rand::RngExt;
 
-use super::super::call::{CallMode, CallState, Plan};
-use super::super::cluster::Cluster;
-use super::super::figures::at_most;
-use super::super::seeds;
-use super::super::server::Health;
-use super::super::world::{MS, SECOND, Time};
 use crate::client::error::attempt::Executed;
 use crate::cluster::Policy;
+use crate::sim::call::{CallMode, CallState, Plan};
+use crate::sim::cluster::Cluster;
+use crate::sim::figures::at_most;
+use crate::sim::seeds;
+use crate::sim::server::Health;
+use crate::sim::world::{MS, SECOND, Time};
 
 /// The start and the duration of the fault.
 const HURT: Time = SECOND;

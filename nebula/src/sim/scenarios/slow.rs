@@ -1,13 +1,12 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! One slow server.
 
-use super::super::call::{CallMode, Plan};
-use super::super::cluster::Cluster;
-use super::super::figures::{at_most, permille};
-use super::super::seeds;
-use super::super::server::Health;
-use super::super::world::{MS, SECOND, Time};
 use crate::cluster::Policy;
+use crate::sim::call::{CallMode, Plan};
+use crate::sim::cluster::Cluster;
+use crate::sim::figures::{at_most, permille};
+use crate::sim::seeds;
+use crate::sim::server::Health;
+use crate::sim::world::{MS, SECOND, Time};
 
 /// Ten times slower than the three others, at half of the total capacity.
 #[test]

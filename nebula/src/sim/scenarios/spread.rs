@@ -1,12 +1,11 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Equal servers under a constant load: the distribution of calls by each policy.
 
-use super::super::call::{CallMode, Plan};
-use super::super::cluster::Cluster;
-use super::super::figures::{at_most, permille};
-use super::super::seeds;
-use super::super::world::{MS, SECOND, Time};
 use crate::cluster::Policy;
+use crate::sim::call::{CallMode, Plan};
+use crate::sim::cluster::Cluster;
+use crate::sim::figures::{at_most, permille};
+use crate::sim::seeds;
+use crate::sim::world::{MS, SECOND, Time};
 
 /// Runs for this time, and then until all calls have ended.
 fn steady(seed: u64, plan: Plan, time: Time) -> Result<Cluster, String> {

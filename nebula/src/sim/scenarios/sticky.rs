@@ -1,14 +1,13 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Each key belongs to a server, one of which goes down and comes back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::call::{CallMode, Plan};
-use super::super::cluster::Cluster;
-use super::super::figures::at_most;
-use super::super::seeds;
-use super::super::server::Health;
-use super::super::world::{MS, SECOND, Time};
+use crate::sim::call::{CallMode, Plan};
+use crate::sim::cluster::Cluster;
+use crate::sim::figures::at_most;
+use crate::sim::seeds;
+use crate::sim::server::Health;
+use crate::sim::world::{MS, SECOND, Time};
 
 const KEYS: u64 = 60;
 const SERVERS: usize = 5;

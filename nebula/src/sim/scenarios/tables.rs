@@ -1,4 +1,3 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Selectors on snapshots of nodes that join, leave, restart and change their tags, compared with
 //! plain set operations.
 //!
@@ -10,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::super::caller::id;
-use super::super::seeds;
 use crate::cluster::{NodeFacts, NodeInfo, Nodes, Selector, node, tag};
+use crate::sim::caller::id;
+use crate::sim::seeds;
 
 const TAGS: [&str; 4] = ["a", "b", "c", "two words"];
 const NAMES: [&str; 3] = ["x", "y", "x-1"];

@@ -1,15 +1,14 @@
-#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 //! Calls to several nodes that go down, are silent, fail, are slow, and respond twice.
 //!
 //! The module `fanout` compares each decision and its entries with the responses.
 
 use rand::RngExt;
 
-use super::super::call::{CallMode, Plan};
-use super::super::cluster::Cluster;
-use super::super::seeds;
-use super::super::server::Health;
-use super::super::world::{MS, SECOND, Time};
+use crate::sim::call::{CallMode, Plan};
+use crate::sim::cluster::Cluster;
+use crate::sim::seeds;
+use crate::sim::server::Health;
+use crate::sim::world::{MS, SECOND, Time};
 
 pub(super) fn plan(seed: u64, idempotent: bool) -> Plan {
     let modes = [

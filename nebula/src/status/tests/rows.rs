@@ -1,6 +1,6 @@
 //! The built-in statuses and custom ones.
 
-use super::super::table::ROWS;
+use super::super::value::ROWS;
 use super::*;
 
 /// ST-1, ST-2: the rows of the specification.

@@ -1,15 +1,24 @@
 //! A test for applications that compares the current contract with that of the last release.
 
 mod file;
-mod release;
 mod tree;
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use self::file::ContractFile;
-use self::release::{compare, describe};
-use crate::service::serve::Serve;
+use bytes::Bytes;
+
+use self::file::{ContractFile, MethodFile, Samples};
+use self::tree::{CborTree, FieldPaths};
+use crate::service::encoding::args::complete_args;
+use crate::service::encoding::codec::CallCodec;
+use crate::service::encoding::wire::Malformed;
+use crate::service::info::MethodInfo;
+use crate::service::info::method::SignatureKey;
+use crate::service::input::{DispatchResult, Input};
+use crate::service::payload::TypedPayload;
+use crate::service::serve::{Dispatch, Serve};
 
 /// Checks that a service is compatible with the clients and servers of the last release, whose
 /// contract is in the file at `path` (relative to the package, as in any test). Keep the file in
@@ -78,4 +87,167 @@ fn check<S: 'static>(service: impl Serve<S>, path: &Path) -> Result<(), String> 
          delete the file and run the test again.",
     );
     Err(report)
+}
+
+/// Reads arguments or a reply of a method.
+type SampleReadFn<'f> = dyn Fn(&mut dyn TypedPayload, &[u8]) -> Result<(), Malformed> + 'f;
+
+fn read_args(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
+    values.read_args(CallCodec::Cbor, bytes)
+}
+
+fn read_reply(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
+    values.read_reply(CallCodec::Cbor, bytes)
+}
+
+fn read_input(values: &mut dyn TypedPayload, bytes: &[u8]) -> Result<(), Malformed> {
+    values.read_input_sample(bytes)
+}
+
+/// Describes a method; `None` if the service does not have it.
+fn describe(service: &dyn Dispatch, info: &MethodInfo) -> Option<MethodFile> {
+    let values = values(service, info)?;
+    Some(MethodFile {
+        name: info.method_name().to_owned(),
+        signature: info.signature().to_owned(),
+        keys: keys(info),
+        arguments: samples(&*values, values.arg_samples(), &read_args),
+        input: values.input_samples().map(|items| samples(&*values, items, &read_input)),
+        reply: samples(&*values, values.reply_samples(), &read_reply),
+    })
+}
+
+/// An empty container for values in the types of a method.
+fn values(service: &dyn Dispatch, info: &MethodInfo) -> Option<Box<dyn TypedPayload>> {
+    match service.dispatch(info.position(), &mut Input::make_values()).0 {
+        DispatchResult::Values(values) => Some(values),
+        _ => None,
+    }
+}
+
+fn keys(info: &MethodInfo) -> Vec<String> {
+    let keys = [info.key()].into_iter().chain(info.shorter_keys());
+    keys.map(|key| SignatureKey::from_bytes(key).to_string()).collect()
+}
+
+fn samples(
+    values: &dyn TypedPayload,
+    mut samples: Vec<Vec<u8>>,
+    read: &SampleReadFn<'_>,
+) -> Samples {
+    samples.sort();
+    samples.dedup();
+    let (mut needs, mut closed) = (BTreeSet::new(), BTreeSet::new());
+    for sample in &samples {
+        let Some(tree) = CborTree::take(&mut &sample[..]) else { continue };
+        tree.without_each(|path, without| {
+            let read = read(&mut *values.empty(), without);
+            if read.is_err_and(|error| error.is_other_type()) {
+                needs.insert(path);
+            }
+        });
+        tree.with_one_more(|path, more| {
+            // The text of serde's error. Variants and arguments refuse additional entries for other
+            // reasons.
+            let refused = read(&mut *values.empty(), more).err();
+            if refused.is_some_and(|error| error.to_string().contains("unknown field")) {
+                closed.insert(path);
+            }
+        });
+    }
+    let samples = samples.iter().map(|sample| to_hex(sample)).collect();
+    let [needs, closed] = [needs, closed].map(|paths| paths.into_iter().collect());
+    Samples { needs, closed, samples }
+}
+
+/// Lists the reasons why nodes of the release `last` and current nodes cannot call each other.
+fn compare(last: &ContractFile, service: &dyn Dispatch) -> Vec<String> {
+    let (info, mut breaks) = (service.info(), Vec::new());
+    if last.service != info.service_name() {
+        breaks.push(format!("it was called `{}`", last.service));
+    }
+    if last.global && !info.is_global() {
+        breaks
+            .push("it is not `#[service(global)]` any more, so no other node finds it".to_owned());
+    }
+    for method in &last.methods {
+        let name = &method.name;
+        let today = info.methods().iter().find(|today| today.method_name() == name);
+        let Some((today, values)) = today.and_then(|today| Some((today, values(service, today)?)))
+        else {
+            breaks.push(format!("`{name}` is gone"));
+            continue;
+        };
+        if !keys(today).iter().any(|key| method.keys.contains(key)) {
+            let (signature, last) = (today.signature(), &method.signature);
+            breaks.push(match signature == last {
+                true => format!("`{name}` has another version (`#[api(version = ..)]`)"),
+                false => format!("`{name}` is `{signature}` and was `{last}`"),
+            });
+            continue;
+        }
+        // Old callers may not know the last arguments.
+        let key = method.keys.first().and_then(|key| from_hex(key)?.try_into().ok());
+        let read_old_args = |values: &mut dyn TypedPayload, args: &[u8]| {
+            let args = Bytes::copy_from_slice(args);
+            let args = complete_args(today, key.unwrap_or_default(), CallCodec::Cbor, args)?;
+            read_args(values, &args)
+        };
+        let mut compare = |what, last, today, read: &SampleReadFn<'_>| {
+            let reasons = compare_values(last, (&*values, today), read).into_iter();
+            breaks.extend(reasons.map(|reason| format!("{what} of `{name}`: {reason}")));
+        };
+        compare("the arguments", &method.arguments, values.arg_samples(), &read_old_args);
+        if let (Some(last), Some(today)) = (&method.input, values.input_samples()) {
+            compare("the stream", last, today, &read_input);
+        }
+        compare("the reply", &method.reply, values.reply_samples(), &read_reply);
+    }
+    breaks
+}
+
+/// Lists the reasons why one side cannot read values of the other.
+fn compare_values(
+    last: &Samples,
+    (values, today): (&dyn TypedPayload, Vec<Vec<u8>>),
+    read: &SampleReadFn<'_>,
+) -> BTreeSet<String> {
+    let (mut reasons, mut old) = (BTreeSet::new(), FieldPaths::default());
+    for sample in &last.samples {
+        let Some(sample) = from_hex(sample) else {
+            reasons.insert(format!("`{sample}` in the file is no sample"));
+            continue;
+        };
+        old.add(&sample);
+        if let Err(why) = read(&mut *values.empty(), &sample) {
+            reasons.insert(format!("today's types cannot read the old ones: {why}"));
+        }
+    }
+    for sample in today {
+        let mut new = FieldPaths::default();
+        new.add(&sample);
+        reasons.extend(new.changes_since(&old));
+        let missing = last.needs.iter().filter(|entry| new.lacks(entry));
+        reasons.extend(missing.map(|entry| {
+            let entry = entry.trim_start_matches('/');
+            format!("the old types need `{entry}`, which is not there any more")
+        }));
+        for map in &last.closed {
+            reasons.extend(new.added(map, &old).map(|entry| {
+                let entry = entry.trim_start_matches('/');
+                format!("`{entry}` is new, and the old type refuses it (`deny_unknown_fields`)")
+            }));
+        }
+    }
+    reasons
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let digits = text.as_bytes().chunks(2);
+    let byte = |pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    digits.map(byte).collect::<Option<_>>().filter(|_| text.len().is_multiple_of(2))
 }

@@ -59,7 +59,7 @@ async fn queue_refuses_no_calls_when_samples_are_few_or_outdated() {
     }
     // The next call is refused, and so are some later ones; after many calls the samples are
     // outdated again.
-    for calls in 0..3 * u32::from(estimate::STALE_AFTER) {
+    for calls in 0..3 * u32::from(STALE_AFTER) {
         let running = admitted(&gate);
         tokio::time::advance(100 * MS).await;
         if [1, 20, 50].contains(&calls) {

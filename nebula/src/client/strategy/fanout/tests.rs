@@ -2,7 +2,7 @@ mod quorum;
 
 use super::*;
 use crate::client::error::attempt::Executed;
-use crate::client::error::attempt_log::tests::attempt;
+use crate::client::error::attempt::tests::attempt;
 use crate::client::reply::tests::node;
 use crate::client::strategy::tests::{NodeResult, each_order};
 

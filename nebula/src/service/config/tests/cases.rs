@@ -1,9 +1,9 @@
 //! Tests the guarantees of a configuration, with their numbers in the conformance list (CFG).
 
 use super::*;
-use crate::service::config::section::CustomMergeFn;
-use crate::service::config::text::parse_text;
-use crate::service::config::unused::UnusedKey;
+use crate::service::config::logic::parse::parse_text;
+use crate::service::config::logic::reader::UnusedKey;
+use crate::service::config::logic::section::CustomMergeFn;
 
 /// CFG-1, CFG-2: the service and its plugins have separate sections in one set of start values.
 #[test]

@@ -3,12 +3,12 @@
 use proptest::prelude::*;
 use toml::{Table, Value};
 
-use super::super::node::{ConfigValue, ValueKind};
+use super::super::logic::value::{ConfigValue, ValueKind};
 use super::*;
-use crate::service::config::environment::parse_environment;
-use crate::service::config::key::KeyPath;
-use crate::service::config::reader;
-use crate::service::config::section::CustomMergeFn;
+use crate::service::config::logic::location::KeyPath;
+use crate::service::config::logic::parse::parse_environment;
+use crate::service::config::logic::reader;
+use crate::service::config::logic::section::CustomMergeFn;
 
 /// Generates values with few different keys, so that they often collide.
 fn value() -> impl Strategy<Value = Value> {

@@ -1,11 +1,10 @@
 //! Tests the conversion of values to types, and its errors.
 
 use super::*;
-use crate::service::config::environment::parse_environment;
-use crate::service::config::key::KeyPath;
-use crate::service::config::reader;
-use crate::service::config::section::CustomMergeFn;
-use crate::service::config::text::parse_text;
+use crate::service::config::logic::location::KeyPath;
+use crate::service::config::logic::parse::{parse_environment, parse_text};
+use crate::service::config::logic::reader;
+use crate::service::config::logic::section::CustomMergeFn;
 
 /// Deserializes a text without defaults, or returns the error message.
 fn read<C: DeserializeOwned>(text: &str) -> Result<C, String> {

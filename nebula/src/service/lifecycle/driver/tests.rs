@@ -6,9 +6,8 @@ mod ready;
 use std::time::Duration;
 
 use super::*;
-use crate::service::lifecycle::cell::StatusCell;
-use crate::service::lifecycle::handle::LifecycleHandle;
-use crate::service::lifecycle::managed::{ManagedService, NotReady};
+use crate::service::lifecycle::LifecycleHandle;
+use crate::service::lifecycle::managed::{ManagedService, NotReady, StatusCell};
 use fake::Fake;
 
 const MS: Duration = Duration::from_millis(1);

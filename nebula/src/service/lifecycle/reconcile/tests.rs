@@ -4,7 +4,7 @@ mod table;
 use std::time::Duration;
 
 use super::*;
-use crate::service::lifecycle::backoff::JITTER;
+use crate::service::lifecycle::reconcile::JITTER;
 
 const SECOND: Duration = Duration::from_secs(1);
 

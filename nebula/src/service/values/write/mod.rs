@@ -1,14 +1,15 @@
 //! Encodes values in both formats.
 
 mod entries;
-mod error;
 
-use serde::{Serialize, Serializer};
+use std::fmt;
+
+use serde::{Serialize, Serializer, ser};
 
 use self::entries::EntryWriter;
-pub(crate) use self::error::WriteError;
 use super::cbor::{self, put_head};
 use super::{Format, MAX_DEPTH};
+use crate::service::values::too_deep;
 
 type Result<T = ()> = std::result::Result<T, WriteError>;
 
@@ -353,5 +354,25 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
     /// types can be decoded only from their human-readable form.
     fn is_human_readable(&self) -> bool {
         self.format == Format::Cbor
+    }
+}
+
+/// The reason why a value cannot be encoded.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub(crate) enum WriteError {
+    /// The value leaves something out, so without names it would be decoded as another value.
+    #[error("{0}")]
+    NeedsNames(String),
+    /// The value exceeds the maximum nesting depth.
+    #[error("{}", too_deep())]
+    TooDeep,
+    /// The value cannot be encoded in any format.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl ser::Error for WriteError {
+    fn custom<T: fmt::Display>(reason: T) -> Self {
+        Self::Refused(reason.to_string())
     }
 }

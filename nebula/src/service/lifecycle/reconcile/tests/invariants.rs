@@ -1,10 +1,10 @@
 //! Tests the guarantees of the state machine with random events.
 
+use ServiceState as R;
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use ServiceState as R;
 
 /// The transitions that the module documentation lists.
 const EDGES: [(ServiceState, &[ServiceState]); 7] = [

@@ -1,0 +1,294 @@
+//! What is derived from the user's code: names, texts, what a signature shows about its types,
+//! and the path of nebula.
+
+use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
+use quote::{ToTokens, format_ident, quote};
+use syn::ext::IdentExt as _;
+use syn::parse::Parser as _;
+use syn::{
+    Error, FnArg, GenericArgument, LitStr, PatType, Path, PathArguments, PathSegment, ReturnType,
+    Signature, Type,
+};
+
+/// The name on the wire: that of the option `name`, or else that of the item.
+pub(crate) fn on_wire(option: Option<&LitStr>, item: &Ident) -> String {
+    option.map_or_else(|| item.unraw().to_string(), LitStr::value)
+}
+
+/// `Users` → `UsersClient`.
+pub(crate) fn client(service: &Ident) -> Ident {
+    Ident::new(&format!("{}Client", service.unraw()), service.span())
+}
+
+/// `Users` → `__users`, the hidden module of the markers.
+pub(crate) fn module(service: &Ident) -> Ident {
+    Ident::new(&format!("__{}", snake(service)), service.span())
+}
+
+/// `NotFound` → `not_found`.
+pub(crate) fn snake(name: &Ident) -> String {
+    let letters = name.unraw().to_string().chars().collect::<Vec<_>>();
+    let mut snake = String::new();
+    for (at, letter) in letters.iter().enumerate() {
+        let before = at.checked_sub(1).and_then(|at| letters.get(at));
+        let after = letters.get(at + 1);
+        let starts_word = before.is_some_and(|c| c.is_lowercase() || c.is_numeric())
+            || before.is_some_and(|c| c.is_uppercase()) && after.is_some_and(|c| c.is_lowercase());
+        if letter.is_uppercase() && starts_word {
+            snake.push('_');
+        }
+        snake.extend(letter.to_lowercase());
+    }
+    snake
+}
+
+/// `put_all` → `PutAll`, the marker of a method. Names that would collide (`a_b` and `a__b`) get a
+/// `_` at the end.
+pub(crate) fn marker<'n>(method: &Ident, taken: impl Iterator<Item = &'n Ident> + Clone) -> Ident {
+    let name = method.unraw().to_string();
+    let core = name.trim_start_matches('_');
+    let mut camel = "_".repeat(name.len() - core.len());
+    let mut start = true;
+    for letter in core.trim_end_matches('_').chars() {
+        match letter {
+            '_' => start = true,
+            letter if std::mem::take(&mut start) => camel.extend(letter.to_uppercase()),
+            letter => camel.push(letter),
+        }
+    }
+    camel.push_str(&"_".repeat(core.len() - core.trim_end_matches('_').len()));
+    if camel == "Self" || camel == "_" {
+        camel.push('_');
+    }
+    let mut marker = Ident::new(&camel, method.span());
+    while taken.clone().any(|other| *other == marker) {
+        marker = format_ident!("{marker}_", span = method.span());
+    }
+    marker
+}
+
+/// The formatted text of a type: `Result<(), PutError>`.
+pub(crate) fn readable(ty: &Type) -> String {
+    text(ty, " ")
+}
+
+/// The text of arguments and reply from which the key of the signature is computed: without white
+/// space, so that formatting has no effect.
+pub(crate) fn signature<'t>(args: impl Iterator<Item = &'t Type>, reply: &Type) -> String {
+    let args = args.map(|ty| text(ty, "")).collect::<Vec<_>>();
+    format!("({})->{}", args.join(","), text(reply, ""))
+}
+
+fn text(ty: &Type, gap: &str) -> String {
+    let mut out = String::new();
+    write(ty.to_token_stream(), gap, &mut out);
+    out
+}
+
+fn write(tokens: TokenStream, gap: &str, out: &mut String) {
+    let mut tokens = tokens.into_iter().peekable();
+    while let Some(token) = tokens.next() {
+        match token {
+            TokenTree::Group(group) => {
+                let (open, close) = match group.delimiter() {
+                    Delimiter::Parenthesis => ("(", ")"),
+                    Delimiter::Brace => ("{", "}"),
+                    Delimiter::Bracket => ("[", "]"),
+                    Delimiter::None => ("", ""),
+                };
+                out.push_str(open);
+                write(group.stream(), gap, out);
+                out.push_str(close);
+            }
+            TokenTree::Punct(punct) => {
+                let next = tokens.peek();
+                let closes = matches!(next, Some(TokenTree::Punct(next)) if next.as_char() == '>');
+                match punct.as_char() {
+                    // `Vec<u8,>` is `Vec<u8>`.
+                    ',' if closes => {}
+                    c @ (',' | ';') => {
+                        out.push(c);
+                        out.push_str(if next.is_some() { gap } else { "" });
+                    }
+                    // `impl Stream<Item = u8>`
+                    '=' => out.extend([gap, "=", gap]),
+                    c => out.push(c),
+                }
+            }
+            word => {
+                let word = word.to_string();
+                let is_word = |c: char| c.is_alphanumeric() || c == '_';
+                if out.ends_with(is_word) && word.starts_with(is_word) {
+                    out.push(' ');
+                }
+                out.push_str(&word);
+            }
+        }
+    }
+}
+
+/// The parameters after `self`.
+pub(crate) fn parameters(sig: &Signature) -> impl Iterator<Item = &PatType> {
+    sig.inputs.iter().filter_map(|input| match input {
+        FnArg::Typed(typed) => Some(typed),
+        FnArg::Receiver(_) => None,
+    })
+}
+
+/// The type of the reply, `()` if there is none.
+pub(crate) fn reply_type(output: &ReturnType, span: Span) -> Type {
+    match output {
+        ReturnType::Type(_, ty) => (**ty).clone(),
+        ReturnType::Default => {
+            let mut unit: syn::TypeTuple = syn::parse_quote!(());
+            unit.paren_token = syn::token::Paren(span);
+            Type::Tuple(unit)
+        }
+    }
+}
+
+/// A type without the invisible groups of `macro_rules` and without parentheses.
+pub(crate) fn bare(ty: &Type) -> &Type {
+    match ty {
+        Type::Group(group) => bare(&group.elem),
+        Type::Paren(paren) => bare(&paren.elem),
+        ty => ty,
+    }
+}
+
+/// The last segment of a path type, such as `Result` of `std::result::Result<T, E>`.
+pub(crate) fn last_segment(ty: &Type) -> Option<&PathSegment> {
+    match bare(ty) {
+        Type::Path(path) => path.path.segments.last(),
+        _ => None,
+    }
+}
+
+/// Whether a type is `&Context`.
+pub(crate) fn is_context(ty: &Type) -> bool {
+    match bare(ty) {
+        Type::Reference(reference) => {
+            last_segment(&reference.elem).is_some_and(|last| last.ident == "Context")
+        }
+        _ => false,
+    }
+}
+
+/// `T` and `E` of `Result<T, E>`.
+pub(crate) fn type_arguments(segment: &PathSegment) -> Vec<&Type> {
+    let PathArguments::AngleBracketed(arguments) = &segment.arguments else { return Vec::new() };
+    let types = arguments.args.iter().filter_map(|argument| match argument {
+        GenericArgument::Type(ty) => Some(ty),
+        _ => None,
+    });
+    types.collect()
+}
+
+/// Splits the input into the path of nebula and the rest.
+///
+/// # Errors
+///
+/// If `crate =` is not followed by a path and `;`.
+pub(crate) fn split(tokens: TokenStream) -> syn::Result<(TokenStream, TokenStream)> {
+    let mut ahead = tokens.clone().into_iter();
+    let says = matches!(ahead.next(), Some(TokenTree::Ident(word)) if word == "crate")
+        && matches!(ahead.next(), Some(TokenTree::Punct(punct)) if punct.as_char() == '=');
+    if !says {
+        return Ok((quote!(::nebula), tokens));
+    }
+    let ends =
+        |token: &TokenTree| matches!(token, TokenTree::Punct(punct) if punct.as_char() == ';');
+    let mut path = Vec::new();
+    loop {
+        match ahead.next() {
+            Some(token) if ends(&token) => break,
+            Some(token) => path.push(token),
+            None => {
+                let last = path.last().map_or_else(Span::call_site, TokenTree::span);
+                return Err(Error::new(last, "a `;` ends the path: `crate = my::nebula; ..`"));
+            }
+        }
+    }
+    let path = Path::parse_mod_style.parse2(path.into_iter().collect())?;
+    Ok((path.to_token_stream(), ahead.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ident(name: &str) -> Ident {
+        syn::parse_str::<Ident>(name)
+            .unwrap_or_else(|_| Ident::new_raw(name, proc_macro2::Span::call_site()))
+    }
+
+    #[test]
+    fn modules_are_snake_case() {
+        for (service, name) in [
+            ("Users", "__users"),
+            ("UserStore", "__user_store"),
+            ("HTTPServer", "__http_server"),
+            ("V2Users", "__v2_users"),
+            ("users", "__users"),
+            ("r#type", "__type"),
+        ] {
+            assert_eq!(module(&ident(service)), name, "{service}");
+        }
+        assert_eq!(client(&ident("r#type")), "typeClient");
+    }
+
+    #[test]
+    fn markers_are_camel_case_and_never_collide() {
+        let names = [
+            "find", "put_all", "r#type", "_find", "self_", "v1_2", "__", "a_b", "a__b", "aB",
+            "find_",
+        ];
+        let mut taken = Vec::new();
+        for name in names {
+            let marker = marker(&ident(name), taken.iter());
+            taken.push(marker);
+        }
+        let texts = taken.iter().map(Ident::to_string).collect::<Vec<_>>();
+        assert_eq!(
+            texts,
+            ["Find", "PutAll", "Type", "_Find", "Self_", "V12", "__", "AB", "AB_", "AB__", "Find_"]
+        );
+    }
+
+    #[test]
+    fn types_have_one_text() {
+        let ty = |text: &str| syn::parse_str::<Type>(text).unwrap();
+        let reply = ty("Result< Vec<u8 ,> , crate :: E>");
+        let args = [ty("[u8 ;32]"), ty("(u8,)"), ty("<T as Tr>::X")];
+        assert_eq!(readable(&reply), "Result<Vec<u8>, crate::E>");
+        assert_eq!(
+            signature(args.iter(), &reply),
+            "([u8;32],(u8,),<T as Tr>::X)->Result<Vec<u8>,crate::E>"
+        );
+        assert_eq!(signature([].iter(), &ty("()")), "()->()");
+        assert_eq!(readable(&ty("impl Stream<Item=u8>")), "impl Stream<Item = u8>");
+        assert_eq!(signature([].iter(), &ty("impl Stream<Item = u8>")), "()->impl Stream<Item=u8>");
+    }
+
+    fn parts(source: &str) -> Result<(String, String), String> {
+        let split = split(source.parse().unwrap()).map_err(|error| error.to_string())?;
+        Ok((split.0.to_string(), split.1.to_string()))
+    }
+
+    #[test]
+    fn the_path_is_taken_off() {
+        let is = |path: &str, rest: &str| Ok((path.to_owned(), rest.to_owned()));
+        assert_eq!(parts("& db"), is(":: nebula", "& db"));
+        assert_eq!(parts(""), is(":: nebula", ""));
+        assert_eq!(parts("crate = my::nebula; & db"), is("my :: nebula", "& db"));
+        assert_eq!(parts("crate = crate::n; pub mod a"), is("crate :: n", "pub mod a"));
+        assert_eq!(parts("crate"), is(":: nebula", "crate"));
+    }
+
+    #[test]
+    fn a_path_needs_its_end() {
+        assert!(parts("crate = my::nebula & db").unwrap_err().contains("a `;` ends the path"));
+        assert!(parts("crate = ; & db").is_err());
+        assert!(parts("crate = \"my::nebula\"; & db").is_err());
+    }
+}

@@ -1,0 +1,337 @@
+//! `topology!`: generates a module with constants and a `sel!` for the nodes of a file.
+//!
+//! The file is read during the expansion. The expansion refers to it with `include_bytes!`, so that
+//! a change recompiles the crate. It does not contain the file but its nodes, as one line of text
+//! each ([`compact`]): `topology()` therefore cannot fail, and cannot differ from what was
+//! checked.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use macula_selector::topology::{MAX_FILE, NodeTags, check, from_toml};
+use macula_selector::{Selector, short_name};
+use proc_macro2::{Ident, Span, TokenStream, TokenTree};
+use quote::{format_ident, quote};
+use syn::parse::{Parse, ParseStream};
+use syn::{Attribute, Error, LitStr, Token, Visibility};
+
+use crate::recover::{CompileErrors, between, ends};
+use crate::{expand, selector, syntax};
+
+/// The maximum number of names in the doc of a constant.
+const LISTED: usize = 20;
+
+/// `topology!(tokens)`.
+pub(crate) fn expand(tokens: TokenStream) -> TokenStream {
+    let (krate, rest) = match syntax::split(tokens) {
+        Ok(parts) => parts,
+        Err(error) => return error.to_compile_error(),
+    };
+    let declared = match absolute(&krate).and_then(|()| syn::parse2::<TopologyInput>(rest)) {
+        Ok(declared) => declared,
+        Err(error) => return error.to_compile_error(),
+    };
+    let mut errors = CompileErrors::default();
+    let path = declared.path.value();
+    let (known, readable) = match nodes(&path) {
+        Ok(known) => (known, true),
+        Err(fault) => {
+            errors.at(&declared.path, fault);
+            (NodeTags::default(), false)
+        }
+    };
+    let module = module(&krate, &declared, &known, readable, &mut errors);
+    let errors = errors.into_tokens();
+    quote!(#module #errors)
+}
+
+/// `[path of nebula] "known nodes" tokens`: expands the generated `sel!`.
+pub(crate) fn sel(tokens: TokenStream) -> TokenStream {
+    let mut tokens = tokens.into_iter();
+    let (Some(TokenTree::Group(krate)), Some(known)) = (tokens.next(), tokens.next()) else {
+        return TokenStream::new();
+    };
+    let known = from_compact(&selector::string(&known).unwrap_or_default());
+    expand::selector(&krate.stream(), select(&known, tokens.collect()))
+}
+
+/// Parses a selector. All its tags and nodes must be known, and at least one node must match.
+/// Every unknown name is reported.
+fn select(known: &NodeTags, tokens: TokenStream) -> syn::Result<Selector> {
+    let (first, last) = ends(&tokens);
+    let read = selector::from_tokens(tokens)?;
+    let mut errors = CompileErrors::default();
+    for name in &read.names {
+        if let Err(unknown) = check(known, &name.clause) {
+            errors.push(name.error(unknown));
+        }
+    }
+    errors.into_result()?;
+    check(known, &read.selector).map_err(|no_match| between(first, last, no_match))?;
+    Ok(read.selector)
+}
+
+/// Encodes the nodes as `name tag tag`, one line each. Names contain no white space.
+fn compact(known: &NodeTags) -> String {
+    let line = |(name, tags): (&String, &BTreeSet<String>)| {
+        tags.iter().fold(name.clone(), |line, tag| line + " " + tag) + "\n"
+    };
+    known.iter().map(line).collect()
+}
+
+/// Decodes the output of [`compact`].
+fn from_compact(text: &str) -> NodeTags {
+    let node = |line: &str| {
+        let mut words = line.split(' ').map(str::to_owned);
+        Some((words.next()?, words.collect()))
+    };
+    text.lines().filter_map(node).collect()
+}
+
+/// `attributes visibility mod name = "path"`, or the path alone.
+struct TopologyInput {
+    attrs: Vec<Attribute>,
+    vis: Visibility,
+    name: Ident,
+    path: LitStr,
+}
+
+impl Parse for TopologyInput {
+    fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
+        const FORM: &str = "write `topology!(mod cluster = \"nebula.toml\")`, or the path alone";
+        let attrs = input.call(Attribute::parse_outer)?;
+        let vis: Visibility = input.parse()?;
+        let name = match input.peek(Token![mod]) {
+            true => {
+                input.parse::<Token![mod]>()?;
+                let name = input.parse()?;
+                input.parse::<Token![=]>().map_err(|error| Error::new(error.span(), FORM))?;
+                name
+            }
+            false => format_ident!("topology"),
+        };
+        let path = input.parse().map_err(|error: Error| Error::new(error.span(), FORM))?;
+        // Accepts the `;` of an item, in addition to the one after the macro.
+        input.parse::<Option<Token![;]>>()?;
+        match input.is_empty() {
+            true => Ok(Self { attrs, vis, name, path }),
+            false => Err(input.error(FORM)),
+        }
+    }
+}
+
+/// Checks that the path of nebula is absolute, since it is used one module deeper.
+fn absolute(krate: &TokenStream) -> syn::Result<()> {
+    match krate.clone().into_iter().next() {
+        Some(TokenTree::Ident(first)) if first != "crate" => Err(Error::new(
+            first.span(),
+            "a path from the root is needed here: begin it with `crate::` or `::`",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn nodes(path: &str) -> Result<NodeTags, String> {
+    if path.starts_with(['/', '\\']) || Path::new(path).is_absolute() {
+        return Err(format!(
+            "`{path}` begins at the root of one machine: write the path from the folder of the \
+             `Cargo.toml`"
+        ));
+    }
+    let Some(base) = std::env::var_os("CARGO_MANIFEST_DIR") else {
+        return Err("only Cargo says from where paths count: build with it".to_owned());
+    };
+    let read = || -> io::Result<String> {
+        let mut text = String::new();
+        // One byte more than the limit detects larger files.
+        let file = File::open(Path::new(&base).join(path))?;
+        file.take(MAX_FILE + 1).read_to_string(&mut text)?;
+        Ok(text)
+    };
+    let text = read().map_err(|error| {
+        let what = match error.kind() {
+            io::ErrorKind::NotFound => format!("there is no file `{path}`"),
+            _ => format!("`{path}` cannot be read: {error}"),
+        };
+        let package = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "this crate".into());
+        format!("{what}; the path counts from the folder of the `Cargo.toml` of `{package}`")
+    })?;
+    from_toml(&text).map_err(|fault| format!("`{path}`, {fault}"))
+}
+
+fn module(
+    krate: &TokenStream,
+    declared: &TopologyInput,
+    known: &NodeTags,
+    readable: bool,
+    errors: &mut CompileErrors,
+) -> TokenStream {
+    let TopologyInput { attrs, vis, name, path } = declared;
+    let text = path.value();
+    let below = format!("/{text}");
+    let included = quote!(::core::concat!(::core::env!("CARGO_MANIFEST_DIR"), #below));
+    // Recompiles the crate when the file changes; a missing file has already been reported.
+    let tracked = readable.then(|| {
+        quote!(
+            const _: &[u8] = ::core::include_bytes!(#included);
+        )
+    });
+    let about = format!(" The nodes of `{text}`, known when this is compiled.");
+    let compact = compact(known);
+
+    let tags: BTreeSet<_> = known.values().flatten().map(String::as_str).collect();
+    let (tags, clashes) = constants(tags.into_iter());
+    clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the tags {clash}")));
+    let tags = tags.into_iter().map(|(constant, tag)| {
+        let carriers = known.iter().filter(|(_, tags)| tags.contains(tag));
+        let doc = format!(" The tag `{tag}`, of {}.", list(carriers.map(|(node, _)| node)));
+        let constant = ident(&constant);
+        quote! {
+            #[doc = #doc]
+            pub const #constant: #krate::nodes::Tag = #krate::nodes::Tag::new(#tag);
+        }
+    });
+
+    let names = known.keys().flat_map(|name| [name.as_str(), short_name(name)]);
+    let (nodes, clashes) = constants(names);
+    clashes.iter().for_each(|clash| errors.at(path, format!("`{text}`: the nodes {clash}")));
+    let nodes = nodes.into_iter().map(|(constant, name)| {
+        let doc = about_node(known, name);
+        let constant = ident(&constant);
+        quote! {
+            #[doc = #doc]
+            pub const #constant: #krate::nodes::NodeName = #krate::nodes::NodeName::new(#name);
+        }
+    });
+
+    quote! {
+        #(#attrs)*
+        #[doc = #about]
+        #[allow(clippy::all, clippy::nursery, clippy::pedantic, clippy::restriction)]
+        #[allow(dead_code, nonstandard_style, unreachable_pub, unused_imports, unused_macros)]
+        #vis mod #name {
+            #[doc = " The tags, as constants for selectors."]
+            pub mod tags { #(#tags)* }
+            #[doc = " The nodes by full name and by short name, as constants for selectors."]
+            pub mod nodes { #(#nodes)* }
+            #[doc = " The nodes with their tags."]
+            pub fn topology() -> #krate::Topology {
+                #krate::__private::topology(#compact)
+            }
+            #[doc = " A selector whose tags and nodes must be among these."]
+            macro_rules! sel {
+                ($($tokens:tt)*) => {
+                    #krate::__private::sel_of! { [#krate] #compact $($tokens)* }
+                };
+            }
+            pub(crate) use sel;
+            #tracked
+        }
+    }
+}
+
+fn about_node(known: &NodeTags, name: &str) -> String {
+    let meant = known.iter().filter(|(node, _)| *node == name || short_name(node) == name);
+    let meant: Vec<_> = meant.collect();
+    match meant.as_slice() {
+        [(node, tags)] => match tags.len() {
+            0 => format!(" The node `{node}`, which has no tags."),
+            1 => format!(" The node `{node}`, with the tag {}.", list(tags.iter())),
+            _ => format!(" The node `{node}`, with the tags {}.", list(tags.iter())),
+        },
+        several => format!(" The nodes {}.", list(several.iter().map(|(node, _)| *node))),
+    }
+}
+
+fn list<'a>(words: impl Iterator<Item = &'a String>) -> String {
+    let words: Vec<_> = words.map(|word| format!("`{word}`")).collect();
+    match words.get(LISTED..) {
+        Some(more @ [_, ..]) => format!("{} and {} more", words[..LISTED].join(", "), more.len()),
+        _ => words.join(", "),
+    }
+}
+
+/// A constant for each name, sorted by constant.
+///
+/// # Errors
+///
+/// A message for each pair of names that would share a constant.
+pub(crate) fn constants<'a>(
+    names: impl Iterator<Item = &'a str>,
+) -> (BTreeMap<String, &'a str>, Vec<String>) {
+    let mut constants = BTreeMap::new();
+    let mut clashes = Vec::new();
+    for name in names {
+        let constant = constant(name);
+        match constants.get(&constant) {
+            Some(first) if *first != name => {
+                clashes.push(format!(
+                    "`{first}` and `{name}` would both be the constant `{constant}`: rename one"
+                ));
+            }
+            _ => drop(constants.insert(constant, name)),
+        }
+    }
+    (constants, clashes)
+}
+
+/// The constant for a name: in upper case, with `_` for invalid characters.
+fn constant(name: &str) -> String {
+    let fits = |c: char| match c.is_ascii() {
+        true => c.is_ascii_alphanumeric() || c == '_',
+        false => is_ident(&format!("a{c}")),
+    };
+    let upper = name.to_uppercase();
+    let mut constant: String = upper.chars().map(|c| if fits(c) { c } else { '_' }).collect();
+    if !is_ident(&constant) {
+        constant.insert(0, '_');
+    }
+    constant
+}
+
+fn is_ident(text: &str) -> bool {
+    syn::parse_str::<Ident>(text).is_ok()
+}
+
+/// The constant as a token.
+pub(crate) fn ident(constant: &str) -> Ident {
+    Ident::new(constant, Span::call_site())
+}
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+mod constants_tests {
+    use super::*;
+
+    #[test]
+    fn every_name_becomes_an_identifier() {
+        for (name, expected) in [
+            ("db", "DB"),
+            ("db-1", "DB_1"),
+            ("db-1@h1.example", "DB_1_H1_EXAMPLE"),
+            ("1db", "_1DB"),
+            ("2", "_2"),
+            ("*", "__"),
+            ("-", "__"),
+            ("ärger", "ÄRGER"),
+            ("groß", "GROSS"),
+            ("x²", "X_"),
+            ("self", "SELF"),
+            ("東京", "東京"),
+        ] {
+            assert_eq!(constant(name), expected, "{name}");
+            assert_eq!(ident(&constant(name)), expected);
+        }
+    }
+
+    #[test]
+    fn colliding_names_are_both_reported() {
+        let (constants, clashes) = constants(["web", "a-b", "a.b", "a-b"].into_iter());
+        assert_eq!(constants.into_values().collect::<Vec<_>>(), ["a-b", "web"]);
+        assert_eq!(clashes, ["`a-b` and `a.b` would both be the constant `A_B`: rename one"]);
+    }
+}

@@ -1,0 +1,321 @@
+//! Encodes the metadata and the lists of the directory. What a peer announces is compared with a
+//! limit before memory is reserved.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::marker::PhantomData;
+
+use serde::de::{DeserializeOwned, Error as _, MapAccess, SeqAccess, Visitor};
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::record::{MAX_METADATA, MAX_TAGS};
+use crate::sorted::SortedMap;
+
+/// Information about a service from its operator, as pairs of key and value: `zone`, `eu-1`.
+///
+/// All texts are in one allocation. Otherwise, as a tree of many small texts, a record of a peer
+/// could take many times its encoded size in memory.
+#[derive(Clone, Default, Eq, PartialEq)]
+pub struct Metadata {
+    /// Keys and values alternate, in the order of the keys.
+    text: Box<str>,
+    /// The end of each text.
+    ends: Box<[u32]>,
+}
+
+impl Metadata {
+    /// Returns the value of a key.
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.iter().find(|(known, _)| *known == key).map(|(_, value)| value)
+    }
+
+    /// Returns all keys and values, in the order of the keys.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        let (pairs, _) = self.ends.as_chunks::<2>();
+        let mut from = 0;
+        pairs.iter().filter_map(move |[middle, end]| {
+            let (middle, end) = (*middle as usize, *end as usize);
+            let pair = self.text.get(from..middle).zip(self.text.get(middle..end));
+            from = end;
+            pair
+        })
+    }
+
+    /// Returns the number of pairs.
+    pub fn len(&self) -> usize {
+        self.ends.len() / 2
+    }
+
+    /// Returns whether there are no pairs.
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+}
+
+/// Builds the metadata from texts.
+#[derive(Default)]
+struct MetadataBuilder {
+    text: String,
+    ends: Vec<u32>,
+}
+
+impl MetadataBuilder {
+    fn push(&mut self, text: &str) {
+        self.text.push_str(text);
+        self.ends.push(u32::try_from(self.text.len()).unwrap_or(u32::MAX));
+    }
+
+    fn done(self) -> Metadata {
+        Metadata { text: self.text.into(), ends: self.ends.into() }
+    }
+}
+
+/// If a key occurs several times, the last pair is used.
+impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Metadata {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(pairs: I) -> Self {
+        let pairs: Vec<(K, V)> = pairs.into_iter().collect();
+        let by_key: SortedMap<&str, &str> =
+            pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())).collect();
+        let mut making = MetadataBuilder::default();
+        for (key, value) in by_key {
+            making.push(key);
+            making.push(value);
+        }
+        making.done()
+    }
+}
+
+impl fmt::Debug for Metadata {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter()).finish()
+    }
+}
+
+impl Serialize for Metadata {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        // Some formats need the length first.
+        let mut map = to.serialize_map(Some(self.len()))?;
+        self.iter().try_for_each(|(key, value)| map.serialize_entry(key, value))?;
+        map.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for Metadata {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_map(MetadataVisitor)
+    }
+}
+
+struct MetadataVisitor;
+
+impl<'de> Visitor<'de> for MetadataVisitor {
+    type Value = Metadata;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {MAX_METADATA} pairs, in the order of their keys, each once")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<Metadata, A::Error> {
+        let announced = from.size_hint().unwrap_or(0);
+        if announced > MAX_METADATA {
+            return Err(A::Error::invalid_length(announced, &self));
+        }
+        let mut making = MetadataBuilder {
+            ends: Vec::with_capacity(2 * announced),
+            ..MetadataBuilder::default()
+        };
+        let mut last: Option<String> = None;
+        while let Some((key, value)) = from.next_entry::<String, String>()? {
+            if making.ends.len() == 2 * MAX_METADATA || last.is_some_and(|last| last >= key) {
+                return Err(A::Error::custom(
+                    "pairs that are too many, or not in the order of their keys",
+                ));
+            }
+            making.push(&key);
+            making.push(&value);
+            last = Some(key);
+        }
+        Ok(making.done())
+    }
+}
+
+/// The reasons for which a list was not encoded or not decoded. Nothing has changed then.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub(crate) enum ListCodecError {
+    /// The list has more entries than its limit.
+    #[error("the list has {count} entries, more than {most}: split it")]
+    TooMany { count: usize, most: usize },
+    /// The bytes are not exactly one list of this kind.
+    #[error("the bytes are not one list: check that all nodes run compatible versions")]
+    Malformed,
+}
+
+/// Encodes at most `most` entries.
+pub(crate) fn encode_list<T: Serialize>(
+    list: &[T],
+    most: usize,
+) -> Result<Vec<u8>, ListCodecError> {
+    if list.len() > most {
+        return Err(ListCodecError::TooMany { count: list.len(), most });
+    }
+    postcard::to_stdvec(list).map_err(|_| ListCodecError::Malformed)
+}
+
+/// Decodes at most `most` entries that take at least `min_bytes` each.
+pub(crate) fn decode_list<T: DeserializeOwned>(
+    bytes: &[u8],
+    min_bytes: usize,
+    most: usize,
+) -> Result<Vec<T>, ListCodecError> {
+    let (count, mut rest) =
+        postcard::take_from_bytes::<usize>(bytes).map_err(|_| ListCodecError::Malformed)?;
+    if count > most {
+        return Err(ListCodecError::TooMany { count, most });
+    }
+    if count.saturating_mul(min_bytes) > rest.len() {
+        return Err(ListCodecError::Malformed);
+    }
+    let mut list = Vec::with_capacity(count);
+    for _ in 0..count {
+        let (entry, left) =
+            postcard::take_from_bytes(rest).map_err(|_| ListCodecError::Malformed)?;
+        list.push(entry);
+        rest = left;
+    }
+    if rest.is_empty() { Ok(list) } else { Err(ListCodecError::Malformed) }
+}
+
+/// Decodes a list that announces at most `MAX` entries. Memory for the announced entries is
+/// reserved at once. A list that ends too early ends the decoding, so that at most one list of each
+/// kind (256 services and 256 methods: 44 KiB) is reserved in vain.
+pub(super) fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
+    from: D,
+) -> Result<Vec<T>, D::Error> {
+    from.deserialize_seq(BoundedListVisitor::<T, MAX>(PhantomData))
+}
+
+pub(super) fn tags<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeSet<String>, D::Error> {
+    Ok(at_most::<D, String, MAX_TAGS>(from)?.into_iter().collect())
+}
+
+struct BoundedListVisitor<T, const MAX: usize>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for BoundedListVisitor<T, MAX> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {MAX} entries")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Vec<T>, A::Error> {
+        let announced = from.size_hint().unwrap_or(0);
+        if announced > MAX {
+            return Err(A::Error::invalid_length(announced, &self));
+        }
+        let mut list = Vec::with_capacity(announced);
+        while let Some(entry) = from.next_element()? {
+            if list.len() == MAX {
+                return Err(A::Error::invalid_length(MAX + 1, &self));
+            }
+            list.push(entry);
+        }
+        Ok(list)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn pairs() -> impl Strategy<Value = BTreeMap<String, String>> {
+        prop::collection::btree_map(".{0,5}", ".{0,9}", 0..MAX_METADATA)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(256))]
+
+        #[test]
+        fn metadata_equals_its_source_map(pairs in pairs(), other in ".{0,5}") {
+            let metadata: Metadata = pairs.iter().collect();
+            let expected: Vec<_> = pairs.iter().map(|(k, v)| (&**k, &**v)).collect();
+            prop_assert_eq!(metadata.iter().collect::<Vec<_>>(), expected);
+            prop_assert_eq!((metadata.len(), metadata.is_empty()), (pairs.len(), pairs.is_empty()));
+            for key in pairs.keys().chain([&other]) {
+                prop_assert_eq!(metadata.get(key), pairs.get(key).map(String::as_str));
+            }
+            let bytes = postcard::to_stdvec(&metadata).unwrap();
+            prop_assert_eq!(&bytes, &postcard::to_stdvec(&pairs).unwrap());
+            prop_assert_eq!(postcard::from_bytes(&bytes), Ok(metadata));
+        }
+
+        #[test]
+        fn metadata_decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+            if let Ok(metadata) = postcard::from_bytes::<Metadata>(&bytes) {
+                prop_assert!(metadata.len() <= MAX_METADATA);
+                prop_assert!(metadata.iter().count() == metadata.len());
+            }
+        }
+    }
+
+    #[test]
+    fn duplicate_metadata_keys_keep_the_last_value_and_are_refused_when_decoding() {
+        let metadata: Metadata = [("b", "1"), ("a", "2"), ("b", "3")].into_iter().collect();
+        assert_eq!(metadata.iter().collect::<Vec<_>>(), [("a", "2"), ("b", "3")]);
+        let decode = |pairs: &[(&str, &str)]| {
+            postcard::from_bytes::<Metadata>(&postcard::to_stdvec(pairs).unwrap())
+        };
+        assert_eq!(decode(&[("a", "2"), ("b", "3")]), Ok(metadata));
+        assert!(decode(&[("b", "1"), ("b", "3")]).is_err());
+        assert!(decode(&[("b", "1"), ("a", "3")]).is_err());
+        let keys: Vec<_> = (10..27).map(|n| n.to_string()).collect();
+        let pairs: Vec<_> = keys.iter().map(|key| (key.as_str(), "")).collect();
+        assert!(decode(&pairs[..16]).is_ok());
+        assert!(decode(&pairs).is_err());
+    }
+
+    #[test]
+    fn lists_round_trip_within_their_limit() {
+        let list = vec![1_u32, 300, 70_000];
+        let bytes = encode_list(&list, 3).unwrap();
+        assert_eq!(decode_list(&bytes, 1, 3), Ok(list.clone()));
+        assert_eq!(encode_list(&list, 2), Err(ListCodecError::TooMany { count: 3, most: 2 }));
+        let refused: Result<Vec<u32>, _> = decode_list(&bytes, 1, 2);
+        assert_eq!(refused, Err(ListCodecError::TooMany { count: 3, most: 2 }));
+    }
+
+    #[test]
+    fn lists_with_false_counts_or_trailing_bytes_are_refused() {
+        for bytes in [&[][..], &[2, 1], &[1, 1, 1], &[0xff; 12], &[1, 0x80]] {
+            let refused: Result<Vec<u32>, _> = decode_list(bytes, 1, 100);
+            assert_eq!(refused, Err(ListCodecError::Malformed), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn list_with_too_many_entries_is_refused_before_any_entry_is_decoded() {
+        let decode = |bytes: &[u8]| {
+            let mut from = postcard::Deserializer::from_bytes(bytes);
+            at_most::<_, u64, 3>(&mut from)
+        };
+        assert_eq!(decode(&[3, 1, 2, 3]), Ok(vec![1, 2, 3]));
+        assert!(decode(&[4, 1, 2, 3, 4]).is_err());
+        assert!(decode(&[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01]).is_err());
+        assert!(decode(&[3, 1]).is_err());
+
+        struct Undecoded;
+        impl<'de> Deserialize<'de> for Undecoded {
+            fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
+                panic!("an entry of a list that is too long was decoded")
+            }
+        }
+        let mut from = postcard::Deserializer::from_bytes(&[4, 1, 2, 3, 4]);
+        assert!(at_most::<_, Undecoded, 3>(&mut from).is_err());
+    }
+}

@@ -1,0 +1,156 @@
+//! Receives the messages of membership and directory from a peer, and sends the packets of the
+//! membership.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+
+use super::MEMBERSHIP;
+use crate::identity::NodeId;
+use crate::membership::{Member, MembershipInput, Packet};
+use crate::mesh::MeshInner;
+use crate::mesh::directory_sync::FACTS;
+use crate::mesh::nat_traversal::CANDIDATES;
+use crate::mesh::reach::needs_relay;
+use crate::rpc::channel::{Channel, ControlMessageHandler};
+use crate::wire::Message;
+
+/// Passes the membership and directory messages of a peer to this node.
+pub(crate) struct PeerMessageHandler {
+    node: Arc<MeshInner>,
+    /// The peer must still send its member table.
+    table_due: AtomicBool,
+    /// The peer has sent a goodbye message.
+    has_left: AtomicBool,
+}
+
+impl PeerMessageHandler {
+    pub(crate) fn new(node: Arc<MeshInner>, table_due: bool) -> Self {
+        Self { node, table_due: AtomicBool::new(table_due), has_left: AtomicBool::new(false) }
+    }
+
+    /// Handles a goodbye message. On the connection of an earlier generation of the peer, that
+    /// generation leaves. On the current connection, the peer may have changed its generation
+    /// since.
+    fn on_goodbye(&self, channel: &Arc<Channel>) {
+        let node = &self.node;
+        let is_member = node.state().alive.contains_key(&channel.link.peer.id);
+        node.membership.send_detached(MembershipInput::Left(node.member_behind(channel)));
+        if !is_member {
+            // The cluster had no room for the peer, so no membership event closes its connection.
+            node.close_after_replies(channel.clone());
+        }
+    }
+}
+
+impl ControlMessageHandler for PeerMessageHandler {
+    fn message(&self, channel: &Arc<Channel>, message: Message) {
+        let (node, link) = (&self.node, &channel.link);
+        match message {
+            Message::Record(bytes) => node.on_record(link, bytes),
+            Message::Summary(theirs) => node.on_summary(link, theirs),
+            Message::Digest(bytes) => node.on_digest(link, &bytes),
+            Message::Pull(nodes) => node.on_pull(link, &nodes),
+            Message::Members(table) => {
+                if self.table_due.swap(false, Ordering::Relaxed) {
+                    node.membership.send_detached(MembershipInput::Table(link.peer.id, table));
+                }
+            }
+            Message::Goodbye => {
+                // A repeated goodbye has no effect.
+                if !self.has_left.swap(true, Ordering::Relaxed) {
+                    self.on_goodbye(channel);
+                }
+            }
+            // The link and the channel handle these messages.
+            Message::Request { .. }
+            | Message::Reply { .. }
+            | Message::Cancel { .. }
+            | Message::Extend { .. }
+            | Message::Ping(_)
+            | Message::Pong(_)
+            | Message::Done
+            | Message::StreamReply { .. }
+            // Only hidden nodes ask for these.
+            | Message::GetMembers
+            | Message::LoadReports(_)
+            | Message::Items(_)
+            | Message::Credit { .. } => {}
+        }
+    }
+
+    fn datagram(&self, channel: &Arc<Channel>, datagram: Bytes) {
+        match datagram.split_first() {
+            // A packet is only accepted from the node that it names as its sender.
+            Some((&MEMBERSHIP, packet)) if Packet::sender(packet) == Some(channel.link.peer.id) => {
+                self.node.membership.try_send(MembershipInput::Datagram(datagram.slice(1..)));
+            }
+            Some((&FACTS, facts)) => self.node.on_facts(facts),
+            Some((&CANDIDATES, candidates)) => self.node.on_candidates(channel, candidates),
+            _ => tracing::debug!("a datagram of unknown kind"),
+        }
+    }
+
+    fn closed(&self, channel: &Arc<Channel>) {
+        self.node.remove_channel(channel);
+    }
+}
+
+/// With this number of connections, a node sends gossip only on existing ones. With fewer, it opens
+/// new ones to the random targets of the packets, so that the connections link all nodes, whichever
+/// seeds they joined through.
+const MIN_CONNECTIONS: usize = 16;
+/// Like [`MIN_CONNECTIONS`], for targets behind a relay. A connection to one costs the relay some 6 KB,
+/// and relays link all nodes anyway.
+const MIN_CONNECTIONS_BESIDE_RELAYS: usize = 4;
+
+impl MeshInner {
+    /// Whether the membership should rather probe this node than others: it is connected, or a new
+    /// connection would be kept. If not all nodes fit, that ends at half of the limit, since the other
+    /// nodes open connections too, and each one above the limit would close another one.
+    pub(crate) fn is_preferred(&self, peer: &NodeId) -> bool {
+        let kept = self.limits.kept_connections;
+        if self.state().alive.len() <= kept {
+            return true;
+        }
+        let pool = self.pool();
+        pool.channel(peer).is_some() || pool.channels().count() < kept / 2
+    }
+
+    pub(crate) fn send_packet(self: &Arc<Self>, to: Member, packet: &[u8]) {
+        let mut datagram = Vec::with_capacity(packet.len() + 1);
+        datagram.push(MEMBERSHIP);
+        datagram.extend_from_slice(packet);
+        let datagram = Bytes::from(datagram);
+        self.traffic.membership.add(datagram.len());
+        if let Some(channel) = self.channel(&to.id) {
+            return channel.link.send_datagram(datagram);
+        }
+        // Nodes that are not members are not dialled, because a peer may name any node and any
+        // address.
+        let Some(member) = self.state().alive.get(&to.id).copied() else { return };
+        let least = match needs_relay(&member) {
+            true => MIN_CONNECTIONS_BESIDE_RELAYS,
+            false => MIN_CONNECTIONS,
+        };
+        if let Some((channel, other)) = self.alternative_channel(packet, least) {
+            return channel.link.send_datagram(other);
+        }
+        let inner = self.clone();
+        self.spawn(async move {
+            if let Ok(channel) = inner.channel_to(member.id, member.addr).await {
+                channel.link.send_datagram(datagram);
+            }
+        });
+    }
+
+    /// Gossip may go to any node, so it uses an existing connection if there are enough.
+    fn alternative_channel(&self, packet: &[u8], least: usize) -> Option<(Arc<Channel>, Bytes)> {
+        let channel = self.pool().any_channel(least, &mut rand::rng())?;
+        let member = self.state().alive.get(&channel.link.peer.id).copied()?;
+        let mut datagram = vec![MEMBERSHIP];
+        datagram.extend(Packet::redirected(packet, member)?);
+        Some((channel, datagram.into()))
+    }
+}

@@ -1,0 +1,193 @@
+//! Looks after open connections: pools them, checks whether their peers still answer, and closes
+//! those that are unused or replaced, or whose peer has left.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quinn::Connection;
+use tokio::time::{Instant, timeout};
+
+use crate::membership::MembershipInput;
+use crate::mesh::MeshInner;
+use crate::rpc::channel::{Channel, PeerHealthChange, TICK};
+use crate::transport::admission::AdmittedPeer;
+use crate::transport::link::{LaneStream, PeerLink};
+use crate::transport::relay::frame::NodeIdPrefix;
+
+impl MeshInner {
+    /// Makes a link of an admitted connection.
+    pub(crate) fn link(
+        &self,
+        connection: Connection,
+        admitted: AdmittedPeer,
+        dialled: bool,
+    ) -> (Arc<PeerLink>, LaneStream) {
+        let link = PeerLink::new(connection, admitted, dialled, self.endpoint.is_udp);
+        if let Some(socket) = &self.endpoint.relays
+            && !link.0.is_relayed
+        {
+            // This takes the lock of the connection, whose packets need the table.
+            let addr = link.0.peer_addr();
+            socket.table.lock().add_link(link.0.token, NodeIdPrefix::new(&link.0.peer.id), addr);
+        }
+        link
+    }
+
+    /// Adds a channel to the pool, and retires the one that it replaces.
+    pub(in crate::mesh) fn pool_channel(&self, channel: &Arc<Channel>) {
+        let replaced = self.pool().insert(channel.clone());
+        if let Some(replaced) = replaced {
+            let former = replaced.link.peer.generation < channel.link.peer.generation;
+            self.retire(replaced, former);
+        }
+    }
+
+    /// Forgets a channel whose connection has ended.
+    pub(in crate::mesh) fn remove_channel(&self, channel: &Arc<Channel>) {
+        self.pool().remove(channel);
+        if let Some(socket) = &self.endpoint.relays {
+            socket.table.lock().remove_link(channel.link.token);
+        }
+        tracing::debug!(peer = %channel.link.peer.id, "unlinked");
+    }
+}
+
+/// The number of ticks between two checks for unused buffers: 200 ms.
+const TRIM_TICKS: u64 = 4;
+/// The time to read the last packets of a process that has ended.
+const LAST_PACKETS_TIME: Duration = Duration::from_millis(10);
+
+impl MeshInner {
+    /// Checks at each tick whether the peers with open calls still answer.
+    pub(crate) async fn watch_health(self: Arc<Self>) {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        for tick in 0_u64.. {
+            ticks.tick().await;
+            let channels = self.all_channels();
+            let mut lost = false;
+            for channel in &channels {
+                if tick.is_multiple_of(TRIM_TICKS) {
+                    channel.link.lane.trim();
+                }
+                let peer = channel.link.peer.id;
+                let change = channel.check_health();
+                if channel.link.has_hidden_node && !self.is_hidden {
+                    // It calls this node, and never the other way round.
+                    if matches!(change, PeerHealthChange::Ended) {
+                        channel.link.close();
+                    }
+                    continue;
+                }
+                match change {
+                    PeerHealthChange::None => {}
+                    PeerHealthChange::FellSilent => self.log_silent(peer),
+                    PeerHealthChange::Answers => self.log_answers(peer),
+                    PeerHealthChange::Ended => self.close_after_exit(channel),
+                }
+                if channel.is_silent() {
+                    self.use_relay_again(channel);
+                }
+                lost |= matches!(change, PeerHealthChange::FellSilent | PeerHealthChange::Ended);
+            }
+            if lost {
+                // The same failure may affect other peers: a machine, a switch, a deployment.
+                channels.iter().for_each(|channel| channel.check_peer());
+            }
+        }
+    }
+
+    /// Handles the end of the peer's process: its calls are lost, and it is no longer a member.
+    fn close_after_exit(self: &Arc<Self>, channel: &Arc<Channel>) {
+        tracing::debug!(peer = %channel.link.peer.id, "the process of a peer has ended");
+        let (inner, channel) = (self.clone(), channel.clone());
+        self.spawn(async move {
+            tokio::time::sleep(LAST_PACKETS_TIME).await;
+            channel.link.close();
+            let member = inner.member_behind(&channel);
+            match inner.is_hidden {
+                true => inner.note_down(member),
+                false => inner.membership.send(MembershipInput::Left(member)).await,
+            }
+        });
+    }
+}
+
+impl MeshInner {
+    /// Gracefully closes the connections above the limit of this node that have had no calls for a
+    /// while. Requests that the peer sends on them in the meantime are refused as not executed.
+    pub(crate) fn end_unused(&self) {
+        let (kept, time) = (self.limits.kept_connections, self.limits.unused_connection_time);
+        let needed = self.needed_nodes();
+        let surplus = self.pool().surplus(kept, time, &needed);
+        for channel in surplus {
+            tracing::debug!(peer = %channel.link.peer.id, "ending a connection that is not used");
+            self.traffic.unused.fetch_add(1, Ordering::Relaxed);
+            channel.forget_unanswered();
+            self.spawn(async move { channel.end(false).await });
+        }
+    }
+
+    /// Pings peers whose connections would otherwise time out, because no packet has arrived for
+    /// most of the idle timeout of QUIC. A request that is in transit at the timeout would be lost,
+    /// and its caller could not know whether it has run.
+    pub(crate) fn wake_quiet(&self) {
+        let quiet = self.limits.idle_timeout * 2 / 3;
+        for channel in self.channels() {
+            if channel.link.time_since_received() >= quiet {
+                channel.ping();
+            }
+        }
+    }
+}
+
+/// The time for which a replaced connection must be unused before it is closed.
+const RETIREMENT: Duration = Duration::from_secs(2);
+/// The time for the last replies of a node that left.
+const LAST_REPLIES_TIME: Duration = Duration::from_secs(1);
+
+impl MeshInner {
+    /// Closes a replaced connection when no call uses it and no packet has arrived on it for a
+    /// while. The peer may still use it, and its packets would be lost otherwise. A connection to a
+    /// `former` generation of the peer is also closed as soon as it is silent. The peer sends on
+    /// another connection, so the former process has ended, and its calls are lost.
+    pub(crate) fn retire(&self, channel: Arc<Channel>, former: bool) {
+        if channel.link.is_closed() {
+            return;
+        }
+        self.pool().retire(channel.clone());
+        let since = Instant::now();
+        self.spawn(async move {
+            loop {
+                tokio::select! {
+                    () = tokio::time::sleep(TICK) => {}
+                    () = channel.link.closed.cancelled() => return,
+                }
+                if former && channel.is_silent() {
+                    return channel.link.close();
+                }
+                let unused = since.elapsed().min(channel.link.time_since_received()) >= RETIREMENT;
+                if unused && channel.is_idle() {
+                    return channel.end(false).await;
+                }
+            }
+        });
+    }
+
+    /// Closes the connection to a node that has left or died, or that is reported to have done so.
+    /// The goodbye may arrive before the last replies of the node, so this waits for them. If the
+    /// node is alive after all, it may just have sent a request, whose caller must receive an
+    /// error. A silent connection is closed at once.
+    pub(in crate::mesh) fn close_after_replies(&self, channel: Arc<Channel>) {
+        if channel.is_silent() {
+            return channel.link.close();
+        }
+        self.pool().retire(channel.clone());
+        self.spawn(async move {
+            if timeout(LAST_REPLIES_TIME, channel.end(true)).await.is_err() {
+                channel.link.close();
+            }
+        });
+    }
+}

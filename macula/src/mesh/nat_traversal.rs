@@ -1,0 +1,314 @@
+//! Dials nodes through relays, and others that do not answer directly.
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::MeshInner;
+use super::own_relays::spread;
+use super::reach::{relays_of, source_towards};
+use crate::identity::NodeId;
+use crate::rpc::channel::Channel;
+use crate::transport::DialError;
+use crate::transport::relay::frame::NodeIdPrefix;
+
+/// The number of relays through which a node is dialled, one after another.
+const TRIED_RELAYS: usize = 3;
+/// The number of addresses in its own network at which a node is dialled.
+const OWN_ADDRS: usize = 2;
+/// The time after which a node is dialled through relays too. A firewall may keep packets from it.
+const RELAY_DELAY: Duration = Duration::from_millis(200);
+/// The first pause before the relays are tried again. It doubles each time.
+const RELAY_PAUSE: Duration = Duration::from_millis(50);
+
+impl MeshInner {
+    /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only that node is accepted,
+    /// and it is also dialled through relays if it does not answer at once.
+    pub(crate) async fn dial(
+        self: &Arc<Self>,
+        addr: SocketAddr,
+        expected: Option<NodeId>,
+    ) -> Result<Arc<Channel>, DialError> {
+        if let Some(obstacle) = self.endpoint.unreachable_reason(addr) {
+            return Err(DialError::Address(obstacle));
+        }
+        if let Some(node) = NodeIdPrefix::at(&addr) {
+            return self.dial_through_relays(node, expected).await;
+        }
+        let Some(node) = expected.filter(|_| self.endpoint.relays.is_some()) else {
+            return self.connect(addr, expected).await;
+        };
+        let inner = Arc::clone(self);
+        let mut direct = async move { inner.connect(addr, expected).await }.boxed();
+        let direct_failed = CancellationToken::new();
+        let mut through_relays = pin!(self.keep_dialling_through_relays(node, &direct_failed));
+        tokio::select! {
+            biased;
+            dialled = &mut direct => match dialled {
+                Err(error) if self.has_relays(&node) => {
+                    direct_failed.cancel();
+                    through_relays.await.ok_or(error)
+                }
+                dialled => dialled,
+            },
+            Some(channel) = &mut through_relays => {
+                // The direct way may only be slow, and the peer may have chosen it already.
+                self.spawn(direct.map(drop));
+                Ok(channel)
+            }
+        }
+    }
+
+    /// Dials a node through relays again and again. The attempt that ends after `last` is the last one.
+    ///
+    /// It does not wait until the record of the node names its relays. Right after a start, that news takes seconds, and
+    /// the node may not be connected to a relay yet.
+    async fn keep_dialling_through_relays(
+        self: &Arc<Self>,
+        node: NodeId,
+        last: &CancellationToken,
+    ) -> Option<Arc<Channel>> {
+        let _ = timeout(RELAY_DELAY, last.cancelled()).await;
+        let mut pause = RELAY_PAUSE;
+        loop {
+            // The node may have dialled this one meanwhile, and an attempt would change its route.
+            if let Some(channel) = self.channel(&node).filter(|channel| !channel.is_silent()) {
+                return Some(channel);
+            }
+            if self.may_use_relays(&node)
+                && let Ok(channel) =
+                    self.dial_through_relays(NodeIdPrefix::new(&node), Some(node)).await
+            {
+                return Some(channel);
+            }
+            if last.is_cancelled() {
+                return None;
+            }
+            let _ = timeout(pause, last.cancelled()).await;
+            pause *= 2;
+        }
+    }
+
+    /// Whether the peer may be dialled through relays: not if it is one itself, or may be one.
+    fn may_use_relays(&self, node: &NodeId) -> bool {
+        let view = self.view.load();
+        view.node(node).and_then(|node| node.record.as_deref()).is_some_and(|it| !it.is_relay())
+    }
+
+    /// Whether the record of this node names relays.
+    pub(super) fn has_relays(&self, node: &NodeId) -> bool {
+        self.endpoint.relays.is_some() && self.reach.has_relayed_nodes() && {
+            let view = self.view.load();
+            let record = view.node(node).and_then(|node| node.record.as_deref());
+            record.is_some_and(|record| relays_of(record).next().is_some())
+        }
+    }
+
+    /// Dials a node through relays: those that it names, and else others. If none answers, it may be in the same network.
+    // Boxed, because it dials the relay first.
+    fn dial_through_relays(
+        self: &Arc<Self>,
+        node: NodeIdPrefix,
+        expected: Option<NodeId>,
+    ) -> BoxFuture<'static, Result<Arc<Channel>, DialError>> {
+        let inner = Arc::clone(self);
+        Box::pin(async move {
+            let Some(socket) = &inner.endpoint.relays else { return Err(DialError::NoRelay) };
+            let (relays, in_own_network) = inner.ways_to(node, expected);
+            // A relay that does not answer leaves time for another one.
+            let time = match relays.len() {
+                0 | 1 => inner.limits.dial_timeout,
+                _ => inner.limits.dial_timeout / 2,
+            };
+            let mut failed = DialError::NoRelay;
+            for (relay, addr) in relays {
+                let attempt = async {
+                    inner.channel_to(relay, addr).await?;
+                    let refused = socket.table.lock().set_route(node, NodeIdPrefix::new(&relay));
+                    tokio::select! {
+                        dialled = inner.connect(node.addr(), expected) => dialled,
+                        Ok(()) = refused => Err(DialError::NotAtRelay),
+                    }
+                };
+                match timeout(time, attempt).await {
+                    Ok(Ok(channel)) => return Ok(channel),
+                    Ok(Err(error)) => failed = error,
+                    Err(_) => failed = DialError::Timeout(time),
+                }
+            }
+            for addr in in_own_network {
+                if let Ok(Ok(channel)) = timeout(time, inner.connect(addr, expected)).await {
+                    return Ok(channel);
+                }
+            }
+            Err(failed)
+        })
+    }
+
+    /// The relays through which to dial a node, in the order in which they are tried, and its addresses in its own
+    /// network.
+    fn ways_to(
+        &self,
+        prefix: NodeIdPrefix,
+        node: Option<NodeId>,
+    ) -> (Vec<(NodeId, SocketAddr)>, Vec<SocketAddr>) {
+        let record = node.and_then(|node| self.view.load().node(&node)?.record.clone());
+        let named: Vec<_> = record.iter().flat_map(|record| relays_of(record)).collect();
+        // The others of a node that cannot be dialled directly.
+        let addrs = record.iter().flat_map(|record| match &record.addrs[..] {
+            [first, others @ ..] if NodeIdPrefix::at(first).is_some() => others,
+            _ => &[],
+        });
+        let in_own_network = addrs.copied().filter(|addr| NodeIdPrefix::relay_at(addr).is_none());
+        // The connection through this relay has fallen silent, so it is the last one to try.
+        let silent = node.and_then(|node| self.channel(&node));
+        let silent = silent.filter(|channel| channel.link.is_relayed && channel.is_silent());
+        let silent =
+            silent.and_then(|_| self.endpoint.relays.as_ref()?.table.lock().relay_of(&prefix));
+        let rank = |relay: &NodeId| {
+            let (channel, relay_prefix) = (self.channel(relay), NodeIdPrefix::new(relay));
+            let is_silent = channel.as_ref().is_some_and(|channel| channel.is_silent());
+            let is_named = named.contains(&relay_prefix);
+            let is_last = is_silent || Some(relay_prefix) == silent;
+            (is_last, !is_named, channel.is_none(), spread(relay, prefix))
+        };
+        let mut relays: Vec<_> = self.known_relays().into_iter().collect();
+        relays.sort_by_cached_key(|(relay, _)| rank(relay));
+        relays.truncate(TRIED_RELAYS);
+        // A connected relay says at once if it lacks the node, while the way to another one may be filtered too.
+        relays.sort_by_cached_key(|(relay, _)| {
+            let (is_last, _, is_unconnected, _) = rank(relay);
+            (is_last, is_unconnected)
+        });
+        (relays, in_own_network.take(OWN_ADDRS).collect())
+    }
+}
+
+// Looks for a direct way between two nodes that are connected through a relay ("hole punching").
+//
+// Both tell each other the addresses at which they may be reached, and send probes to those of the other one. A NAT lets
+// packets in from where it has seen packets go, so the probes of both sides open the way for each other. The node with the
+// smaller id then dials the address that has answered. The connection through the relay serves until then, and again if
+// the direct one falls silent.
+
+/// The first byte of a datagram with the addresses of a node.
+pub(super) const CANDIDATES: u8 = 2;
+/// The most addresses that a node names.
+const MAX_CANDIDATES: usize = 8;
+/// The rounds of probes in one attempt, and the pause after each round: ten quick ones, then slower ones.
+const PROBES: [(u32, Duration); 2] =
+    [(10, Duration::from_millis(20)), (15, Duration::from_millis(200))];
+/// The peer has dialled if there is a direct connection, for which this node looks so often.
+const CHECK_PERIOD: Duration = Duration::from_millis(50);
+/// The pause after an attempt that has failed. It doubles each time, up to the second value.
+const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+
+impl MeshInner {
+    /// Looks for a direct way until there is one, or the connection through the relay ends.
+    pub(super) fn seek_direct_path(self: &Arc<Self>, channel: &Arc<Channel>) {
+        let Some(socket) = self.endpoint.relays.clone() else { return };
+        let (inner, channel) = (Arc::clone(self), Arc::clone(channel));
+        let (link, peer) = (channel.link.token, channel.link.peer.id);
+        self.spawn(async move {
+            let seek = async {
+                let mut pause = PAUSE.0;
+                loop {
+                    let found = socket.probes.lock().begin(link, NodeIdPrefix::new(&peer));
+                    if let Some(addr) = inner.probe_candidates(&channel, found).await
+                        && inner.use_direct_path(peer, addr).await
+                    {
+                        return;
+                    }
+                    sleep(pause).await;
+                    pause = (pause * 2).min(PAUSE.1);
+                }
+            };
+            tokio::select! {
+                () = seek => {}
+                () = channel.link.closed.cancelled() => {}
+            }
+            socket.probes.lock().end(link);
+        });
+    }
+
+    /// Returns the address at which the peer has answered.
+    async fn probe_candidates(
+        &self,
+        channel: &Channel,
+        mut found: watch::Receiver<Option<SocketAddr>>,
+    ) -> Option<SocketAddr> {
+        for (count, pause) in PROBES {
+            for _ in 0..count {
+                self.send_candidates(channel, true);
+                if let Ok(addr) = timeout(pause, found.wait_for(Option::is_some)).await {
+                    return addr.ok().and_then(|addr| *addr);
+                }
+            }
+        }
+        None
+    }
+
+    /// Sends the addresses at which this node may be reached. Each time, the peer probes them.
+    fn send_candidates(&self, channel: &Channel, asks: bool) {
+        let candidates = self.reach.candidates(&self.me());
+        let candidates: Vec<_> = candidates.into_iter().take(MAX_CANDIDATES).collect();
+        let Ok(encoded) = postcard::to_stdvec(&(asks, candidates)) else { return };
+        channel.link.send_datagram([&[CANDIDATES], &encoded[..]].concat().into());
+    }
+
+    /// Probes the addresses of a peer, and answers with those of this node if it is asked.
+    pub(super) fn on_candidates(&self, channel: &Channel, encoded: &[u8]) {
+        let Some(socket) = &self.endpoint.relays else { return };
+        let Ok((asks, candidates)) = postcard::from_bytes::<(bool, Vec<SocketAddr>)>(encoded)
+        else {
+            return;
+        };
+        let is_real = |addr: &&SocketAddr| {
+            !addr.ip().is_unspecified() && addr.port() != 0 && NodeIdPrefix::at(addr).is_none()
+        };
+        // Most addresses in other private networks have no route, and `quinn` would log a warning for each.
+        let has_route =
+            |addr: &&SocketAddr| !self.endpoint.is_udp || source_towards(**addr).is_some();
+        for addr in candidates.iter().take(MAX_CANDIDATES).filter(is_real).filter(has_route) {
+            socket.probe(channel.link.token, *addr);
+        }
+        if asks {
+            self.send_candidates(channel, false);
+        }
+    }
+
+    /// Makes the connection to the address that has answered. Returns whether there is one.
+    async fn use_direct_path(self: &Arc<Self>, peer: NodeId, addr: SocketAddr) -> bool {
+        if self.me().id < peer {
+            return self.connect(addr, Some(peer)).await.is_ok();
+        }
+        // The peer dials.
+        let is_direct = async {
+            while self.channel(&peer).is_none_or(|channel| channel.link.is_relayed) {
+                sleep(CHECK_PERIOD).await;
+            }
+        };
+        timeout(self.limits.dial_timeout, is_direct).await.is_ok()
+    }
+
+    /// Connects through a relay if the peer has one, since it does not answer by the present way. Does
+    /// nothing if that is being tried or has just failed.
+    pub(super) fn use_relay_again(self: &Arc<Self>, silent: &Arc<Channel>) {
+        let peer = silent.link.peer.id;
+        if !self.has_relays(&peer) {
+            return;
+        }
+        let mut pool = self.pool();
+        let is_current = pool.channel(&peer).is_some_and(|current| Arc::ptr_eq(current, silent));
+        if is_current && pool.may_dial(&peer, Instant::now()) {
+            self.begin_dial(&mut pool, peer, NodeIdPrefix::new(&peer).addr());
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Enforces the deadlines of all requests of a channel with one timer.
+//!
+//! A timer for each request would be created and dropped once a call, and hardly any would ever
+//! fire. This timer fires at the earliest known deadline. It then ends the expired requests and
+//! waits for the earliest deadline that is left: with calls that have a timeout of five seconds, it
+//! fires once in five seconds, however many calls there are.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use super::Channel;
+use crate::rpc::{
+    DeadlineBudget, DeadlineExtension, Headers, NotExtended, Phase, Response, RpcError,
+};
+use crate::wire::Message;
+
+/// A request of this node that waits for its reply.
+#[derive(Debug)]
+pub(crate) struct PendingCall {
+    /// The call may be retried on another node, so it ends when the peer becomes silent.
+    pub(crate) leaves_if_silent: bool,
+    pub(crate) term: DeadlineBudget,
+    /// Receives by how much the deadline has been extended.
+    pub(crate) moved: Option<DeadlineExtension>,
+}
+
+/// The result of a request, until its caller polls it.
+#[derive(Debug)]
+pub(crate) struct EndedCall {
+    pub(crate) response: Response,
+    /// The arrival time of the reply, if there was one.
+    pub(crate) replied: Option<Instant>,
+}
+
+impl PendingCall {
+    /// Ends the request without a reply of the node.
+    pub(crate) fn end(self, result: Result<Bytes, RpcError>) -> EndedCall {
+        let response = Response { result, headers: Headers::new(), load: None, term: self.term };
+        EndedCall { response, replied: None }
+    }
+
+    /// Extends the deadline as the peer has done. It is extended at most as far as the term of this
+    /// side allows.
+    pub(crate) fn extend(&mut self, by: Duration, now: Instant) -> Result<(), NotExtended> {
+        let granted = self.term.extend(by, now)?;
+        if let Some(moved) = &self.moved {
+            moved.add(granted);
+        }
+        Ok(())
+    }
+}
+
+/// There is no deadline.
+const NEVER: u64 = u64::MAX;
+
+/// The time of the next check of the deadlines.
+#[derive(Debug)]
+pub(super) struct DeadlineTimer {
+    origin: Instant,
+    /// In nanoseconds since the origin.
+    due: AtomicU64,
+    earlier: Notify,
+}
+
+impl DeadlineTimer {
+    pub(super) fn new(origin: Instant) -> Self {
+        Self { origin, due: AtomicU64::new(NEVER), earlier: Notify::new() }
+    }
+
+    /// Wakes the timer earlier if `deadline` is before the next check.
+    fn add(&self, deadline: Instant) {
+        let after = deadline.saturating_duration_since(self.origin);
+        let nanos = after.as_secs().saturating_mul(1_000_000_000);
+        let nanos = nanos.saturating_add(after.subsec_nanos().into());
+        // Most requests are due later than another one, so that one load is enough.
+        if nanos < self.due.load(SeqCst) && nanos < self.due.fetch_min(nanos, SeqCst) {
+            self.earlier.notify_one();
+        }
+    }
+
+    fn due(&self) -> Option<Instant> {
+        let nanos = self.due.load(SeqCst);
+        (nanos != NEVER).then(|| self.origin + Duration::from_nanos(nanos))
+    }
+}
+
+impl Channel {
+    /// Ends the pending requests that are due at `deadline` when it passes.
+    pub(crate) fn end_calls_at(&self, deadline: Instant) {
+        self.deadlines.add(deadline);
+    }
+
+    /// Ends requests whose deadline has passed, until the connection has ended.
+    pub(super) async fn keep_deadlines(self: Arc<Self>) {
+        loop {
+            let earlier = self.deadlines.earlier.notified();
+            let due = self.deadlines.due();
+            let look = async {
+                match due {
+                    Some(due) => sleep_until(due).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.link.closed.cancelled() => return,
+                () = earlier => {}
+                () = look => self.end_late(),
+            }
+        }
+    }
+
+    fn end_late(&self) {
+        // Calls that are added from here on update `due` themselves; earlier ones are checked
+        // below.
+        self.deadlines.due.store(NEVER, SeqCst);
+        let now = Instant::now();
+        let (late, next) = {
+            let mut calls = self.calls();
+            let late = calls.end_if(
+                |call| call.term.deadline() <= now,
+                |call| call.end(Err(RpcError::Deadline { phase: Phase::Run })),
+            );
+            (late, calls.pending().map(|call| call.term.deadline()).min())
+        };
+        if let Some(next) = next {
+            self.deadlines.add(next);
+        }
+        if late.is_empty() {
+            return;
+        }
+        for (id, waker) in late {
+            // The caller may never poll again, and on the peer the deadline may have been extended.
+            if !cfg!(mutant = "late_call_not_cancelled") {
+                // On a closed link there is nothing left to cancel.
+                let _ = self.link.lane.push(&Message::Cancel { id });
+            }
+            waker.wake();
+        }
+        // The peer may have stopped.
+        self.check_peer();
+    }
+}
+
+/// The time for which a reported load is valid, in milliseconds.
+const LOAD_VALID_MS: u64 = 2000;
+
+/// The last reported load of a peer.
+#[derive(Debug, Default)]
+pub(super) struct PeerLoad {
+    all: AtomicU16,
+    /// The part of it that was not caused by this node.
+    foreign: AtomicU16,
+    /// The time of the report, in milliseconds since the link was created.
+    at: AtomicU64,
+}
+
+impl Channel {
+    /// Stores the load that the peer reported while it had `ours` calls of this node.
+    pub(in crate::rpc) fn set_load(&self, load: u16, ours: usize, now: Instant) {
+        let ours = u16::try_from(ours).unwrap_or(u16::MAX);
+        self.load.all.store(load, Ordering::Relaxed);
+        self.load.foreign.store(load.saturating_sub(ours), Ordering::Relaxed);
+        self.load.at.store(self.link.age_at(now), Ordering::Relaxed);
+    }
+
+    /// The last reported load of the peer, and the part of it that this node did not cause. An old
+    /// report is ignored: it would keep callers away, so that no reply could bring a new one.
+    pub(crate) fn recent_load(&self) -> (u16, u16) {
+        let age = self.link.age_ms().saturating_sub(self.load.at.load(Ordering::Relaxed));
+        if age >= LOAD_VALID_MS {
+            return (0, 0);
+        }
+        (self.load.all.load(Ordering::Relaxed), self.load.foreign.load(Ordering::Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn deadlines_wake_the_timer_only_for_an_earlier_deadline() {
+        let start = Instant::now();
+        let deadlines = DeadlineTimer::new(start);
+        assert_eq!(deadlines.due(), None);
+        deadlines.add(start + 5 * SECOND);
+        assert_eq!(deadlines.due(), Some(start + 5 * SECOND));
+        // A later deadline does not notify the timer.
+        deadlines.earlier.notified().await;
+        deadlines.add(start + 7 * SECOND);
+        let notified = tokio::time::timeout(SECOND, deadlines.earlier.notified()).await;
+        assert!(notified.is_err());
+        deadlines.add(start + SECOND);
+        deadlines.earlier.notified().await;
+        assert_eq!(deadlines.due(), Some(start + SECOND));
+    }
+}

@@ -1,0 +1,196 @@
+//! Counts the calls of other nodes that a method has ended, and how long they took.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::time::Duration;
+
+/// The number of buckets for each doubling of the duration.
+const PER_DOUBLING: usize = 4;
+/// The number of buckets. The last one begins at 117 s.
+const BUCKETS: usize = 26 * PER_DOUBLING;
+
+/// The counters of one method. A call costs three additions, and no lock.
+#[derive(Debug)]
+pub(crate) struct CallCounters {
+    ended: AtomicU64,
+    failed: AtomicU64,
+    refused: AtomicU64,
+    /// The calls that found the method overloaded, since that was last noted.
+    overloads: AtomicU64,
+    /// The number of calls by duration.
+    times: [AtomicU32; BUCKETS],
+}
+
+impl Default for CallCounters {
+    fn default() -> Self {
+        Self {
+            ended: AtomicU64::new(0),
+            failed: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            overloads: AtomicU64::new(0),
+            times: std::array::from_fn(|_| AtomicU32::new(0)),
+        }
+    }
+}
+
+impl CallCounters {
+    pub(crate) fn note(&self, took: Duration, has_failed: bool) {
+        self.ended.fetch_add(1, Relaxed);
+        if has_failed {
+            self.failed.fetch_add(1, Relaxed);
+        }
+        if let Some(bucket) = self.times.get(bucket_of(took)) {
+            bucket.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Counts a call whose handler has not run.
+    pub(crate) fn note_refused(&self) {
+        self.refused.fetch_add(1, Relaxed);
+    }
+
+    /// Counts a call that has failed because there were too many.
+    pub(crate) fn note_overload(&self) {
+        self.overloads.fetch_add(1, Relaxed);
+    }
+
+    /// Returns the number of those since the last call of this.
+    pub(crate) fn take_overloads(&self) -> u64 {
+        self.overloads.swap(0, Relaxed)
+    }
+
+    pub(crate) fn read(&self) -> CallCounts {
+        let mut counts = CallCounts::default();
+        self.add_to(&mut counts);
+        counts
+    }
+
+    /// Adds the calls to those of other methods.
+    pub(crate) fn add_to(&self, counts: &mut CallCounts) {
+        counts.ended += self.ended.load(Relaxed);
+        counts.failed += self.failed.load(Relaxed);
+        counts.refused += self.refused.load(Relaxed);
+        counts.times.resize(BUCKETS, 0);
+        for (count, more) in counts.times.iter_mut().zip(&self.times) {
+            *count += u64::from(more.load(Relaxed));
+        }
+    }
+}
+
+/// The number of ended calls, and their durations. See [`Mesh::served_calls`](crate::Mesh::served_calls).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct CallCounts {
+    /// The calls whose handler has returned, panicked, or was stopped at its deadline.
+    pub ended: u64,
+    /// Those among them that have no result: their handler panicked, took too long, or refused them.
+    /// A method's own error is a result.
+    pub failed: u64,
+    /// The calls that were refused before their handler ran, for example because there were too many.
+    pub refused: u64,
+    times: Vec<u64>,
+}
+
+impl CallCounts {
+    /// The calls that have ended since an earlier count of the same method.
+    pub fn since(&self, before: &Self) -> Self {
+        if self.ended < before.ended || self.refused < before.refused {
+            // The service was registered again, and its counts began at zero.
+            return self.clone();
+        }
+        let since = |(at, count): (usize, &u64)| {
+            let before = before.times.get(at).copied().unwrap_or_default();
+            // The counters of a method wrap after 2³² calls of one duration.
+            count.saturating_sub(before)
+        };
+        Self {
+            ended: self.ended - before.ended,
+            failed: self.failed.saturating_sub(before.failed),
+            refused: self.refused - before.refused,
+            times: self.times.iter().enumerate().map(since).collect(),
+        }
+    }
+
+    /// The duration that `percent` of the calls did not exceed, up to an eighth too long or too short.
+    /// Zero if there were no calls.
+    pub fn percentile(&self, percent: u8) -> Duration {
+        let total: u64 = self.times.iter().sum();
+        let wanted = (total * u64::from(percent.min(100))).div_ceil(100).max(1);
+        let mut seen = 0;
+        let reaches = |count: &u64| {
+            seen += *count;
+            seen >= wanted
+        };
+        self.times.iter().position(reaches).map_or(Duration::ZERO, middle_of)
+    }
+}
+
+/// The first four buckets have a width of one microsecond, the next four too, then of two, four and so on.
+fn bucket_of(took: Duration) -> usize {
+    let micros = usize::try_from(took.as_micros()).unwrap_or(usize::MAX);
+    if micros < PER_DOUBLING {
+        return micros;
+    }
+    let doublings = micros.ilog2() as usize - PER_DOUBLING.ilog2() as usize;
+    let within = (micros >> doublings) - PER_DOUBLING;
+    ((doublings + 1) * PER_DOUBLING + within).min(BUCKETS - 1)
+}
+
+fn middle_of(bucket: usize) -> Duration {
+    let (doublings, within) = (bucket / PER_DOUBLING, (bucket % PER_DOUBLING) as u64);
+    let nanos = match doublings {
+        0 => within * 1000 + 500,
+        _ => {
+            let width = 1000 << (doublings - 1);
+            (PER_DOUBLING as u64 + within) * width + width / 2
+        }
+    };
+    Duration::from_nanos(nanos)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn percentiles_are_within_an_eighth_of_the_durations() {
+        for exponent in 0..250 {
+            let took = Duration::from_secs_f64(4e-6 * 1.07_f64.powi(exponent));
+            if took > Duration::from_secs(60) {
+                break;
+            }
+            let counters = CallCounters::default();
+            counters.note(took, false);
+            let shown = counters.read().percentile(50);
+            let ratio = shown.as_secs_f64() / took.as_secs_f64();
+            assert!((0.88..=1.13).contains(&ratio), "{took:?} is shown as {shown:?}");
+        }
+        let counters = CallCounters::default();
+        counters.note(Duration::MAX, true);
+        assert!(counters.read().percentile(99) > Duration::from_secs(50));
+    }
+
+    #[test]
+    fn counts_of_an_interval_leave_out_earlier_calls() {
+        let ms = Duration::from_millis;
+        let counters = CallCounters::default();
+        (0..10).for_each(|_| counters.note(ms(1), false));
+        let before = counters.read();
+        (0..98).for_each(|_| counters.note(ms(100), false));
+        (0..2).for_each(|_| counters.note(ms(1000), true));
+        let counts = counters.read().since(&before);
+        assert_eq!((counts.ended, counts.failed), (100, 2));
+        let near =
+            |shown: Duration, ms: u128| (ms * 7 / 8..=ms * 9 / 8).contains(&shown.as_millis());
+        assert!(near(counts.percentile(50), 100) && near(counts.percentile(98), 100));
+        assert!(near(counts.percentile(99), 1000));
+        let mut total = CallCounts::default();
+        (0..2).for_each(|_| counters.add_to(&mut total));
+        assert_eq!((total.ended, total.failed), (220, 4));
+        assert!(near(total.percentile(5), 1) && near(total.percentile(10), 100));
+        assert_eq!(CallCounts::default().percentile(99), Duration::ZERO);
+        let again = CallCounters::default();
+        again.note(ms(1), false);
+        assert_eq!(again.read().since(&before), again.read());
+    }
+}

@@ -1,0 +1,335 @@
+//! Computes the extensions of deadlines.
+//!
+//! Promise: a deadline only moves later, at most as often as the caller allows, and by no more in
+//! total than the caller allows. Both sides of a call keep a [`DeadlineBudget`] and compute the same
+//! deadline, so neither has to trust the other. A granted extension is a whole number of
+//! microseconds, as on the wire, so that both sides get the same sum.
+//!
+//! Collects the headers of a reply, separately for the body of the call and for others.
+//!
+//! The headers of the body are removed if the body is abandoned and another answer takes its place.
+//! The headers of others stay.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::limits::{MAX_EXTENSIONS, MAX_TIME_LEFT};
+use crate::wire::headers::{HeaderError, Headers};
+
+/// Longer than any process runs: about 30 years.
+const UNLIMITED: Duration = Duration::from_secs(1_000_000_000);
+
+/// The deadline of a call, and how far it may be extended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct DeadlineBudget {
+    deadline: Instant,
+    /// In microseconds: a budget is copied with every call.
+    room: u64,
+    left: u32,
+}
+
+/// The reason why a deadline was not extended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+pub enum NotExtended {
+    /// The call has ended, or its caller no longer waits.
+    #[error("the call is over")]
+    Over,
+    /// Less than a microsecond was asked for.
+    #[error("no time was asked for")]
+    Nothing,
+    /// It was extended as often as its caller allows.
+    #[error("all extensions of the call are used")]
+    Spent,
+    /// Its deadline is the latest that its caller allows.
+    #[error("the call has all the time that its caller allows")]
+    Latest,
+}
+
+impl DeadlineBudget {
+    /// A call that must end at `deadline`, which may move later by `room` in all (24 hours at
+    /// most, whole microseconds count) in so many steps (1000 at most).
+    #[inline]
+    pub fn new(deadline: Instant, room: Duration, extensions: u32) -> Self {
+        let room = micros(room.min(MAX_TIME_LEFT));
+        Self { deadline, room, left: extensions.min(MAX_EXTENSIONS) }
+    }
+
+    /// Creates a budget whose deadline cannot be extended.
+    pub fn fixed(deadline: Instant) -> Self {
+        Self::new(deadline, Duration::ZERO, 0)
+    }
+
+    /// Lifts the deadline: the call may take any time from now on.
+    pub fn lift(&mut self) {
+        *self = Self::fixed(self.deadline + UNLIMITED);
+    }
+
+    /// Sets the deadline, which cannot be extended any more.
+    pub(crate) fn limit(&mut self, deadline: Instant) {
+        *self = Self::fixed(deadline);
+    }
+
+    /// The current deadline.
+    #[inline]
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// By how much the deadline can still move.
+    pub fn room(&self) -> Duration {
+        Duration::from_micros(self.room)
+    }
+
+    /// The number of extensions that are left.
+    pub fn extensions(&self) -> u32 {
+        self.left
+    }
+
+    /// Moves the deadline later by as much of `by` as there is room for, which spends one
+    /// extension, and returns by how much.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the deadline does not move. No extension is used then.
+    pub fn extend(&mut self, by: Duration, now: Instant) -> Result<Duration, NotExtended> {
+        let asked = micros(by.min(MAX_TIME_LEFT));
+        if now >= self.deadline {
+            return Err(NotExtended::Over);
+        }
+        if asked == 0 {
+            return Err(NotExtended::Nothing);
+        }
+        if self.left == 0 {
+            return Err(NotExtended::Spent);
+        }
+        let granted = asked.min(self.room);
+        if granted == 0 {
+            return Err(NotExtended::Latest);
+        }
+        self.left -= 1;
+        self.room -= if cfg!(mutant = "extended_beyond_the_cap") { 0 } else { granted };
+        let granted = Duration::from_micros(granted);
+        self.deadline += granted;
+        Ok(granted)
+    }
+}
+
+#[inline]
+fn micros(duration: Duration) -> u64 {
+    duration.as_secs() * 1_000_000 + u64::from(duration.subsec_micros())
+}
+
+pub(crate) struct ReplyHeaderCollector {
+    all: Headers,
+    /// The headers of others, from the first header of the body on.
+    others: Option<Headers>,
+    given_up: bool,
+    /// The caller takes [long](Headers::is_long) headers.
+    takes_long: bool,
+}
+
+impl ReplyHeaderCollector {
+    pub(crate) fn new(takes_long: bool) -> Self {
+        Self { all: Headers::new(), others: None, given_up: false, takes_long }
+    }
+
+    /// All headers of the reply.
+    pub(crate) fn all(&self) -> &Headers {
+        &self.all
+    }
+
+    /// Inserts a header that does not come from the body, in place of another one under this key.
+    pub(crate) fn insert(&mut self, key: &str, value: &str) -> Result<(), HeaderError> {
+        let mut all = self.all.clone();
+        all.insert_for(self.takes_long, key, value)?;
+        if let Some(others) = &mut self.others {
+            // Without the headers of the body, a longer previous value may take this place.
+            others.insert_for(self.takes_long, key, value)?;
+        }
+        self.all = all;
+        Ok(())
+    }
+
+    /// Inserts a header of the body. Returns false if the body was abandoned.
+    pub(crate) fn insert_of_body(&mut self, key: &str, value: &str) -> Result<bool, HeaderError> {
+        if self.given_up {
+            return Ok(false);
+        }
+        let before = self.all.clone();
+        self.all.insert_for(self.takes_long, key, value)?;
+        self.others.get_or_insert(before);
+        Ok(true)
+    }
+
+    /// Abandons the body: its headers are removed, and further ones are ignored.
+    pub(crate) fn give_up_body(&mut self) {
+        self.given_up = true;
+        if let Some(others) = self.others.take()
+            && !cfg!(mutant = "given_up_body_is_heard")
+        {
+            self.all = others;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::wire::headers::{MAX_HEADER_VALUE_BYTES, MAX_HEADERS};
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn refused_extension_returns_a_reason_and_leaves_the_deadline_budget_unchanged() {
+        let now = start();
+        let mut term = DeadlineBudget::new(now + 10 * MS, 15 * MS, 2);
+        let before = term;
+        assert_eq!(term.extend(Duration::ZERO, now), Err(NotExtended::Nothing));
+        assert_eq!(term.extend(Duration::from_nanos(999), now), Err(NotExtended::Nothing));
+        assert_eq!(term.extend(MS, now + 10 * MS), Err(NotExtended::Over));
+        assert_eq!(term, before);
+        assert_eq!(term.extend(10 * MS, now), Ok(10 * MS));
+        assert_eq!(term.extend(10 * MS, now + 19 * MS), Ok(5 * MS), "what room there is");
+        assert_eq!((term.deadline(), term.extensions()), (now + 25 * MS, 0));
+        assert_eq!(term.extend(MS, now), Err(NotExtended::Spent));
+        let mut cramped = DeadlineBudget::new(now + MS, Duration::from_nanos(999), 5);
+        assert_eq!(cramped.extend(MS, now), Err(NotExtended::Latest));
+        assert_eq!(DeadlineBudget::fixed(now + MS).extend(MS, now), Err(NotExtended::Spent));
+    }
+
+    #[test]
+    fn deadline_budget_caps_excessive_room_and_number_of_extensions() {
+        let now = start();
+        let mut term = DeadlineBudget::new(now + MS, Duration::MAX, u32::MAX);
+        assert_eq!((term.room(), term.extensions()), (MAX_TIME_LEFT, MAX_EXTENSIONS));
+        assert_eq!(term.extend(Duration::MAX, now), Ok(MAX_TIME_LEFT));
+        assert_eq!(term.extend(MS, now), Err(NotExtended::Latest));
+    }
+
+    proptest! {
+        /// Whatever is asked and when: the deadline moves by the sum of what was granted, never
+        /// past the room, never more often than allowed, and never once it has passed.
+        #[test]
+        fn deadline_budget_never_grants_more_time_or_extensions_than_allowed(
+            room in 0_u64..5_000_000_000,
+            budget in 0_u32..20,
+            asked in prop::collection::vec((0_u64..2_000_000_000, 0_u64..200_000_000), 0..60),
+        ) {
+            let first = start() + 100 * MS;
+            let mut now = start();
+            let mut term = DeadlineBudget::new(first, Duration::from_nanos(room), budget);
+            let (mut sum, mut times) = (Duration::ZERO, 0);
+            for (by, pause) in asked {
+                now += Duration::from_nanos(pause);
+                let (by, before) = (Duration::from_nanos(by), term);
+                match term.extend(by, now) {
+                    Ok(granted) => {
+                        prop_assert!(!granted.is_zero() && granted <= by);
+                        prop_assert_eq!(granted.subsec_nanos() % 1000, 0);
+                        prop_assert!(now < before.deadline());
+                        (sum, times) = (sum + granted, times + 1);
+                    }
+                    Err(_) => prop_assert_eq!(term, before),
+                }
+                prop_assert_eq!(term.deadline(), first + sum);
+                prop_assert!(sum <= Duration::from_nanos(room));
+                prop_assert_eq!(term.extensions(), budget - times);
+            }
+        }
+
+        /// The caller grants every extension that the server grants, although the clock of the
+        /// caller started a little earlier.
+        #[test]
+        fn deadline_budgets_of_caller_and_server_grant_the_same_extensions(
+            room in 0_u64..1_000_000_000,
+            budget in 0_u32..10,
+            asked in prop::collection::vec(0_u64..400_000_000, 0..20),
+        ) {
+            let now = start();
+            let mut caller = DeadlineBudget::new(now + 100 * MS, Duration::from_nanos(room), budget);
+            let told = Duration::from_micros(caller.room().as_micros() as u64);
+            let mut server = DeadlineBudget::new(now + 103 * MS, told, caller.extensions());
+            for by in asked {
+                if let Ok(granted) = server.extend(Duration::from_nanos(by), now) {
+                    prop_assert_eq!(caller.extend(granted, now), Ok(granted));
+                }
+            }
+            prop_assert_eq!(server.deadline() - 3 * MS, caller.deadline());
+        }
+    }
+
+    fn entries(entries: &ReplyHeaderCollector) -> Vec<(&str, &str)> {
+        entries.all().iter().collect()
+    }
+
+    #[test]
+    fn reply_headers_of_a_body_are_removed_when_it_is_abandoned() {
+        let mut headers = ReplyHeaderCollector::new(false);
+        headers.insert("first", "plugin").unwrap();
+        assert_eq!(headers.insert_of_body("First", "body"), Err(HeaderError::Key));
+        for key in ["body", "first", "both"] {
+            assert_eq!(headers.insert_of_body(key, "body"), Ok(true));
+        }
+        headers.insert("both", "plugin").unwrap();
+        headers.insert("plugin", "plugin").unwrap();
+        let all = [("body", "body"), ("both", "plugin"), ("first", "body"), ("plugin", "plugin")];
+        assert_eq!(entries(&headers), all);
+        headers.give_up_body();
+        let others = [("both", "plugin"), ("first", "plugin"), ("plugin", "plugin")];
+        assert_eq!(entries(&headers), others);
+        assert_eq!(headers.insert_of_body("late", "body"), Ok(false));
+        headers.insert("first", "again").unwrap();
+        assert_eq!((entries(&headers).len(), headers.all().get("first")), (3, Some("again")));
+    }
+
+    #[test]
+    fn long_reply_header_is_refused_when_the_caller_does_not_take_it() {
+        let token = "t".repeat(MAX_HEADER_VALUE_BYTES + 1);
+        let (mut old, mut new) =
+            (ReplyHeaderCollector::new(false), ReplyHeaderCollector::new(true));
+        assert_eq!(old.insert("token", &token), Err(HeaderError::OldRelease));
+        assert_eq!(old.insert_of_body("token", &token), Err(HeaderError::OldRelease));
+        assert_eq!(entries(&old), []);
+        new.insert("plugin", &token).unwrap();
+        assert_eq!(new.insert_of_body("body", &token), Ok(true));
+    }
+
+    #[test]
+    fn reply_headers_stay_when_an_abandoned_body_has_set_none() {
+        let mut headers = ReplyHeaderCollector::new(false);
+        headers.insert("k", "plugin").unwrap();
+        headers.give_up_body();
+        assert_eq!(entries(&headers), [("k", "plugin")]);
+    }
+
+    #[test]
+    fn reply_headers_of_others_fit_when_the_body_is_abandoned() {
+        let mut headers = ReplyHeaderCollector::new(false);
+        let long = "v".repeat(MAX_HEADER_VALUE_BYTES);
+        for key in ["a", "b", "c"] {
+            headers.insert(key, &long).unwrap();
+        }
+        assert_eq!(headers.insert_of_body("a", ""), Ok(true));
+        // There is room as long as the body is there, and none once it is given up.
+        assert!(headers.insert("d", &long).is_err());
+        headers.insert("e", "v").unwrap();
+        for n in headers.all().len()..MAX_HEADERS {
+            headers.insert(&format!("k{n}"), "").unwrap();
+        }
+        assert_eq!(headers.insert_of_body("z", ""), Err(HeaderError::TooMany));
+        let others = headers.all().len();
+        headers.give_up_body();
+        assert_eq!((headers.all().len(), headers.all().get("a")), (others, Some(&*long)));
+        assert_eq!(headers.all().get("e"), Some("v"));
+    }
+}

@@ -1,0 +1,7 @@
+//! The parts of calls that need no clock, task or I/O.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub(super) mod call_counters;
+pub(super) mod call_terms;
+pub(crate) mod service_table;

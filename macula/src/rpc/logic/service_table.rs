@@ -1,0 +1,149 @@
+//! Contains the services of a node, which can change while it runs.
+//!
+//! Promise: a request finds its method in one snapshot, that before a change or that after it, and
+//! takes no lock. A running call keeps the service that it found, whatever changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::directory::{MAX_RECORD_BYTES, ServiceRecord};
+use crate::error::ServeError;
+use crate::rpc::{Method, Service};
+use crate::sorted::{SortedMap, SortedSet};
+
+/// Services, and where each method is found.
+#[derive(Default)]
+pub(crate) struct ServiceTable {
+    services: Vec<Arc<Service>>,
+    /// The size of each service in the record of the node, in bytes.
+    sizes: Vec<usize>,
+    methods: BTreeMap<u64, (Arc<Service>, usize)>,
+}
+
+impl ServiceTable {
+    /// Creates a table of these services. It never drops the last reference to one of them.
+    pub(crate) fn new(services: &[Arc<Service>]) -> Result<Self, ServeError> {
+        Self::default().with(services)
+    }
+
+    /// Creates a table of these services in place of the present ones. Services that are already in
+    /// this table are not checked again.
+    ///
+    /// # Errors
+    ///
+    /// Refuses two services of one name, two methods of one wire id, and a service that no record
+    /// could name.
+    pub(crate) fn with(&self, services: &[Arc<Service>]) -> Result<Self, ServeError> {
+        let known: SortedMap<_, _> =
+            self.services.iter().map(Arc::as_ptr).zip(self.sizes.iter().copied()).collect();
+        let mut sizes = Vec::with_capacity(services.len());
+        let mut methods: BTreeMap<u64, (Arc<Service>, usize)> = BTreeMap::new();
+        let mut names = SortedSet::new();
+        for service in services {
+            if !names.insert(&service.name) {
+                return Err(ServeError::DuplicateService(service.name.clone()));
+            }
+            sizes.push(match known.get(&Arc::as_ptr(service)) {
+                Some(size) => *size,
+                None => service.record().size()?,
+            });
+            for (position, method) in service.methods.iter().enumerate() {
+                let path = |service: &Service, method: &Method| {
+                    format!("{}/{}", service.name, method.name)
+                };
+                if let Some((other, at)) = methods.insert(method.id, (service.clone(), position)) {
+                    let other = other.methods.get(at).map(|method| path(&other, method));
+                    let other = other.unwrap_or_default();
+                    return Err(ServeError::MethodCollision(other, path(service, method)));
+                }
+            }
+        }
+        Ok(Self { services: services.to_vec(), sizes, methods })
+    }
+
+    /// The size of all services in the record of the node, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.sizes.iter().sum()
+    }
+
+    /// The services in the order of their registration.
+    pub(crate) fn services(&self) -> &[Arc<Service>] {
+        &self.services
+    }
+
+    /// The records of the advertised services. Additional keys of their methods are included only
+    /// if there is enough room: they must not prevent a node from starting.
+    pub(crate) fn records(&self) -> Vec<ServiceRecord> {
+        let told =
+            |service: &&Arc<Service>| service.advertised || cfg!(mutant = "hidden_service_is_told");
+        let advertised = || self.services.iter().filter(told);
+        let whole: Vec<_> = advertised().map(|service| service.record_with_more_keys()).collect();
+        match postcard::to_stdvec(&whole) {
+            Ok(bytes) if bytes.len() <= MAX_RECORD_BYTES / 2 => whole,
+            _ => advertised().map(|service| service.record()).collect(),
+        }
+    }
+
+    pub(crate) fn find(&self, method: u64) -> Option<(&Arc<Service>, usize, &Method)> {
+        let (service, position) = self.methods.get(&method)?;
+        Some((service, *position, service.methods.get(*position)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+
+    use super::*;
+    use crate::directory::{Field, RecordError};
+    use crate::rpc::admission::Gate;
+    use crate::rpc::{Answer, Handler, HandlerError, Incoming};
+
+    struct Never;
+
+    impl Handler for Never {
+        fn handle(
+            &self,
+            _: Incoming,
+        ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    fn service(name: &str, methods: &[u64]) -> Arc<Service> {
+        let method = |id: &u64| Method::new(format!("m{id}"), *id, [0; 8], Gate::new(1, 0));
+        Arc::new(Service::new(name, methods.iter().map(method), Arc::new(Never)))
+    }
+
+    fn refused<const N: usize>(services: [Arc<Service>; N]) -> ServeError {
+        ServiceTable::new(&services).err().unwrap()
+    }
+
+    #[test]
+    fn service_table_finds_all_methods_and_lists_only_advertised_services() {
+        let hidden = Service::clone(&service("b", &[7])).advertised(false);
+        let table = ServiceTable::new(&[service("a", &[3, 5]), hidden.into()]).unwrap();
+        let find = |id| {
+            let (service, position, method) = table.find(id)?;
+            Some((&*service.name, position, method.id))
+        };
+        assert_eq!(find(3), Some(("a", 0, 3)));
+        assert_eq!(find(5), Some(("a", 1, 5)));
+        assert_eq!(find(7), Some(("b", 0, 7)), "advertised or not");
+        assert_eq!(find(4), None);
+        let names: Vec<_> = table.records().into_iter().map(|record| record.name).collect();
+        assert_eq!(names, ["a"]);
+    }
+
+    #[test]
+    fn service_table_refuses_duplicate_names_colliding_methods_and_empty_names() {
+        let twice = refused([service("a", &[1]), service("a", &[2])]);
+        assert_eq!(twice, ServeError::DuplicateService("a".into()));
+        let clash = refused([service("a", &[1]), service("b", &[2, 1])]);
+        assert_eq!(clash, ServeError::MethodCollision("a/m1".into(), "b/m1".into()));
+        let nameless = Service::clone(&service("", &[])).advertised(false);
+        let length =
+            RecordError::Length { field: Field::ServiceName, bytes: 0, least: 1, most: 128 };
+        assert_eq!(refused([nameless.into()]), ServeError::Record(length));
+    }
+}

@@ -1,0 +1,151 @@
+//! Sends and receives long messages. Each has a stream of its own, so that it does not delay the
+//! short ones, and can be rejected by its first bytes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use quinn::{RecvStream, SendStream, VarInt};
+use tokio::time::{Instant, timeout};
+use tokio_util::task::TaskTracker;
+
+use super::{LinkHandler, PeerLink, ProtocolViolation};
+use crate::limits;
+use crate::transport::CLOSE_DONE;
+use crate::transport::items::ArrivedStream;
+use crate::util::on_drop::OnDrop;
+use crate::wire::{FrameDecoder, ItemStreamId, Message};
+
+/// The length of the head of a long message, in bytes: its length, its kind and its id.
+const HEAD: usize = 15;
+
+impl PeerLink {
+    /// Sends a message on a stream of its own, and resolves when it has been handed over, with the
+    /// stream, which knows when the peer has it. Dropping the future takes the message back if it
+    /// is not handed over yet.
+    pub(crate) async fn send_on_stream(
+        &self,
+        message: Message,
+    ) -> Result<Option<SendStream>, quinn::WriteError> {
+        let mut stream = ResetOnDrop(Some(self.connection.open_uni().await?));
+        let (head, body) = message.split();
+        let length = u32::try_from(head.len() + body.len()).unwrap_or(u32::MAX);
+        let frame = [&length.to_le_bytes()[..], &head].concat();
+        if let Some(stream) = stream.0.as_mut() {
+            stream.write_all(&frame).await?;
+            stream.write_chunk(body).await?;
+        }
+        let mut stream = stream.0.take();
+        if let Some(stream) = stream.as_mut() {
+            // It was neither finished nor reset before.
+            let _ = stream.finish();
+        }
+        Ok(stream)
+    }
+
+    /// Reads the one message of a stream. A stream that ends early or stands still is forgotten:
+    /// its sender has changed its mind or has gone.
+    pub(super) async fn read_stream<R: LinkHandler>(
+        &self,
+        mut stream: RecvStream,
+        receiver: &R,
+    ) -> Result<(), ProtocolViolation> {
+        self.arriving.fetch_add(1, Ordering::SeqCst);
+        let _arriving = OnDrop::new(|| _ = self.arriving.fetch_sub(1, Ordering::SeqCst));
+        let mut frames = FrameDecoder::new(receiver.max_frame());
+        loop {
+            let read = stream.read_chunk(usize::MAX, true);
+            let Ok(Ok(Some(chunk))) = tokio::time::timeout(limits::BODY_TIMEOUT, read).await else {
+                return Ok(());
+            };
+            self.heard.store(true, Ordering::Relaxed);
+            frames.push(chunk.bytes);
+            if frames.len() < HEAD {
+                continue;
+            }
+            if receiver.rejects(&mut frames)? {
+                // Whether it is stopped before its end makes no difference any more.
+                let _ = stream.stop(CLOSE_DONE);
+                return Ok(());
+            }
+            if let Some(frame) = frames.next_frame()? {
+                return self.dispatch(frame, receiver, &mut Instant::now());
+            }
+        }
+    }
+}
+
+/// A stream that is reset unless it has been taken out: an incomplete message must not look
+/// complete.
+struct ResetOnDrop(Option<SendStream>);
+
+impl Drop for ResetOnDrop {
+    fn drop(&mut self) {
+        if let Some(stream) = self.0.as_mut() {
+            // A stream that is closed already needs no reset.
+            let _ = stream.reset(CLOSE_DONE);
+        }
+    }
+}
+
+/// The time that a peer has to name the call whose items it sends.
+const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest first message, in bytes.
+const FIRST_MESSAGE: usize = 16;
+
+impl PeerLink {
+    /// Expects that the peer opens this stream.
+    pub(crate) fn expect_items(&self, id: ItemStreamId) {
+        self.items.expect(id, |streams| {
+            self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
+        });
+    }
+
+    /// Opens a stream for items. Waits while the peer has as many as it takes.
+    pub(crate) async fn open_items(&self) -> Result<SendStream, quinn::ConnectionError> {
+        let (stream, _) = self.connection.open_bi().await?;
+        Ok(stream)
+    }
+
+    /// Something has come from the peer.
+    pub(crate) fn note_heard(&self) {
+        self.heard.store(true, Ordering::Relaxed);
+    }
+
+    /// Accepts the streams of the peer until the connection ends.
+    pub(super) async fn accept_items(self: &Arc<Self>, streams: &TaskTracker) {
+        while let Ok((_, stream)) = self.connection.accept_bi().await {
+            let link = Arc::clone(self);
+            streams.spawn(
+                async move {
+                    let accepted = timeout(FIRST_MESSAGE_TIMEOUT, link.accept(stream)).await;
+                    if accepted != Ok(true) {
+                        // Its call may just have ended.
+                        tracing::debug!(peer = ?link.peer.id, "items came that nobody expects");
+                    }
+                }
+                .boxed(),
+            );
+        }
+        std::future::pending().await
+    }
+
+    /// Reads the first message of a stream, and hands the stream to the call that expects it.
+    /// Returns false if there is none.
+    async fn accept(&self, mut stream: RecvStream) -> bool {
+        let mut frames = FrameDecoder::new(FIRST_MESSAGE);
+        let first = loop {
+            match frames.next_frame() {
+                Ok(Some(first)) => break first,
+                Ok(None) => {}
+                Err(_) => return false,
+            }
+            let Ok(Some(chunk)) = stream.read_chunk(usize::MAX, true).await else { return false };
+            self.note_heard();
+            frames.push(chunk.bytes);
+        };
+        let Ok(Message::Items(id)) = Message::decode(first) else { return false };
+        self.items.open(id, ArrivedStream { stream, frames })
+    }
+}

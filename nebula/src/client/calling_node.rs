@@ -1,0 +1,226 @@
+//! The state of a node that its calls use. Calls that are polled outside of a Tokio runtime, for
+//! example by another executor, use that of the node for their timers, tasks and local handlers.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use macula::Mesh;
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::task::coop::consume_budget;
+use tokio::time::Instant;
+
+use crate::client::background::BackgroundCalls;
+use crate::client::error::CallError;
+use crate::client::history::{MethodHistories, ProviderCache};
+use crate::client::intercept::InterceptorChain;
+use crate::client::method::CalledMethod;
+use crate::client::observe::outcome_of_error;
+use crate::client::reply::NodeRef;
+use crate::client::strategy::retry::RetryBudget;
+use crate::cluster::Policy;
+use crate::cluster::choices::CallRandomSource;
+use crate::cluster::live::LiveCluster;
+use crate::context::Caller;
+use crate::service::info::by_name::ContractRegistry;
+use crate::service::served::{ServedService, ServiceSlots};
+use crate::service::topology_cell::{DeclaredTopology, TopologyCell};
+
+/// The state of a node that its calls share: the mesh, the known nodes, and the limits.
+pub(crate) struct CallingNode {
+    pub(crate) mesh: Mesh,
+    pub(crate) live: Arc<LiveCluster>,
+    /// The runtime on which the node was started.
+    pub(crate) handle: Handle,
+    /// The time at which the node started.
+    pub(crate) started: Instant,
+    pub(crate) name: Box<str>,
+    pub(crate) tags: BTreeSet<String>,
+    /// This node, as the handlers that it calls see it.
+    pub(crate) caller: Arc<Caller>,
+    /// Notifies of each change of the services of this node.
+    pub(crate) services_here: watch::Receiver<()>,
+    /// The services of this node.
+    pub(crate) slots: Arc<ServiceSlots>,
+    /// The contracts of its services and clients.
+    pub(crate) contracts: Arc<ContractRegistry>,
+    /// The topology, if the node has one.
+    pub(crate) topology: TopologyCell,
+    pub(crate) retries: RetryBudget,
+    pub(crate) choices: CallRandomSource,
+    pub(crate) routes: ProviderCache,
+    pub(crate) histories: MethodHistories,
+    pub(crate) interceptors: InterceptorChain,
+    /// The last calls that failed.
+    pub(crate) failed_calls: FailedCallLog,
+    /// Calls whose results have no receiver.
+    pub(crate) background: BackgroundCalls,
+    pub(crate) defaults: NodeCallDefaults,
+    /// Calls to this node itself encode and decode their values, like those to other nodes.
+    pub(crate) encodes_local_calls: bool,
+    /// The task that keeps `live` up to date, until the node has stopped.
+    pub(crate) follower: AbortHandle,
+    /// The node has been shut down.
+    pub(crate) stopped: AtomicBool,
+}
+
+/// The defaults of a node, for options that neither the call nor its client nor the attributes set.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NodeCallDefaults {
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) max_extensions: Option<u32>,
+    pub(crate) policy: Option<Policy>,
+}
+
+impl NodeRef {
+    /// The reference for the node that makes calls with `own_node`, or
+    /// [`in_process`](Self::in_process) without one.
+    pub(crate) fn own(own_node: Option<&CallingNode>) -> Self {
+        own_node.map_or_else(Self::in_process, CallingNode::node_ref)
+    }
+}
+
+impl CallingNode {
+    pub(crate) fn id(&self) -> NodeId {
+        self.mesh.id()
+    }
+
+    /// The reference to this node in replies and errors.
+    pub(crate) fn node_ref(&self) -> NodeRef {
+        NodeRef { id: self.id(), name: Arc::from(&*self.name) }
+    }
+
+    /// Whether the node has stopped, so that no call can be made any more.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.stopped.load(Ordering::SeqCst) || self.follower.is_finished()
+    }
+
+    /// The current topology of the node. Load it once where it is used twice, since it may change.
+    pub(crate) fn declared(&self) -> Option<Arc<DeclaredTopology>> {
+        self.topology.load()
+    }
+
+    /// The service of this node that has the method, whether or not it takes calls now.
+    pub(crate) fn serving(&self, method: &CalledMethod) -> Option<Arc<ServedService>> {
+        let served = self.slots.served(method.names().0)?;
+        method.position_in(&served).is_some().then_some(served)
+    }
+}
+
+impl fmt::Debug for CallingNode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CallingNode").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// For clients without a node. It starts when the first of them is polled outside of a runtime.
+static SPARE_RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(1).thread_name("nebula-local").enable_all();
+    builder.build().expect("a thread can be started")
+});
+
+/// Whether this thread is in a runtime.
+#[inline]
+pub(crate) fn is_in_runtime() -> bool {
+    // In a task, no handle is cloned: all threads would contend for its counter.
+    tokio::task::try_id().is_some() || Handle::try_current().is_ok()
+}
+
+/// Enters the runtime of the node if this thread is in none.
+#[inline]
+pub(crate) fn enter(node: Option<&CallingNode>) -> Option<EnterGuard<'_>> {
+    let handle = || node.map_or_else(|| SPARE_RUNTIME.handle(), |node| &node.handle);
+    (!is_in_runtime()).then(|| handle().enter())
+}
+
+/// Spawns a task for a client without a node.
+pub(crate) fn spawn(task: BoxFuture<'static, ()>) {
+    let _entered = enter(None);
+    drop(tokio::spawn(task));
+}
+
+/// Runs `work`, and enters the runtime of the node whenever it is polled outside of one.
+pub(crate) async fn in_runtime<T>(
+    node: Option<Arc<CallingNode>>,
+    work: impl Future<Output = T>,
+) -> T {
+    // Calls that fail at once may be repeated without a pause, and other tasks must run meanwhile.
+    consume_budget().await;
+    let mut work = pin!(work);
+    poll_fn(|task| {
+        let _entered = enter(node.as_deref());
+        work.as_mut().poll(task)
+    })
+    .await
+}
+
+/// The number of calls that are kept.
+const KEPT: usize = 64;
+/// The longest error that is kept, in bytes.
+const MAX_ERROR: usize = 1024;
+/// Writing an error takes some microseconds, so that of several calls in this time only one is kept.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
+
+/// The last calls that failed.
+#[derive(Debug, Default)]
+pub(crate) struct FailedCallLog(Mutex<VecDeque<(Instant, FailedCall)>>);
+
+impl FailedCallLog {
+    /// Stores the error of a call of this method.
+    #[cold]
+    pub(crate) fn note(&self, (service, method): (&str, &str), error: &CallError) {
+        let now = Instant::now();
+        let is_recent = |(last, _): &(Instant, _)| now.duration_since(*last) < MIN_PAUSE;
+        if self.0.lock().back().is_some_and(is_recent) {
+            return;
+        }
+        let mut text = error.to_string();
+        text.truncate(text.floor_char_boundary(MAX_ERROR));
+        let (service, method) = (service.to_owned(), method.to_owned());
+        let cause = outcome_of_error(error).to_owned();
+        let failed = FailedCall { age: Duration::ZERO, service, method, error: text, cause };
+        let mut failures = self.0.lock();
+        if failures.len() == KEPT {
+            failures.pop_front();
+        }
+        failures.push_back((now, failed));
+    }
+
+    /// The calls, the newest first.
+    pub(crate) fn read(&self) -> Vec<FailedCall> {
+        let failures = self.0.lock();
+        let aged = |(at, failed): &(Instant, FailedCall)| FailedCall {
+            age: at.elapsed(),
+            ..failed.clone()
+        };
+        failures.iter().rev().map(aged).collect()
+    }
+}
+
+/// A call that a node has made to one other node, and that failed.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct FailedCall {
+    /// The time since it failed.
+    pub age: Duration,
+    /// The name of the service.
+    pub service: String,
+    /// The name of the method.
+    pub method: String,
+    /// The error: why it failed, where, and whether the method has run.
+    pub error: String,
+    /// The kind of the error, such as `overloaded` or `no_provider`: the `outcome` of its span. Empty from older releases.
+    #[serde(default)]
+    pub cause: String,
+}

@@ -1,0 +1,135 @@
+//! One-way calls: the caller does not wait for their end.
+//!
+//! The candidates are found first, as for any other call. Then a task makes the call, and reports
+//! after its first poll whether it has begun.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+use tokio::task::coop::consume_budget;
+
+use super::background::CastCountGuard;
+use crate::client::attempt::local::LocalStart;
+use crate::client::call_spec::{CallSpec, UnsentCall};
+use crate::client::calling_node::{CallingNode, spawn};
+use crate::client::driver::CallDriver;
+use crate::client::error::CallError;
+use crate::client::error::attempt::{AttemptLog, Executed};
+use crate::client::future::{CallRoute, UnicastState};
+use crate::client::method::CalledMethod;
+use crate::client::observe::{outcome, span_of, within};
+use crate::client::plan::{CallPlan, CallStart};
+use crate::service::method::Method;
+use crate::service::payload::{CallPayload, CallValues};
+
+/// A one-way call of the method `M`: see [`Call::cast`](crate::Call::cast).
+#[must_use = "a call does nothing until it is awaited"]
+pub struct Cast<'a, M: Method>(pub(super) UnsentCall<'a, M>);
+
+impl<'a, M: Method> IntoFuture for Cast<'a, M> {
+    type Output = Result<(), CallError>;
+    type IntoFuture = BoxFuture<'a, Result<(), CallError>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        cast(self.0.spec, Box::new(CallValues::<M>::new(self.0.args, self.0.input)))
+    }
+}
+
+impl<M: Method> fmt::Debug for Cast<'_, M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Cast").field(&self.0).finish()
+    }
+}
+
+fn cast(
+    mut spec: CallSpec<'_>,
+    mut payload: Box<dyn CallPayload>,
+) -> BoxFuture<'_, Result<(), CallError>> {
+    async move {
+        consume_budget().await;
+        let mut span = span_of(&mut spec, &mut *payload, "cast");
+        let begun = within(span.as_mut(), begin(&mut spec, &mut *payload)).await;
+        if let (Err(_), Some(span)) = (&begun, &mut span) {
+            span.ends(outcome(&begun));
+        }
+        let call = match span {
+            None => begun?,
+            // The span moves to the task together with the call.
+            Some(span) => UnicastState::Observed(Box::new((begun?, span))),
+        };
+        send(call, payload, spec.method.clone(), spec.node()).await
+    }
+    .boxed()
+}
+
+/// Finds the candidates of the call. The end of a handler that makes it does not cancel it, and its
+/// reply headers are dropped.
+async fn begin(
+    spec: &mut CallSpec<'_>,
+    payload: &mut dyn CallPayload,
+) -> Result<UnicastState<'static>, CallError> {
+    let (start, may_begin) = CallStart::now(spec);
+    may_begin.inspect_err(|error| spec.note_failure(error))?;
+    let mut plan = CallPlan::new(spec, start, spec.types(payload));
+    (plan.cancellation, plan.metadata) = (None, None);
+    let driver = match CallRoute::choose(spec) {
+        CallRoute::Local { served, .. } => {
+            CallDriver::local(plan, served.into_arc(), spec.node(), LocalStart::New(None), payload)
+        }
+        CallRoute::Cluster { local, .. } => {
+            plan.local = local;
+            let (mut driver, mut pick) = (CallDriver::new(spec.node(), plan), spec.take_pick());
+            match driver.adopt_known(&mut pick).inspect_err(|error| spec.note_failure(error))? {
+                true => driver,
+                false => driver.search(None, pick).await?,
+            }
+        }
+    };
+    Ok(UnicastState::Driven(driver))
+}
+
+/// Spawns a task that makes the call, and waits until the call has begun or failed to begin.
+async fn send(
+    mut call: UnicastState<'static>,
+    mut payload: Box<dyn CallPayload>,
+    method: CalledMethod,
+    own_node: Option<Arc<CallingNode>>,
+) -> Result<(), CallError> {
+    let (begun, has_begun) = oneshot::channel();
+    let counts = own_node.as_ref().map(|own_node| own_node.background.counts());
+    let mut one_way = CastCountGuard::new(counts, method);
+    let task = async move {
+        let mut begun = Some(begun);
+        let ended = poll_fn(|task| {
+            let polled = call.poll(&mut *payload, task);
+            if polled.is_pending()
+                && let Some(begun) = begun.take()
+            {
+                one_way.begins();
+                // The caller may have been dropped; the call goes on.
+                let _ = begun.send(Ok(()));
+            }
+            polled
+        });
+        let ended = ended.await;
+        let Some(begun) = begun else { return one_way.ends(ended) };
+        let _ = begun.send(match ended {
+            Err(error) if error.executed() == Executed::No => Err(error),
+            ended => {
+                one_way.begins();
+                one_way.ends(ended);
+                Ok(())
+            }
+        });
+    };
+    match own_node {
+        Some(own_node) => own_node.background.run(task),
+        None => spawn(task.boxed()),
+    }
+    // The node has been shut down meanwhile, and the task with it.
+    has_begun.await.unwrap_or(Err(CallError::Cancelled(AttemptLog::default())))
+}

@@ -1,0 +1,283 @@
+//! Observes a call on the side of the caller: its span and its interceptors.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
+use tracing::field::{Empty, display};
+use tracing::{Level, Span, debug_span, span_enabled};
+
+use crate::client::call_spec::CallSpec;
+use crate::client::error::CallError;
+use crate::client::error::attempt::Outcome;
+use crate::client::intercept::{InterceptedCall, Outgoing, any_interceptor};
+use crate::client::options::Options;
+use crate::client::state::ClientState;
+use crate::service::payload::CallPayload;
+use crate::trace;
+use crate::trace::{TraceContext, new_span, wanted};
+
+const TARGET: &str = "nebula::client";
+const NAME: &str = "nebula.call";
+
+/// The span and the interceptors of one call, from its first poll to its end.
+pub(crate) struct CallObservers {
+    span: Span,
+    intercepted: Option<Box<InterceptedCall>>,
+    /// The number of attempts so far.
+    attempts: u32,
+    outcome: Option<&'static str>,
+}
+
+thread_local! {
+    /// The number of attempts of the call that is polled on this thread.
+    static ATTEMPTS: Cell<u32> = const { Cell::new(0) };
+}
+
+impl CallObservers {
+    /// Runs the interceptors on a call of this `kind`, and creates its span, if there are any. The
+    /// call is below the span from then on.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn new(
+        call: &mut CallSpec<'_>,
+        payload: &mut dyn CallPayload,
+        kind: &'static str,
+    ) -> Option<Self> {
+        let CallSpec { shared, method, options, .. } = call;
+        let (names, client_options) = (method.names(), &shared.options);
+        let intercepted = shared.place.node().and_then(|own_node| {
+            let outgoing = Outgoing { names, kind, options, client_options, args: payload.args() };
+            own_node.interceptors.intercept(outgoing)
+        });
+        let span = match span_enabled!(target: TARGET, Level::DEBUG) {
+            true => begin_span(kind, names, options, shared),
+            false => Span::none(),
+        };
+        let is_wanted = !span.is_none() || intercepted.is_some();
+        is_wanted.then_some(Self { span, intercepted, attempts: 0, outcome: None })
+    }
+
+    /// Polls the call inside its span.
+    pub(crate) fn poll<T>(&mut self, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
+        struct Restore<'a>(&'a mut u32, u32);
+        impl Drop for Restore<'_> {
+            fn drop(&mut self) {
+                *self.0 = ATTEMPTS.replace(self.1);
+            }
+        }
+        let _entered = self.span.enter();
+        let outer = ATTEMPTS.replace(self.attempts);
+        let _restore = Restore(&mut self.attempts, outer);
+        poll()
+    }
+
+    /// Records the result of a call to one node.
+    pub(crate) fn ends_call(
+        &mut self,
+        ended: &Result<(), CallError>,
+        payload: &mut dyn CallPayload,
+    ) {
+        self.ends(match ended {
+            Ok(()) if payload.is_error() => "error",
+            ended => outcome(ended),
+        });
+    }
+
+    /// Records the outcome of the call.
+    pub(crate) fn ends(&mut self, outcome: &'static str) {
+        self.outcome = Some(outcome);
+    }
+}
+
+impl Drop for CallObservers {
+    fn drop(&mut self) {
+        self.span.record("attempts", self.attempts);
+        // The caller dropped the call.
+        let outcome = self.outcome.unwrap_or("dropped");
+        self.span.record("outcome", outcome);
+        if let Some(intercepted) = self.intercepted.take() {
+            intercepted.ends(outcome);
+        }
+    }
+}
+
+/// Whether there may be a subscriber or an interceptor.
+#[inline]
+pub(crate) fn is_observed() -> bool {
+    wanted() || any_interceptor()
+}
+
+/// Creates the span of a call to several nodes, or one way, if it is observed.
+pub(crate) fn span_of(
+    call: &mut CallSpec<'_>,
+    payload: &mut dyn CallPayload,
+    kind: &'static str,
+) -> Option<CallObservers> {
+    if is_observed() { CallObservers::new(call, payload, kind) } else { None }
+}
+
+/// Polls `made` to its end, inside the span if there is one.
+pub(crate) async fn within<T>(
+    span: Option<&mut CallObservers>,
+    made: impl Future<Output = T>,
+) -> T {
+    let Some(span) = span else { return made.await };
+    let mut made = pin!(made);
+    poll_fn(|task| span.poll(|| made.as_mut().poll(task))).await
+}
+
+/// Records that the call that is polled now makes an attempt on a node of this name.
+#[inline]
+pub(crate) fn record_attempt(node: &str) {
+    if wanted() {
+        record(node);
+    }
+}
+
+#[cold]
+#[inline(never)]
+fn record(node: &str) {
+    ATTEMPTS.set(ATTEMPTS.get().saturating_add(1));
+    let span = Span::current();
+    if span.metadata().is_some_and(|known| known.target() == TARGET && known.name() == NAME) {
+        span.record("node", node);
+    }
+}
+
+/// Returns the outcome of a call to several nodes for its span.
+pub(crate) fn success<T, E>(answer: &Result<T, E>) -> &'static str {
+    if answer.is_ok() { "ok" } else { "failed" }
+}
+
+/// Returns the outcome of a call to one node for its span.
+pub(crate) fn outcome<T, E>(answer: &Result<T, CallError<E>>) -> &'static str {
+    answer.as_ref().map_or_else(outcome_of_error, |_| "ok")
+}
+
+/// The same for a call that has failed.
+pub(crate) fn outcome_of_error<E>(error: &CallError<E>) -> &'static str {
+    match error {
+        CallError::App(_) => "error",
+        CallError::NoProvider(_) => "no_provider",
+        CallError::Deadline(_) => "deadline",
+        CallError::Cancelled(_) => "cancelled",
+        CallError::Disconnected(_) => "disconnected",
+        CallError::Overloaded { .. } => "overloaded",
+        CallError::Incompatible { .. } => "incompatible",
+        CallError::Denied(_) => "denied",
+        CallError::TooLarge { .. } => "too_large",
+        CallError::Panicked { .. } => "panicked",
+        CallError::Protocol(_) => "protocol",
+    }
+}
+
+/// Creates the span of a call, and names it in the options. It has the id from the header
+/// `traceparent`, unless that is of a client outside of the cluster, or else a new one below the
+/// current span.
+fn begin_span(
+    kind: &str,
+    names: (&str, &str),
+    options: &mut Options,
+    shared: &ClientState,
+) -> Span {
+    let parent = match (options.header_or(&shared.options, trace::PARENT), &shared.within) {
+        (Some(client), _) if options.continues_trace() => client.parse().ok(),
+        (Some(own), _) => return span(kind, names, own.parse().ok(), None),
+        (None, Some(within)) => within.trace(),
+        (None, None) => TraceContext::current(),
+    };
+    let own = new_span(parent);
+    match options.continues_trace() {
+        true => options.set_header(trace::PARENT, &own.to_string()),
+        false => options.set_span(own),
+    }
+    span(kind, names, Some(own), parent)
+}
+
+fn span(
+    kind: &str,
+    (service, method): (&str, &str),
+    own: Option<TraceContext>,
+    parent: Option<TraceContext>,
+) -> Span {
+    let span = debug_span!(
+        target: TARGET,
+        NAME,
+        otel.kind = "client",
+        service,
+        method,
+        kind,
+        trace_id = Empty,
+        span_id = Empty,
+        parent_id = Empty,
+        node = Empty,
+        attempts = Empty,
+        outcome = Empty,
+    );
+    if let Some(own) = own {
+        span.record("trace_id", display(own.trace_hex()));
+        span.record("span_id", display(own.span_hex()));
+    }
+    if let Some(parent) = parent {
+        span.record("parent_id", display(parent.span_hex()));
+    }
+    span
+}
+
+// The counters of a node's calls, for the facade of the crate `metrics`; no-ops without the
+// feature. The guide has the table of names: `docs/guide/observability.md`.
+
+/// Further attempts of calls made on this node, after one has failed.
+pub(crate) const RETRIES: &str = "nebula_retries_total";
+/// Hedged attempts of calls made on this node, beside a slow one.
+pub(crate) const HEDGES: &str = "nebula_hedges_total";
+
+/// Adds one to a counter of this node.
+#[inline]
+pub(crate) fn count(counter: &'static str, node: &str) {
+    #[cfg(feature = "metrics")]
+    metrics::counter!(counter, "node" => node.to_owned()).increment(1);
+    let _ = (counter, node);
+}
+
+/// Counts an attempt made on this node that ended without a reply of its method.
+#[inline]
+pub(crate) fn failed(node: &str, outcome: &Outcome) {
+    #[cfg(feature = "metrics")]
+    {
+        let (node, outcome) = (node.to_owned(), word(outcome));
+        let failed = metrics::counter!(
+            "nebula_attempts_failed_total", "node" => node, "outcome" => outcome
+        );
+        failed.increment(1);
+    }
+    let _ = (node, outcome);
+}
+
+#[cfg(feature = "metrics")]
+fn word(outcome: &Outcome) -> &'static str {
+    match outcome {
+        Outcome::Unreachable(_) => "unreachable",
+        Outcome::Overloaded | Outcome::TooManyStreams => "overloaded",
+        Outcome::Draining => "draining",
+        Outcome::NotServed => "not_served",
+        Outcome::Incompatible | Outcome::UnreadableReply(_) => "incompatible",
+        Outcome::Denied(_) => "denied",
+        Outcome::RequestTooLarge | Outcome::ReplyTooLarge => "too_large",
+        Outcome::Panicked => "panicked",
+        Outcome::Reset(_) => "reset",
+        Outcome::TimedOut => "timed_out",
+        Outcome::Overran => "overran",
+        Outcome::Stopped => "stopped",
+        Outcome::Idle => "idle",
+        Outcome::Cancelled => "cancelled",
+        Outcome::Malformed(_)
+        | Outcome::Unwritable(_)
+        | Outcome::InputFailed(_)
+        | Outcome::Unreadable(_)
+        | Outcome::Untaken(_)
+        | Outcome::ReplyUnwritable(_) => "protocol",
+    }
+}

@@ -1,0 +1,343 @@
+//! The replies of nodes: of one, of all, and of a quorum.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::rpc::Headers;
+
+use crate::client::error::CallError;
+pub use crate::cluster::logic::snapshot::NodeRef;
+
+/// The name that a service called without a node has in logs and replies.
+pub(crate) const IN_PROCESS: &str = "local";
+
+impl NodeRef {
+    /// The reference for the service of a client without a node.
+    pub(crate) fn in_process() -> Self {
+        Self { id: NodeId::from_bytes([0; 32]), name: IN_PROCESS.into() }
+    }
+
+    /// The id, if it is a node.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        (self.id != NodeId::from_bytes([0; 32])).then_some(self.id)
+    }
+}
+
+/// The result of the call on one of the nodes.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Entry<T, E = Infallible> {
+    /// The node.
+    pub node: NodeRef,
+    /// The reply, or the error of the call to this node.
+    pub result: Result<T, CallError<E>>,
+    /// The time from the start of the whole call to this result.
+    pub elapsed: Duration,
+}
+
+/// A successful reply, and the node that sent it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Reply<T> {
+    /// The node.
+    pub node: NodeRef,
+    /// The value that the method returned; for a method that returns a `Result`, its `Ok`.
+    pub value: T,
+    /// The time from the start of the whole call to this reply.
+    pub elapsed: Duration,
+}
+
+/// A reply with its node and headers: see [`Call::reply`](crate::Call::reply).
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct FullReply<T> {
+    /// The node.
+    pub node: NodeRef,
+    /// The value that the method returned; for a method that returns a `Result`, its `Ok`.
+    pub value: T,
+    /// The time from the start of the whole call to this reply.
+    pub elapsed: Duration,
+    /// The headers that the node [sent back](crate::Context::reply_header). The node sets them, so
+    /// they are only as reliable as the node, and bounded as [`Headers`] are.
+    pub headers: Headers,
+}
+
+impl<T> From<FullReply<T>> for Reply<T> {
+    fn from(FullReply { node, value, elapsed, .. }: FullReply<T>) -> Self {
+        Self { node, value, elapsed }
+    }
+}
+
+/// The reply headers of several nodes, without nodes that sent none.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplyHeadersByNode(Vec<(NodeId, Headers)>);
+
+impl ReplyHeadersByNode {
+    pub(crate) fn put(&mut self, node: NodeId, headers: Headers) {
+        if !headers.is_empty() {
+            self.0.push((node, headers));
+        }
+    }
+
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Headers> {
+        self.0.iter().find(|(known, _)| *known == node).map(|(_, headers)| headers)
+    }
+}
+
+impl<T, E> From<Reply<T>> for Entry<T, E> {
+    fn from(Reply { node, value, elapsed }: Reply<T>) -> Self {
+        Self { node, result: Ok(value), elapsed }
+    }
+}
+
+/// Exactly one entry for each node, in the order of the targets.
+///
+/// A node that had not replied by the deadline has the entry [`CallError::Deadline`]; one that was
+/// no longer waited for, because the result was decided, has [`CallError::Cancelled`].
+#[derive(Clone, Debug)]
+#[must_use = "each node's failure is in here"]
+pub struct Replies<T, E = Infallible> {
+    entries: Vec<Entry<T, E>>,
+    pub(crate) tally: Option<QuorumTally>,
+    pub(crate) reply_headers: ReplyHeadersByNode,
+}
+
+/// The required number of successes, and the actual one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct QuorumTally {
+    pub(crate) required: usize,
+    pub(crate) successes: usize,
+}
+
+impl<T, E> Replies<T, E> {
+    pub(crate) fn new(entries: Vec<Entry<T, E>>, tally: Option<QuorumTally>) -> Self {
+        Self { entries, tally, reply_headers: ReplyHeadersByNode::default() }
+    }
+
+    /// The number of nodes that were asked.
+    pub fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Whether no node was asked.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Iterates over the entries, one per node, in the order of the targets.
+    pub fn iter(&self) -> std::slice::Iter<'_, Entry<T, E>> {
+        self.entries.iter()
+    }
+
+    /// The values of the nodes that succeeded, in the order of the targets.
+    pub fn ok(&self) -> impl Iterator<Item = &T> {
+        self.iter().filter_map(|entry| entry.result.as_ref().ok())
+    }
+
+    /// The nodes that failed, and their errors, in the order of the targets.
+    pub fn failures(&self) -> impl Iterator<Item = (&NodeRef, &CallError<E>)> {
+        self.iter().filter_map(|entry| Some((&entry.node, entry.result.as_ref().err()?)))
+    }
+
+    /// The headers that this node [sent back](crate::Context::reply_header), also with the method's
+    /// own error ([`CallError::App`]); `None` if it sent none. The node sets them, so they are only
+    /// as reliable as the node, and bounded as [`Headers`] are.
+    pub fn headers(&self, node: NodeId) -> Option<&Headers> {
+        self.reply_headers.get(node)
+    }
+
+    /// Whether every node succeeded.
+    pub fn all_ok(&self) -> bool {
+        self.iter().all(|entry| entry.result.is_ok())
+    }
+
+    /// The entry of a node by its name: the full name (`db@h1`), else the part before the `@` if
+    /// only one node has it.
+    pub fn get(&self, name: &str) -> Option<&Entry<T, E>> {
+        if let Some(entry) = self.iter().find(|entry| &*entry.node.name == name) {
+            return Some(entry);
+        }
+        let short = |entry: &&Entry<T, E>| {
+            entry.node.name.split_once('@').is_some_and(|(short, _)| short == name)
+        };
+        let mut found = self.iter().filter(short);
+        let only = found.next()?;
+        found.next().is_none().then_some(only)
+    }
+}
+
+impl<T, E> IntoIterator for Replies<T, E> {
+    type Item = Entry<T, E>;
+    type IntoIter = std::vec::IntoIter<Entry<T, E>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.entries.into_iter()
+    }
+}
+
+impl<'a, T, E> IntoIterator for &'a Replies<T, E> {
+    type Item = &'a Entry<T, E>;
+    type IntoIter = std::slice::Iter<'a, Entry<T, E>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
+/// The result of a quorum that was reached: the successes, at least as many as required, each from
+/// another node, and all other results that had arrived by then.
+///
+/// It does not contain nodes that had not replied when the quorum was reached. Iterating by value
+/// returns the successes first, then the rest.
+#[derive(Clone, Debug)]
+pub struct Votes<T, E = Infallible> {
+    pub(crate) successes: Vec<Reply<T>>,
+    pub(crate) failures: Vec<Entry<T, E>>,
+    pub(crate) required: usize,
+    pub(crate) reply_headers: ReplyHeadersByNode,
+}
+
+impl<T, E> Votes<T, E> {
+    /// The replies that count, in the order of their arrival; never empty.
+    pub fn successes(&self) -> &[Reply<T>] {
+        &self.successes
+    }
+
+    /// The results that do not count, in the order of their arrival: failed calls, and replies that
+    /// `.success(..)` rejected (`Ok` in their entry).
+    pub fn failures(&self) -> &[Entry<T, E>] {
+        &self.failures
+    }
+
+    /// The headers that this node [sent back](crate::Context::reply_header); `None` if it sent
+    /// none. The node sets them, so they are only as reliable as the node, and bounded as
+    /// [`Headers`] are.
+    pub fn headers(&self, node: NodeId) -> Option<&Headers> {
+        self.reply_headers.get(node)
+    }
+
+    /// The number of successes that were needed.
+    pub fn required(&self) -> usize {
+        self.required
+    }
+
+    /// The number of results that arrived: successes and failures.
+    pub fn len(&self) -> usize {
+        self.successes.len() + self.failures.len()
+    }
+
+    /// Always false: a quorum has at least one success.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+impl<T, E> IntoIterator for Votes<T, E> {
+    type Item = Entry<T, E>;
+    type IntoIter = std::vec::IntoIter<Entry<T, E>>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        let mut entries: Vec<_> = self.successes.into_iter().map(Entry::from).collect();
+        entries.extend(self.failures);
+        entries.into_iter()
+    }
+}
+
+/// The place where a call to one node stores the node that replied and the reply headers. Only
+/// calls for which they were requested have one. All clones belong to one call.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplyMetadataSlot(Arc<OnceLock<(NodeRef, Headers)>>);
+
+impl ReplyMetadataSlot {
+    /// Stores the reply headers of this node.
+    pub(crate) fn put(&self, node: NodeRef, headers: Headers) {
+        // A call has one reply.
+        let _ = self.0.set((node, headers));
+    }
+
+    /// The reply header of this key.
+    pub(crate) fn header(&self, key: &str) -> Option<&str> {
+        self.0.get()?.1.get(key)
+    }
+
+    /// Returns the full reply with this value, which took this time.
+    pub(crate) fn reply<T>(&self, value: T, elapsed: Duration) -> FullReply<T> {
+        let metadata = self.0.get().cloned();
+        let (node, headers) = metadata.unwrap_or_else(|| (NodeRef::in_process(), Headers::new()));
+        FullReply { node, value, elapsed, headers }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::client::error::attempt::AttemptLog;
+
+    /// Returns a node whose name and id follow from a number.
+    pub(crate) fn node(number: u8) -> NodeRef {
+        NodeRef { id: NodeId::from_bytes([number; 32]), name: format!("n{number}@h").into() }
+    }
+
+    #[test]
+    fn full_reply_converts_into_an_entry() {
+        let mut headers = Headers::new();
+        headers.insert("rows", "7").unwrap();
+        let elapsed = Duration::from_millis(3);
+        let full = FullReply { node: node(1), value: 7, elapsed, headers };
+        let reply = Reply::from(full);
+        assert_eq!(reply.node.to_string(), "n1@h");
+        let entry: Entry<i32> = reply.into();
+        assert_eq!((entry.node, entry.result), (node(1), Ok(7)));
+        assert_eq!(entry.elapsed, elapsed);
+    }
+
+    #[test]
+    fn reply_headers_are_found_by_node() {
+        let mut headers = Headers::new();
+        headers.insert("rows", "7").unwrap();
+        let mut sent = ReplyHeadersByNode::default();
+        sent.put(node(1).id, Headers::new());
+        sent.put(node(2).id, headers.clone());
+        assert_eq!((sent.get(node(1).id), sent.get(node(2).id)), (None, Some(&headers)));
+    }
+
+    fn entry(name: &str, result: Result<u8, CallError>) -> Entry<u8> {
+        Entry {
+            node: NodeRef { name: name.into(), ..node(1) },
+            result,
+            elapsed: Duration::from_millis(1),
+        }
+    }
+
+    #[test]
+    fn replies_keep_the_order_of_the_targets() {
+        let silent = CallError::Deadline(AttemptLog::default());
+        let replies = Replies::new(
+            vec![entry("a@x", Ok(1)), entry("b@x", Err(silent.clone())), entry("c@x", Ok(3))],
+            None,
+        );
+        assert_eq!((replies.len(), replies.is_empty(), replies.all_ok()), (3, false, false));
+        assert_eq!(replies.ok().collect::<Vec<_>>(), [&1, &3]);
+        let failed: Vec<_> = replies.failures().map(|(n, e)| (n.to_string(), e.clone())).collect();
+        assert_eq!(failed, [("b@x".to_owned(), silent)]);
+        let names: Vec<_> = (&replies).into_iter().map(|entry| entry.node.to_string()).collect();
+        assert_eq!(names, ["a@x", "b@x", "c@x"]);
+        assert_eq!(replies.into_iter().filter(|entry| entry.result.is_ok()).count(), 2);
+    }
+
+    #[test]
+    fn replies_are_found_by_full_or_unique_short_name() {
+        let replies = Replies::new(
+            vec![entry("db@x", Ok(1)), entry("db@y", Ok(2)), entry("web@x", Ok(3))],
+            None,
+        );
+        let get = |name| replies.get(name).map(|entry| entry.result.clone().unwrap());
+        assert_eq!(get("db@y"), Some(2));
+        assert_eq!(get("web"), Some(3));
+        assert_eq!((get("db"), get("x"), get("we")), (None, None, None));
+        assert!(replies.all_ok());
+    }
+}

@@ -1,0 +1,184 @@
+//! What all calls of a client share: its node or service, and the merged options of each method.
+
+use std::sync::{Arc, OnceLock};
+
+use crate::client::calling_node::CallingNode;
+use crate::client::history::MethodHistory;
+use crate::client::method::{CalledMethod, MethodContract};
+use crate::client::options::Options;
+use crate::cluster::{Policy, Selector};
+use crate::context::Context;
+use crate::context::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
+use crate::service::info::{MethodInfo, ProviderWaitLimit, ServiceInfo};
+use crate::service::served::{ServedService, ServiceSlot};
+use crate::service::types::TypesKey;
+
+/// The data that all calls of a handle share.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientState {
+    pub(crate) place: ClientHome,
+    pub(crate) options: Options,
+    /// The contract under the name of the called service, if that differs from the contract's own
+    /// name.
+    pub(crate) renamed: Option<&'static ServiceInfo>,
+    /// The context of the handler that makes the calls, if they are made in a task of its own.
+    pub(crate) within: Option<Context>,
+    /// The defaults of each method, by [`CalledMethod::index`].
+    methods: Arc<[MethodDefaults]>,
+}
+
+/// The node or the service to which a handle belongs.
+#[derive(Clone, Debug)]
+pub(crate) enum ClientHome {
+    /// A service in this process, without a node.
+    Alone(Arc<ServedService>),
+    /// A node, and the slot of the service on it, if the node serves it itself.
+    Node { own_node: Arc<CallingNode>, local: Arc<ServiceSlot> },
+}
+
+impl ClientHome {
+    /// The node, if there is one.
+    pub(crate) fn node(&self) -> Option<&Arc<CallingNode>> {
+        match self {
+            Self::Alone(_) => None,
+            Self::Node { own_node, .. } => Some(own_node),
+        }
+    }
+}
+
+impl ClientState {
+    /// Creates the data of a client without options for a service with this contract, which may be
+    /// renamed.
+    pub(crate) fn new(
+        info: &'static ServiceInfo,
+        place: ClientHome,
+        renamed: Option<&'static ServiceInfo>,
+    ) -> Self {
+        let options = Options::default();
+        let methods = methods(renamed.unwrap_or(info), &place, &options);
+        Self { place, options, renamed, within: None, methods }
+    }
+
+    /// Returns the same data with other options.
+    pub(crate) fn with_options(&self, info: &'static ServiceInfo, options: Options) -> Self {
+        let methods = methods(self.renamed.unwrap_or(info), &self.place, &options);
+        Self { options, methods, ..self.clone() }
+    }
+
+    /// Returns the same data for calls on behalf of the handler with this context.
+    pub(crate) fn within(&self, cx: Context) -> Self {
+        Self { within: Some(cx), ..self.clone() }
+    }
+
+    /// Creates the data for calls of one method by name, through a node.
+    pub(crate) fn by_name(own_node: &Arc<CallingNode>, method: &CalledMethod) -> Self {
+        let local = own_node.slots.known(method.names().0).unwrap_or_default();
+        let place = ClientHome::Node { own_node: Arc::clone(own_node), local };
+        let options = Options::default();
+        let defaults = MethodDefaults::new(&place, &options, method.contract());
+        Self { place, options, renamed: None, within: None, methods: [defaults].into() }
+    }
+
+    /// The defaults of the method, for options that a call does not set.
+    #[inline]
+    pub(crate) fn defaults(&self, method: &CalledMethod) -> &MethodDefaults {
+        match self.methods.get(method.index()) {
+            Some(defaults) => defaults,
+            None => MethodDefaults::usual(),
+        }
+    }
+}
+
+/// Returns the defaults of each method of the service.
+fn methods(
+    info: &'static ServiceInfo,
+    place: &ClientHome,
+    options: &Options,
+) -> Arc<[MethodDefaults]> {
+    let methods =
+        info.by_index(|method| Some(MethodDefaults::new(place, options, Some((info, method)))));
+    methods
+        .into_iter()
+        .map(|known| known.unwrap_or_else(|| MethodDefaults::usual().clone()))
+        .collect()
+}
+
+/// The options of the client, the attributes and the node for one method, merged once for all its
+/// calls.
+#[derive(Clone, Debug)]
+pub(crate) struct MethodDefaults {
+    pub(crate) limits: CallTimeLimits,
+    /// The policy by which a node is chosen.
+    pub(crate) policy: Policy,
+    pub(crate) selector: Option<Selector>,
+    /// The time that a call waits while no node is known to serve the method.
+    pub(crate) wait: ProviderWaitLimit,
+    /// Whether the service of this node is asked first, whatever its version, name and tags.
+    pub(crate) prefers_local: bool,
+    /// None without a node, and for a method whose contract this node does not know.
+    pub(crate) history: Option<Arc<MethodHistory>>,
+    /// Whether its types have a key; found when the first call leaves this process.
+    pub(crate) types: OnceLock<TypesKey>,
+}
+
+impl MethodDefaults {
+    /// Returns the defaults where no option is set.
+    pub(crate) fn usual() -> &'static Self {
+        static USUAL: MethodDefaults = MethodDefaults {
+            limits: CallTimeLimits::DEFAULT,
+            policy: Policy::LocalFirst,
+            selector: None,
+            wait: ProviderWaitLimit::Briefly,
+            prefers_local: true,
+            history: None,
+            types: OnceLock::new(),
+        };
+        &USUAL
+    }
+
+    /// Merges the options for a method with this contract, if one is known.
+    pub(crate) fn new(
+        place: &ClientHome,
+        options: &Options,
+        contract: Option<MethodContract>,
+    ) -> Self {
+        let (node, (service, method)) = (place.node(), contract.unzip());
+        let defaults = node.map(|node| node.defaults).unwrap_or_default();
+        let timeout = options
+            .timeout
+            .or(method.and_then(MethodInfo::default_timeout))
+            .or(service.and_then(ServiceInfo::default_timeout))
+            .or(defaults.timeout);
+        let extensions = options
+            .max_extensions
+            .or(method.and_then(MethodInfo::extensions))
+            .or(service.and_then(ServiceInfo::extensions))
+            .or(defaults.max_extensions);
+        let policy = options
+            .chosen_by()
+            .or(method.and_then(MethodInfo::chosen_by))
+            .or(service.and_then(ServiceInfo::chosen_by))
+            .or(defaults.policy);
+        let wait = options
+            .provider_wait()
+            .or(method.and_then(MethodInfo::provider_wait))
+            .or(service.and_then(ServiceInfo::provider_wait));
+        let attributes = || contract.and_then(|(service, method)| service.default_selector(method));
+        let selector = options.selector().cloned().or_else(attributes);
+        let policy = policy.unwrap_or_default();
+        let is_restricted = selector.is_some() || options.requirement().is_some();
+        let history = node.zip(method).map(|(node, method)| node.histories.get(method.wire_id()));
+        Self {
+            limits: CallTimeLimits::new(
+                timeout.unwrap_or(TIMEOUT_DEFAULT),
+                extensions.unwrap_or(EXTENSIONS_DEFAULT),
+            ),
+            policy,
+            selector,
+            wait: wait.unwrap_or_default(),
+            prefers_local: policy.prefers_local() && !is_restricted,
+            history,
+            types: OnceLock::new(),
+        }
+    }
+}

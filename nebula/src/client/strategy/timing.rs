@@ -1,0 +1,208 @@
+//! Sends calls that begin at almost the same time to the same node, so that they share packets.
+//!
+//! A call that shares its packets with fifteen others takes a fraction of the CPU time of one that is
+//! sent alone. But the node runs them one after the other, while other nodes have nothing to do. So
+//! only calls of quick methods are batched: now and then a caller asks for the time that a node took
+//! to run the method.
+//!
+//! Estimates the latency of a method. A hedged call sends its second request after this time.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use tokio::time::Instant;
+
+/// The time after the first call of a batch in which others may join it.
+const BATCH_TIME: Duration = Duration::from_millis(1);
+/// The most calls of a batch. With more callers, several nodes work at the same time.
+const MAX_CALLS: u32 = 64;
+/// The longest run time of a method whose calls are batched, in microseconds.
+const QUICK_MICROS: u32 = 20;
+/// One of this many calls asks for the run time.
+const RUN_TIME_INTERVAL: u32 = 64;
+
+/// Batches the concurrent calls of one method: those of a batch go to the same node.
+#[derive(Debug)]
+pub(crate) struct CallBatcher {
+    /// The last known run time of the method, in microseconds.
+    run_time: AtomicU32,
+    /// The number of calls that could ask for it. Concurrent calls may overwrite each other's count.
+    calls: AtomicU32,
+    open: Mutex<Option<CallBatch>>,
+}
+
+/// The latest batch: its node, and the index of that among the candidates of the first call.
+#[derive(Clone, Copy, Debug)]
+struct CallBatch {
+    node: NodeId,
+    index: usize,
+    since: Instant,
+    calls: u32,
+}
+
+impl Default for CallBatcher {
+    fn default() -> Self {
+        Self {
+            run_time: AtomicU32::new(u32::MAX),
+            calls: AtomicU32::new(0),
+            open: Mutex::default(),
+        }
+    }
+}
+
+impl CallBatcher {
+    /// Counts a call, and returns whether it must ask for the run time.
+    pub(crate) fn asks_for_run_time(&self) -> bool {
+        let calls = self.calls.load(Relaxed);
+        self.calls.store(calls.wrapping_add(1), Relaxed);
+        calls.is_multiple_of(RUN_TIME_INTERVAL)
+    }
+
+    /// Stores the time that a node took to run the method, in microseconds. `None` if the method
+    /// waited for something.
+    pub(crate) fn set_run_time(&self, micros: Option<u32>) {
+        self.run_time.store(micros.unwrap_or(u32::MAX), Relaxed);
+    }
+
+    /// Whether the method is quick enough for batches.
+    pub(crate) fn is_quick(&self) -> bool {
+        self.run_time.load(Relaxed) <= QUICK_MICROS
+    }
+
+    /// Adds a call that began at this time to the current batch. Returns the node of the batch and its
+    /// index among the candidates of the first call, or `None` if there is no batch that it can join.
+    pub(crate) fn join(&self, began: Instant) -> Option<(NodeId, usize)> {
+        let mut batch = self.open.lock();
+        let open = batch.as_mut()?;
+        // A call that began earlier may have waited until candidates were known.
+        let apart = began.saturating_duration_since(open.since)
+            + open.since.saturating_duration_since(began);
+        let is_open = open.calls < MAX_CALLS && apart <= BATCH_TIME;
+        open.calls += u32::from(is_open);
+        is_open.then_some((open.node, open.index))
+    }
+
+    /// Starts a batch with a call that began at this time and has chosen this node.
+    pub(crate) fn start(&self, node: NodeId, index: usize, began: Instant) {
+        let mut batch = self.open.lock();
+        *batch = Some(CallBatch { node, index, since: began, calls: 1 });
+    }
+}
+
+/// The share of calls, in percent, that take no longer than the estimate.
+const PERCENTILE: u64 = 95;
+/// The estimate before the first observation.
+const UNKNOWN: Duration = Duration::from_millis(50);
+/// The bounds of the estimate.
+const LEAST: Duration = Duration::from_millis(1);
+const MOST: Duration = Duration::from_secs(10);
+
+/// A running estimate of the 95th percentile, in constant space. Each observation moves it by a
+/// step proportional to itself, up by 95 parts if the call took longer and down by 5 if not, so
+/// that it settles where 5 of 100 calls take longer. Concurrent observations may overwrite each
+/// other's step.
+#[derive(Debug)]
+pub(crate) struct LatencyEstimate {
+    /// In nanoseconds.
+    estimate: AtomicU64,
+}
+
+impl LatencyEstimate {
+    pub(crate) fn get(&self) -> Duration {
+        Duration::from_nanos(self.estimate.load(Relaxed))
+    }
+
+    /// Adds the duration of a call.
+    pub(crate) fn observe(&self, took: Duration) {
+        let estimate = self.estimate.load(Relaxed);
+        let step = estimate / 4000;
+        let moved = if nanos(took) > estimate {
+            estimate.saturating_add(step * PERCENTILE)
+        } else {
+            estimate.saturating_sub(step * (100 - PERCENTILE))
+        };
+        self.estimate.store(moved.clamp(nanos(LEAST), nanos(MOST)), Relaxed);
+    }
+}
+
+impl Default for LatencyEstimate {
+    fn default() -> Self {
+        Self { estimate: AtomicU64::new(nanos(UNKNOWN)) }
+    }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::*;
+
+    #[expect(clippy::disallowed_methods, reason = "any point in time will do")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn group_takes_calls_until_it_is_full_or_its_time_is_over() {
+        let (batcher, now, node) = (CallBatcher::default(), start(), NodeId::from_bytes([1; 32]));
+        assert_eq!(batcher.join(now), None);
+        batcher.start(node, 3, now);
+        let joined = (0..100).filter(|_| batcher.join(now + BATCH_TIME).is_some()).count();
+        assert_eq!(joined, 63);
+        let later = now + 2 * BATCH_TIME;
+        batcher.start(node, 3, later);
+        assert_eq!(batcher.join(later + BATCH_TIME), Some((node, 3)));
+        assert_eq!(batcher.join(later + 2 * BATCH_TIME), None);
+        assert_eq!(
+            batcher.join(later - BATCH_TIME),
+            Some((node, 3)),
+            "the clocks of threads differ"
+        );
+        assert_eq!(batcher.join(now), None, "it has waited");
+    }
+
+    #[test]
+    fn method_is_quick_when_its_last_known_run_time_is_short() {
+        let batcher = CallBatcher::default();
+        assert!(!batcher.is_quick(), "nothing is known yet");
+        let asks = (0..128).filter(|_| batcher.asks_for_run_time()).count();
+        assert_eq!(asks, 2);
+        for (micros, is_quick) in
+            [(Some(1), true), (Some(500), false), (Some(20), true), (None, false)]
+        {
+            batcher.set_run_time(micros);
+            assert_eq!(batcher.is_quick(), is_quick, "{micros:?}");
+        }
+    }
+
+    #[test]
+    fn latency_estimate_settles_near_the_95th_percentile() {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let usual = LatencyEstimate::default();
+        assert_eq!(usual.get(), UNKNOWN);
+        let mut longer = 0;
+        for call in 0..20_000 {
+            let took = Duration::from_millis(rng.random_range(100..200));
+            longer += usize::from(call >= 10_000 && took > usual.get());
+            usual.observe(took);
+        }
+        assert!((450..=550).contains(&longer), "{longer} of 10 000 took longer");
+    }
+
+    #[test]
+    fn latency_estimate_stays_within_its_bounds() {
+        let usual = LatencyEstimate::default();
+        (0..10_000).for_each(|_| usual.observe(Duration::ZERO));
+        assert!(usual.get() >= LEAST && usual.get() < 2 * LEAST, "{:?}", usual.get());
+        (0..10_000).for_each(|_| usual.observe(Duration::from_secs(3600)));
+        assert_eq!(usual.get(), MOST);
+    }
+}

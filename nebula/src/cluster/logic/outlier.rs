@@ -1,0 +1,153 @@
+//! Outlier detection: ejects nodes on which calls have failed.
+//!
+//! Promise: a node that fails two calls in a row is ejected for two seconds, and for twice as long
+//! with each further ejection, up to a minute, ± 10 %. Then one call probes it, and no other call
+//! does while the probe is under way, for at most a minute. If the probe succeeds, the failures of
+//! the node are forgotten; if it fails, the node is ejected again. Of the candidates of a call at
+//! most half count as ejected, those with the most ejections first, and never the only one.
+//!
+//! Failures are those that the node may have caused: it was unreachable, did not respond, was lost,
+//! or exceeded the deadline. The caller of this module decides which ones count. An ejected node
+//! can still be called, but only after the other candidates.
+//!
+//! Limits: there is an entry for each node with failures, until it succeeds or
+//! [`retain`](OutlierTable::retain) removes it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use rand::{Rng, RngExt};
+use tokio::time::Instant;
+
+use super::policy::Candidate;
+
+/// The number of failures in a row that eject a node the first time.
+const FAILURES_TO_EJECT: u32 = 2;
+/// The duration of the first ejection, and the maximum.
+const MIN_EJECTION: Duration = Duration::from_secs(2);
+const MAX_EJECTION: Duration = Duration::from_secs(60);
+/// The jitter of the duration in thousandths, so that callers do not return to the node at once.
+const JITTER: u32 = 100;
+
+/// The nodes on which calls have failed.
+#[derive(Debug, Default)]
+pub(crate) struct OutlierTable {
+    nodes: BTreeMap<NodeId, NodeFailures>,
+}
+
+#[derive(Debug, Default)]
+struct NodeFailures {
+    /// The number of failures in a row.
+    failures: u32,
+    ejections: u32,
+    ejected: Option<Ejection>,
+}
+
+#[derive(Debug)]
+struct Ejection {
+    at: Instant,
+    until: Instant,
+    /// The start of the call that probes the node, if one does.
+    probe: Option<Instant>,
+}
+
+impl Ejection {
+    fn is_active(&self, now: Instant) -> bool {
+        // A probe may run for hours, so it blocks others for a limited time.
+        now < self.until
+            || self.probe.is_some_and(|began| now < began + MAX_EJECTION)
+            || cfg!(mutant = "outlier_never_returns")
+    }
+}
+
+impl OutlierTable {
+    /// The number of nodes with failures.
+    pub(crate) fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    pub(crate) fn contains(&self, node: &NodeId) -> bool {
+        self.nodes.contains_key(node)
+    }
+
+    /// Records the start of a call to the node. Returns true if the call probes an ejected node:
+    /// then [`probe_ended`](Self::probe_ended) must be called when it ends, whatever the result.
+    pub(crate) fn begins(&mut self, node: &NodeId, now: Instant) -> bool {
+        let ejected = self.nodes.get_mut(node).and_then(|entry| entry.ejected.as_mut());
+        let due = ejected.filter(|ejected| !ejected.is_active(now));
+        let probe = (!cfg!(mutant = "all_try_the_ejected")).then_some(now);
+        due.map(|ejected| ejected.probe = probe).is_some()
+    }
+
+    /// Records the end of the probe that started at `began`.
+    pub(crate) fn probe_ended(&mut self, node: &NodeId, began: Instant) {
+        let ejected = self.nodes.get_mut(node).and_then(|entry| entry.ejected.as_mut());
+        // After a minute another probe may have started.
+        if let Some(ejected) = ejected.filter(|ejected| ejected.probe == Some(began)) {
+            ejected.probe = None;
+        }
+    }
+
+    /// Records a success. Returns true if the node was ejected.
+    pub(crate) fn succeeded(&mut self, node: &NodeId) -> bool {
+        self.nodes.remove(node).is_some_and(|entry| entry.ejected.is_some())
+    }
+
+    /// Records the failure of a call that started at `began`. Returns the duration of the ejection
+    /// if this ejects the node. Calls that were under way when the node was ejected are ignored.
+    pub(crate) fn failed(
+        &mut self,
+        node: NodeId,
+        began: Instant,
+        now: Instant,
+        rng: impl FnOnce() -> u32,
+    ) -> Option<Duration> {
+        let entry = self.nodes.entry(node).or_default();
+        if entry.ejected.as_ref().is_some_and(|last| began < last.at || now < last.until) {
+            return None;
+        }
+        entry.failures = entry.failures.saturating_add(1);
+        if entry.ejected.is_none() && entry.failures < FAILURES_TO_EJECT {
+            return None;
+        }
+        let doubled =
+            MIN_EJECTION.saturating_mul(2_u32.saturating_pow(entry.ejections)).min(MAX_EJECTION);
+        let time = doubled * (1000 - JITTER + rng().min(2 * JITTER)) / 1000;
+        entry.ejections = entry.ejections.saturating_add(1);
+        entry.ejected = Some(Ejection { at: now, until: now + time, probe: None });
+        Some(time)
+    }
+
+    /// Marks the ejected nodes among the candidates of a call as suspect. This node itself is never
+    /// marked, and candidates that are suspect already do not count against the limit of one half.
+    pub(crate) fn pass_over(&self, candidates: &mut [Candidate], now: Instant) {
+        let most = candidates.len() / 2;
+        let judged = candidates.iter().enumerate().filter(|(_, one)| !one.itself && !one.suspect);
+        let mut worst: Vec<_> = judged
+            .filter_map(|(at, candidate)| {
+                let entry = self.nodes.get(&candidate.node)?;
+                let ejected = entry.ejected.as_ref().filter(|ejected| ejected.is_active(now))?;
+                Some((Reverse((entry.ejections, ejected.until)), at))
+            })
+            .collect();
+        worst.sort_unstable();
+        for (_, at) in worst.into_iter().take(most) {
+            candidates[at].suspect = true;
+        }
+    }
+
+    /// Removes the nodes that have left the cluster.
+    pub(crate) fn retain(&mut self, alive: impl Fn(&NodeId) -> bool) {
+        self.nodes.retain(|node, _| alive(node));
+    }
+}
+
+/// A random number for [`OutlierTable::failed`], in thousandths, at most twice the jitter.
+pub(crate) fn jitter(rng: &mut impl Rng) -> u32 {
+    rng.random_range(0..=2 * JITTER)
+}
+
+#[cfg(test)]
+mod tests;

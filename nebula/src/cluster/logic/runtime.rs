@@ -1,0 +1,286 @@
+//! Contains [`Runtime`], a sample of the resource usage of a node.
+//!
+//! It is sent by gossip, so its encoding is small (at most 128 bytes). Decoding returns `None` for
+//! invalid input.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::time::Duration;
+
+use macula::text::is_hidden;
+
+/// The longest encoding of a sample, in bytes.
+pub(crate) const MAX_BYTES: usize = 128;
+/// The longest text of a version, in bytes.
+const MAX_VERSION: usize = 32;
+/// The longest name of a machine, in bytes.
+const MAX_MACHINE: usize = 63;
+
+/// A sample of the resource usage of a node: of its machine, its process and its tokio runtime.
+///
+/// A figure that is unavailable is 0. A `memory_total` of 0 means that the machine could not be
+/// measured at all.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Runtime {
+    /// The CPU usage of the machine since the previous sample, in thousandths of all processors (0
+    /// to 1000).
+    pub cpu_permille: u16,
+    /// The memory in use on the machine, in bytes.
+    pub memory_used: u64,
+    /// The memory of the machine, in bytes.
+    pub memory_total: u64,
+    /// The resident memory of the process, in bytes. Known on Linux only.
+    pub process_memory: u64,
+    /// The number of live tasks in the tokio runtime.
+    pub tasks: u32,
+    /// The number of worker threads of the tokio runtime.
+    pub workers: u16,
+    /// The time that these workers were busy since the previous sample, in thousandths (0 to 1000).
+    pub busy_permille: u16,
+    /// The number of calls from other nodes that run or are queued.
+    pub in_flight: u32,
+    /// The number of queued calls, from any node.
+    pub queued: u32,
+    /// The time since the start of the node, sent in milliseconds.
+    pub uptime: Duration,
+    /// The number of threads that the process can run in parallel, as reported by the system.
+    pub parallelism: u16,
+    /// The version of this crate in the node, such as `0.1.0`; empty if it is unknown. At most 32
+    /// bytes.
+    pub version: Box<str>,
+    /// The calls of other nodes that the node has ended or refused in the last second. 0 from nodes of older releases,
+    /// like the following fields.
+    pub calls_per_second: u32,
+    /// Those among them that have no result: they were refused, panicked, or took too long. A method's own error is a
+    /// result.
+    pub failed_per_second: u32,
+    /// The time that half of these calls took at most on the node: the median. Zero if there were none.
+    pub latency_p50: Duration,
+    /// The time that 99 of 100 of these calls took at most.
+    pub latency_p99: Duration,
+    /// The name of the machine: the variable `NEBULA_MACHINE`, or else the host name, cut to 63 bytes or to the room that the
+    /// sample has left. Empty from nodes of the release `88b674cd` and older ones.
+    pub machine: Box<str>,
+    /// Whether an operator has [taken the node out of use](crate::ClusterHandle::drain).
+    pub is_drained: bool,
+    /// Nodes that know the same departures have the same number. 0 if it knows none.
+    pub(crate) departures_digest: u16,
+}
+
+/// The fields in order, the permille and the uptime in milliseconds. Each integer is a postcard
+/// varint: at most 3 bytes for a `u16`, 5 for a `u32`, 10 for a `u64`, 64 in all.
+type UsageWire = (u16, u64, u64, u64, u32, u16, u16, u32, u32, u64);
+/// Fields that older versions do not send: the calls and failed calls per second, and two durations
+/// in microseconds. At most 20 bytes.
+type CallFiguresWire = (u32, u32, u32, u32);
+
+impl Runtime {
+    /// The memory in use, in thousandths of the machine's memory (0 to 1000), or `None` if the
+    /// machine could not be measured.
+    pub fn memory_permille(&self) -> Option<u32> {
+        let share = (u128::from(self.memory_used) * 1000).checked_div(self.memory_total.into())?;
+        Some(share.min(1000) as u32)
+    }
+
+    /// Encodes the sample for gossip, in at most 128 bytes. A version that is too long is left out.
+    pub fn encode(&self) -> Vec<u8> {
+        let wire: UsageWire = (
+            self.cpu_permille,
+            self.memory_used,
+            self.memory_total,
+            self.process_memory,
+            self.tasks,
+            self.workers,
+            self.busy_permille,
+            self.in_flight,
+            self.queued,
+            self.uptime.as_millis().try_into().unwrap_or(u64::MAX),
+        );
+        let version = if self.version.len() > MAX_VERSION { "" } else { &self.version };
+        // Older versions end before these: at most 3 and 33 bytes.
+        let tail = (self.parallelism, version);
+        let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+        let calls: CallFiguresWire = (
+            self.calls_per_second,
+            self.failed_per_second,
+            micros(self.latency_p50),
+            micros(self.latency_p99),
+        );
+        // `88b674cd` ends before these: at most 4 bytes.
+        let operator = (self.is_drained, self.departures_digest);
+        let fields = (wire, tail, calls, operator);
+        // Writing integers and strings into a vector cannot fail.
+        let bytes = postcard::to_extend(&fields, Vec::with_capacity(MAX_BYTES)).unwrap_or_default();
+        // One byte is for the length.
+        let room = (MAX_BYTES - 1).saturating_sub(bytes.len()).min(MAX_MACHINE);
+        let machine = self.machine.get(..self.machine.floor_char_boundary(room));
+        postcard::to_extend(machine.unwrap_or_default(), bytes).unwrap_or_default()
+    }
+
+    /// Decodes a sample, or returns `None` for invalid input. Bytes after the known fields are
+    /// skipped, up to 128 in total: newer versions may send more fields. If the fields after
+    /// `uptime` are absent or invalid, they are 0 and empty. Shares over 1000 are reduced to 1000.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.len() > MAX_BYTES {
+            return None;
+        }
+        let (wire, rest) = postcard::take_from_bytes::<UsageWire>(bytes).ok()?;
+        let tail = postcard::take_from_bytes::<(u16, &str)>(rest);
+        let ((parallelism, version), rest) = tail.unwrap_or_default();
+        let calls = postcard::take_from_bytes::<CallFiguresWire>(rest);
+        let ((calls_per_second, failed_per_second, p50, p99), rest) = calls.unwrap_or_default();
+        let last = postcard::take_from_bytes::<((bool, u16), &str)>(rest);
+        let (((is_drained, departures), machine), _) = last.unwrap_or_default();
+        let is_sane = machine.len() <= MAX_MACHINE && !machine.chars().any(is_hidden);
+        let micros = |micros: u32| Duration::from_micros(micros.into());
+        let sane = version.len() <= MAX_VERSION && version.bytes().all(|b| b.is_ascii_graphic());
+        let version = if sane { version } else { "" };
+        let (cpu, memory_used, memory_total, process_memory, tasks, ..) = wire;
+        let (.., workers, busy, in_flight, queued, uptime) = wire;
+        Some(Self {
+            cpu_permille: cpu.min(1000),
+            memory_used,
+            memory_total,
+            process_memory,
+            tasks,
+            workers,
+            busy_permille: busy.min(1000),
+            in_flight,
+            queued,
+            uptime: Duration::from_millis(uptime),
+            parallelism,
+            version: version.into(),
+            calls_per_second,
+            failed_per_second,
+            latency_p50: micros(p50),
+            latency_p99: micros(p99),
+            machine: if is_sane { machine } else { "" }.into(),
+            is_drained,
+            departures_digest: departures,
+        })
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn runtimes() -> impl Strategy<Value = Runtime> {
+        let shares = (0..=1000u16, 0..=1000u16);
+        let sizes = any::<(u64, u64, u64, u32, u16, u32, u32, u64, u16)>();
+        let versions = "[!-~]{0,32}";
+        let calls = any::<CallFiguresWire>();
+        let micros = |micros: u32| Duration::from_micros(micros.into());
+        let all = (shares, sizes, versions, calls);
+        all.prop_map(move |((cpu_permille, busy_permille), s, version, calls)| Runtime {
+            cpu_permille,
+            memory_used: s.0,
+            memory_total: s.1,
+            process_memory: s.2,
+            tasks: s.3,
+            workers: s.4,
+            busy_permille,
+            in_flight: s.5,
+            queued: s.6,
+            uptime: Duration::from_millis(s.7),
+            parallelism: s.8,
+            version: version.into(),
+            calls_per_second: calls.0,
+            failed_per_second: calls.1,
+            latency_p50: micros(calls.2),
+            latency_p99: micros(calls.3),
+            machine: "m1".into(),
+            is_drained: s.4 % 2 == 0,
+            departures_digest: s.8,
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn runtime_sample_is_decoded_from_current_older_and_newer_encodings(runtime in runtimes()) {
+            let bytes = runtime.encode();
+            prop_assert!(bytes.len() <= MAX_BYTES);
+            prop_assert_eq!(Runtime::decode(&bytes), Some(runtime.clone()));
+            let newer = [&bytes[..], &[7]].concat();
+            prop_assert_eq!(Runtime::decode(&newer), Some(runtime.clone()));
+            // The samples of older versions end with the latencies, with the version, or with the uptime.
+            let last = (runtime.is_drained, runtime.departures_digest, &runtime.machine);
+            let bytes = &bytes[..bytes.len() - postcard::to_allocvec(&last).unwrap().len()];
+            let runtime = Runtime { machine: "".into(), is_drained: false, departures_digest: 0, ..runtime };
+            prop_assert_eq!(Runtime::decode(bytes), Some(runtime.clone()));
+            let micros = |time: Duration| time.as_micros() as u32;
+            let times = (micros(runtime.latency_p50), micros(runtime.latency_p99));
+            let calls = (runtime.calls_per_second, runtime.failed_per_second, times);
+            let old = &bytes[..bytes.len() - postcard::to_allocvec(&calls).unwrap().len()];
+            let none = Duration::ZERO;
+            let (calls_per_second, failed_per_second) = (0, 0);
+            let runtime = Runtime {
+                calls_per_second, failed_per_second, latency_p50: none, latency_p99: none, ..runtime
+            };
+            prop_assert_eq!(Runtime::decode(old), Some(runtime.clone()));
+            let tail = postcard::to_allocvec(&(runtime.parallelism, &runtime.version)).unwrap();
+            let older = &old[..old.len() - tail.len()];
+            let parts = (runtime.parallelism, runtime.version.clone());
+            let read = Runtime { parallelism: 0, version: "".into(), ..runtime };
+            prop_assert_eq!(Runtime::decode(older), Some(read), "without {:?}", parts);
+            prop_assert_eq!(Runtime::decode(&older[..older.len() - 1]), None);
+        }
+
+        #[test]
+        fn runtime_decode_gives_a_valid_sample_or_none_for_any_bytes(
+            bytes in prop::collection::vec(any::<u8>(), 0..140),
+        ) {
+            if let Some(runtime) = Runtime::decode(&bytes) {
+                prop_assert!(runtime.cpu_permille <= 1000 && runtime.busy_permille <= 1000);
+                prop_assert!(runtime.memory_permille().is_none_or(|share| share <= 1000));
+                prop_assert!(runtime.version.len() <= MAX_VERSION);
+                prop_assert!(runtime.version.chars().all(|c| c.is_ascii_graphic()));
+            }
+        }
+    }
+
+    #[test]
+    fn runtime_encoding_has_at_most_128_bytes() {
+        let largest = Runtime {
+            cpu_permille: u16::MAX,
+            memory_used: u64::MAX,
+            memory_total: u64::MAX,
+            process_memory: u64::MAX,
+            tasks: u32::MAX,
+            workers: u16::MAX,
+            busy_permille: u16::MAX,
+            in_flight: u32::MAX,
+            queued: u32::MAX,
+            uptime: Duration::MAX,
+            parallelism: u16::MAX,
+            version: "v".repeat(MAX_VERSION).into(),
+            calls_per_second: u32::MAX,
+            failed_per_second: u32::MAX,
+            latency_p50: Duration::MAX,
+            latency_p99: Duration::MAX,
+            machine: "é".repeat(100).into(),
+            is_drained: true,
+            departures_digest: u16::MAX,
+        };
+        assert_eq!(largest.encode().len(), 64 + 3 + 33 + 20 + 4 + 3);
+        assert!(largest.encode().len() <= MAX_BYTES);
+        let read = Runtime::decode(&largest.encode()).unwrap();
+        assert_eq!((read.cpu_permille, read.busy_permille, read.tasks), (1000, 1000, u32::MAX));
+        assert_eq!((read.memory_permille(), &*read.machine), (Some(1000), "é"));
+        assert_eq!((read.parallelism, read.version), (u16::MAX, largest.version.clone()));
+        let longer = Runtime { version: "v".repeat(MAX_VERSION + 1).into(), ..largest };
+        assert_eq!(&*Runtime::decode(&longer.encode()).unwrap().version, "");
+        let steering = Runtime { version: "1\u{1b}[2J".into(), ..longer };
+        assert_eq!(&*Runtime::decode(&steering.encode()).unwrap().version, "");
+    }
+
+    #[test]
+    fn memory_permille_is_none_for_an_unmeasured_machine() {
+        assert_eq!(Runtime::default().memory_permille(), None);
+        let half = Runtime { memory_used: 512, memory_total: 1024, ..Runtime::default() };
+        assert_eq!(half.memory_permille(), Some(500));
+    }
+}

@@ -1,0 +1,430 @@
+//! Contains [`Topology`], the configured nodes and their tags.
+//!
+//! Promise: a topology depends on the configuration only, not on which nodes are live, so a
+//! majority can be counted over it. [`Topology::hash`] shows whether two nodes have the same one.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::ops::{BitAnd, BitOr, Not};
+use std::path::Path;
+
+use macula::text::decode;
+use macula_selector::topology::{MAX_FILE, NodeTags, TopologyError, check, declare, from_toml};
+pub(crate) use macula_selector::topology::{name_fault, tag_fault};
+use macula_selector::{Selector, SelectorParseError, UnknownInSelector};
+
+use crate::cluster::{node, tag};
+use crate::error::Error;
+use crate::util::fnv::{FNV_OFFSET, fnv1a};
+
+/// The configured nodes and their tags, from code or from TOML.
+///
+/// ```
+/// # use nebula::nodes::{Topology, TopologyError, tag};
+/// # fn main() -> Result<(), TopologyError> {
+/// let topology = Topology::new().node("db-1@h1", ["db"])?.node("web@h2", ["web", "edge"])?;
+/// let written = "
+///     [nodes]
+///     'web@h2' = ['web', 'edge']
+///     'db-1@h1' = 'db'
+/// ";
+/// assert_eq!(topology.hash(), Topology::from_toml(written)?.hash());
+/// assert_eq!(topology.configured(&tag("db")), ["db-1@h1"]);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Topology {
+    nodes: NodeTags,
+}
+
+impl Topology {
+    /// No nodes at all.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds a node by its full name (`db-1@host`, or a name without any `@`).
+    ///
+    /// # Errors
+    ///
+    /// [`Duplicate`](TopologyError::Duplicate) if it is there already,
+    /// [`Name`](TopologyError::Name), [`Tag`](TopologyError::Tag) and
+    /// [`TooManyTags`](TopologyError::TooManyTags) for names over 255 bytes, tags over 64 bytes,
+    /// more than 64 tags, and names and tags that would need quotes in a selector.
+    pub fn node<T: Into<String>>(
+        mut self,
+        name: impl Into<String>,
+        tags: impl IntoIterator<Item = T>,
+    ) -> Result<Self, TopologyError> {
+        declare(&mut self.nodes, name.into(), tags.into_iter().map(Into::into))?;
+        Ok(self)
+    }
+
+    /// Reads the table `[nodes]`, which has a line for each node: its full name, then its tag or
+    /// the list of its tags.
+    ///
+    /// ```toml
+    /// [nodes]
+    /// "db-1@h1" = ["db"]
+    /// "web@h2" = ["web", "edge"]
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`node`](Self::node), and errors for values that are neither a string
+    /// nor a list of strings, for any other key, and for invalid TOML, all with their line.
+    pub fn from_toml(text: &str) -> Result<Self, TopologyError> {
+        Ok(Self { nodes: from_toml(text)? })
+    }
+
+    /// Reads a file in the format of [`from_toml`](Self::from_toml). It blocks the thread, so call
+    /// it at the start of a program.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of `from_toml` with the path, and I/O errors.
+    pub fn from_file(path: impl AsRef<Path>) -> Result<Self, TopologyError> {
+        let path = path.as_ref();
+        let read = || -> io::Result<String> {
+            let mut bytes = Vec::new();
+            // One byte more than the limit shows that the file is too large.
+            File::open(path)?.take(MAX_FILE + 1).read_to_end(&mut bytes)?;
+            if bytes.len() as u64 > MAX_FILE {
+                return Ok(String::from_utf8_lossy(&bytes).into_owned());
+            }
+            decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        };
+        let text = read().map_err(|source| TopologyError::Read { path: path.into(), source })?;
+        let declared =
+            Self::from_toml(&text).and_then(|topology| match topology.nodes.is_empty() {
+                true => Err(TopologyError::Empty),
+                false => Ok(topology),
+            });
+        declared
+            .map_err(|error| TopologyError::InFile { path: path.into(), error: Box::new(error) })
+    }
+
+    /// A hash of all nodes and their tags.
+    pub fn hash(&self) -> TopologyHash {
+        // With each length before its content, different topologies never give the same input.
+        let length = |hash, length: usize| fnv1a(hash, &(length as u64).to_le_bytes());
+        let text = |hash, text: &String| fnv1a(length(hash, text.len()), text.as_bytes());
+        let hash = self.nodes.iter().fold(FNV_OFFSET, |hash, (name, tags)| {
+            tags.iter().fold(length(text(hash, name), tags.len()), text)
+        });
+        TopologyHash::from_bytes(hash.to_be_bytes())
+    }
+
+    /// The full names of the nodes that match a selector, sorted. A majority is counted over them.
+    pub fn configured(&self, selector: &Selector) -> Vec<&str> {
+        let meant = self.nodes.iter().filter(|(name, tags)| selector.matches(name, tags));
+        meant.map(|(name, _)| name.as_str()).collect()
+    }
+
+    /// Checks a selector against the topology: each tag and each name must exist in it, and the
+    /// selector must match at least one node.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first tag or name that is not configured, with the most similar one that is, or
+    /// [`NoMatch`](UnknownInSelector::NoMatch).
+    pub fn check(&self, selector: &Selector) -> Result<(), UnknownInSelector> {
+        check(&self.nodes, selector)
+    }
+
+    /// Whether a node with this full name is configured.
+    pub fn contains(&self, name: &str) -> bool {
+        self.nodes.contains_key(name)
+    }
+
+    /// The tags of the node with this full name, if it is configured.
+    pub fn tags_of(&self, name: &str) -> Option<&BTreeSet<String>> {
+        self.nodes.get(name)
+    }
+
+    /// The full names of all nodes, sorted.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.nodes.keys().map(String::as_str)
+    }
+
+    /// The number of configured nodes.
+    pub fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Whether no node is configured.
+    pub fn is_empty(&self) -> bool {
+        self.nodes.is_empty()
+    }
+}
+
+impl From<TopologyError> for Error {
+    fn from(error: TopologyError) -> Self {
+        Self::of(&error)
+    }
+}
+
+impl From<SelectorParseError> for Error {
+    fn from(error: SelectorParseError) -> Self {
+        Self::of(&error)
+    }
+}
+
+impl From<UnknownInSelector> for Error {
+    fn from(error: UnknownInSelector) -> Self {
+        Self::of(&error)
+    }
+}
+
+/// A hash of the nodes and tags of a [`Topology`](crate::Topology).
+///
+/// `Display` and `Debug` are 16 hexadecimal digits. Topologies with the same nodes and tags have
+/// the same hash, independent of the order of declaration, the release and the machine. It detects
+/// accidental differences, but is not secure against deliberate collisions.
+#[derive(Clone, Copy, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct TopologyHash([u8; 8]);
+
+impl TopologyHash {
+    /// Makes a hash of these bytes, as they are in
+    /// [`NodeRecord::topology`](macula::directory::NodeRecord::topology).
+    pub const fn from_bytes(bytes: [u8; 8]) -> Self {
+        Self(bytes)
+    }
+
+    /// Its bytes, in the order in which they are printed.
+    pub const fn to_bytes(self) -> [u8; 8] {
+        self.0
+    }
+}
+
+impl fmt::Display for TopologyHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", u64::from_be_bytes(self.0))
+    }
+}
+
+impl fmt::Debug for TopologyHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+// Names that are known at compile time: the types of the constants of
+// [`topology!`](crate::topology!).
+
+/// A tag that is known at compile time. It converts into a selector, and combines into larger ones
+/// with `&`, `|` and `!`.
+///
+/// ```
+/// use nebula::nodes::{NodeName, Tag};
+///
+/// const DB: Tag = Tag::new("db");
+/// const BACKUP: NodeName = NodeName::new("backup");
+/// assert_eq!((DB & !BACKUP).to_string(), "&db !@backup");
+/// ```
+///
+/// The constants of [`topology!`](crate::topology!) exist in the topology file. A value made with
+/// [`new`](Self::new) is not checked.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Tag(&'static str);
+
+/// The name of a node that is known at compile time, full (`db-1@h1`) or short (`db-1`, which
+/// matches every node with this short name). Used like [`Tag`].
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct NodeName(&'static str);
+
+/// The argument of `on`: a [`Selector`], or a value that converts into one, such as [`Tag`] and
+/// [`NodeName`].
+///
+/// Implemented for all types that are `Into<Selector>`. It exists for the compiler message for all
+/// other types.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is not a selector",
+    label = "does not say which nodes are meant",
+    note = "write `tag(\"db\")`, `node(\"web\")` or `sel!(&db !@web)`, and for text that comes from \
+            elsewhere `text.parse::<Selector>()?`"
+)]
+pub trait IntoSelector {
+    /// The selector.
+    fn into_selector(self) -> Selector;
+}
+
+#[diagnostic::do_not_recommend]
+impl<S: Into<Selector>> IntoSelector for S {
+    fn into_selector(self) -> Selector {
+        self.into()
+    }
+}
+
+impl From<Tag> for Selector {
+    /// The nodes that have the tag.
+    fn from(name: Tag) -> Self {
+        tag(name.0)
+    }
+}
+
+impl From<NodeName> for Selector {
+    /// The nodes with the name.
+    fn from(name: NodeName) -> Self {
+        node(name.0)
+    }
+}
+
+macro_rules! name {
+    ($name:ident) => {
+        impl $name {
+            /// A name, as it is written in a topology.
+            pub const fn new(name: &'static str) -> Self {
+                Self(name)
+            }
+
+            /// The name as text.
+            pub const fn as_str(self) -> &'static str {
+                self.0
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(self.0)
+            }
+        }
+
+        impl AsRef<str> for $name {
+            fn as_ref(&self) -> &str {
+                self.0
+            }
+        }
+
+        impl From<$name> for String {
+            fn from(name: $name) -> Self {
+                name.0.into()
+            }
+        }
+
+        impl Not for $name {
+            type Output = Selector;
+
+            /// The nodes that the name does not match.
+            fn not(self) -> Selector {
+                !Selector::from(self)
+            }
+        }
+
+        impl<S: Into<Selector>> BitAnd<S> for $name {
+            type Output = Selector;
+
+            /// The nodes that match both sides.
+            fn bitand(self, other: S) -> Selector {
+                Selector::from(self) & other.into()
+            }
+        }
+
+        impl<S: Into<Selector>> BitOr<S> for $name {
+            type Output = Selector;
+
+            /// The nodes that match either side.
+            fn bitor(self, other: S) -> Selector {
+                Selector::from(self) | other.into()
+            }
+        }
+
+        impl BitAnd<$name> for Selector {
+            type Output = Self;
+
+            /// The nodes that match both sides.
+            fn bitand(self, other: $name) -> Self {
+                self & Self::from(other)
+            }
+        }
+
+        impl BitOr<$name> for Selector {
+            type Output = Self;
+
+            /// The nodes that match either side.
+            fn bitor(self, other: $name) -> Self {
+                self | Self::from(other)
+            }
+        }
+    };
+}
+
+name!(Tag);
+name!(NodeName);
+
+/// Parses a topology that the macro has validated at compile time: `name tag tag`, one line for
+/// each node.
+///
+/// # Panics
+///
+/// If it is invalid, which means that the macro and this crate are of different releases.
+pub fn topology(known: &'static str) -> Topology {
+    let read = known.lines().try_fold(Topology::new(), |topology, line| {
+        let mut words = line.split(' ');
+        topology.node(words.next().unwrap_or_default(), words)
+    });
+    match read {
+        Ok(topology) => topology,
+        Err(error) => panic!("the topology was one when it was compiled: {error}"),
+    }
+}
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+mod hash_tests {
+    use super::*;
+
+    #[test]
+    fn topology_hash_is_printed_as_sixteen_digits() {
+        let hash = TopologyHash::from_bytes([0, 1, 2, 3, 0xab, 0xcd, 0xef, 0xff]);
+        assert_eq!(hash.to_string(), "00010203abcdefff");
+        assert_eq!(format!("{hash:?}"), "00010203abcdefff");
+        assert_eq!(TopologyHash::from_bytes(hash.to_bytes()), hash);
+    }
+
+    const DB: Tag = Tag::new("db");
+    const EU: Tag = Tag::new("eu");
+    const BACKUP: NodeName = NodeName::new("backup");
+
+    #[test]
+    fn tag_and_node_constants_combine_with_selectors_in_any_order() {
+        for (selector, shown) in [
+            (DB.into(), "&db"),
+            (BACKUP.into(), "@backup"),
+            (!DB, "!&db"),
+            (DB & EU, "&db &eu"),
+            (DB | BACKUP, "&db | @backup"),
+            (BACKUP & DB, "@backup &db"),
+            (DB & !BACKUP, "&db !@backup"),
+            (!BACKUP & DB, "!@backup &db"),
+            ((DB | EU) & BACKUP, "(&db | &eu) @backup"),
+            (tag("x") | DB, "&x | &db"),
+            (DB & node("y") & EU, "&db @y &eu"),
+        ] {
+            assert_eq!(Selector::to_string(&selector), shown);
+        }
+    }
+
+    #[test]
+    fn tag_and_node_constants_convert_into_text() {
+        assert_eq!(format!("{DB} {BACKUP:>8}"), "db   backup");
+        assert_eq!((String::from(DB), BACKUP.as_ref()), ("db".to_owned(), "backup"));
+        assert_eq!(tag(DB), Selector::from(DB));
+        const { assert!(DB.as_str().len() == 2) };
+    }
+
+    #[test]
+    fn topology_reads_the_format_of_the_macro() {
+        let read = topology("a\ndb-1@h1 db eu\n");
+        let made = Topology::new().node("a", [""; 0]).unwrap();
+        assert_eq!(read, made.node("db-1@h1", ["eu", "db"]).unwrap());
+        assert_eq!(topology(""), Topology::new());
+    }
+}

@@ -1,0 +1,135 @@
+//! What the ready-made plugins share: their settings, their clock, and the names that spans and
+//! metrics give to the outcomes of calls.
+
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use crate::config::{Invalid, Schema};
+use crate::plugin::{Ended, Host, Refusal, Updated};
+use crate::{Error, Result};
+
+/// The settings of a plugin: those set in code until it starts, then those in force.
+#[derive(Debug)]
+pub(super) struct PluginSettings<C> {
+    code: C,
+    now: ArcSwap<C>,
+}
+
+impl<C> PluginSettings<C>
+where
+    C: Clone + DeserializeOwned + Send + Serialize + Sync + 'static,
+{
+    pub(super) fn new(code: C) -> Self {
+        let now = ArcSwap::from_pointee(code.clone());
+        Self { code, now }
+    }
+
+    /// Changes the values set in code, before the plugin starts.
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut C)) {
+        change(&mut self.code);
+        self.now.store(Arc::new(self.code.clone()));
+    }
+
+    pub(super) fn schema(
+        &self,
+        check: impl Fn(&C) -> Result<(), Invalid> + Send + Sync + 'static,
+    ) -> Option<Schema> {
+        Some(Schema::checked(self.code.clone(), check))
+    }
+
+    /// Loads the configuration in force, at the start of the plugin and after each change, unless
+    /// `check` finds that it does not fit the service.
+    pub(super) fn load(
+        &self,
+        host: &Host,
+        check: impl FnOnce(&C) -> Result<()>,
+    ) -> Result<Updated> {
+        if let Some(now) = host.config::<C>() {
+            check(&now)?;
+            self.now.store(now);
+        }
+        Ok(Updated::Kept)
+    }
+
+    /// The settings for the current call. Never blocks.
+    pub(super) fn current(&self) -> impl std::ops::Deref<Target = Arc<C>> {
+        self.now.load()
+    }
+}
+
+/// Fails if a name is not a method of the service, so that no limit is silently ignored.
+pub(super) fn require_methods<'n>(
+    host: &Host,
+    names: impl IntoIterator<Item = &'n String>,
+) -> Result<()> {
+    let known = host.methods();
+    let mut names = names.into_iter();
+    match names.find(|name| !known.iter().any(|method| method.method_name() == **name)) {
+        None => Ok(()),
+        Some(name) => {
+            let known: Vec<_> =
+                known.iter().map(|method| format!("`{}`", method.method_name())).collect();
+            Err(Error::msg(format!(
+                "there is no method `{name}` in `{}`: it has {}",
+                host.service(),
+                known.join(", ")
+            )))
+        }
+    }
+}
+
+/// Measures time from its first use, so that it also works with tokio's paused clock.
+#[derive(Debug, Default)]
+pub(super) struct ElapsedClock(OnceLock<Instant>);
+
+impl ElapsedClock {
+    /// The time since the first use in nanoseconds, which lasts for 584 years.
+    pub(super) fn nanos(&self) -> u64 {
+        u64::try_from(self.0.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX)
+    }
+}
+
+/// All outcomes.
+#[cfg(feature = "metrics")]
+pub(super) const OUTCOMES: [&str; 9] = [
+    "replied",
+    "failed",
+    "denied",
+    "overloaded",
+    "unavailable",
+    "expired",
+    "broken",
+    "panicked",
+    "cancelled",
+];
+
+/// The name of an outcome.
+pub(super) fn outcome(ended: Ended<'_>) -> &'static str {
+    match ended {
+        Ended::Replied => "replied",
+        Ended::Failed => "failed",
+        Ended::Panicked(_) => "panicked",
+        Ended::Cancelled => "cancelled",
+        Ended::Refused(refusal) => match refusal {
+            Refusal::Denied(_) => "denied",
+            Refusal::Overloaded { .. } => "overloaded",
+            Refusal::Unavailable(_) => "unavailable",
+            Refusal::Expired => "expired",
+            Refusal::Failed(_) => "broken",
+        },
+    }
+}
+
+/// The reason of a refusal: its status code, if it has one. The full message is for the caller
+/// only.
+pub(super) fn reason(refusal: &Refusal) -> &str {
+    match refusal {
+        Refusal::Denied(status) => status.code(),
+        Refusal::Unavailable(reason) | Refusal::Failed(reason) => reason,
+        Refusal::Overloaded { .. } | Refusal::Expired => outcome(Ended::Refused(refusal)),
+    }
+}

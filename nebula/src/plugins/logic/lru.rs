@@ -1,0 +1,195 @@
+//! A least recently used (LRU) cache whose entries expire.
+//!
+//! Promise: [`get`](ExpiringLruCache::get) returns the value that was last inserted under the key, if it is
+//! younger than `ttl`; the cache never exceeds the bounds that were passed last.
+//!
+//! Limits: a maximum number of entries and of bytes. Each entry counts with its key, its value and
+//! the approximate overhead of the tables. An entry that takes more than an eighth of all bytes is
+//! not stored. Times are in nanoseconds.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+/// The approximate overhead of an entry, in addition to its key and value.
+pub(crate) const OVERHEAD: usize = 192;
+/// An entry may take at most one part in this many of all bytes.
+const MAX_SHARE: usize = 8;
+
+/// The maximum size of the cache.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LruSizeLimits {
+    pub(crate) entries: usize,
+    pub(crate) bytes: usize,
+}
+
+/// An LRU cache; see the module.
+#[derive(Debug, Default)]
+pub(crate) struct ExpiringLruCache {
+    entries: BTreeMap<Bytes, LruEntry>,
+    /// Keys in the order of their last use.
+    used: BTreeMap<u64, Bytes>,
+    /// The number of the next use.
+    next: u64,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct LruEntry {
+    value: Bytes,
+    used: u64,
+    inserted: u64,
+    bytes: usize,
+}
+
+impl ExpiringLruCache {
+    /// The value of a key, if it was inserted less than `ttl` ago. Marks it as used.
+    pub(crate) fn get(&mut self, key: &[u8], now: u64, ttl: u64) -> Option<&Bytes> {
+        if now.saturating_sub(self.entries.get(key)?.inserted) >= ttl {
+            self.remove(key);
+            return None;
+        }
+        let entry = self.entries.get_mut(key)?;
+        let key = self.used.remove(&entry.used)?;
+        entry.used = self.next;
+        self.used.insert(self.next, key);
+        self.next += 1;
+        Some(&entry.value)
+    }
+
+    /// Inserts a value, and replaces the previous one of its key.
+    pub(crate) fn insert(&mut self, key: Bytes, value: Bytes, now: u64, bounds: LruSizeLimits) {
+        self.remove(&key);
+        let bytes = key.len() + value.len() + OVERHEAD;
+        if bytes > bounds.bytes / MAX_SHARE {
+            return;
+        }
+        self.bytes += bytes;
+        self.used.insert(self.next, key.clone());
+        self.entries.insert(key, LruEntry { value, used: self.next, inserted: now, bytes });
+        self.next += 1;
+        self.shrink(bounds);
+    }
+
+    /// Removes the least recently used entries until the cache is within the bounds.
+    pub(crate) fn shrink(&mut self, bounds: LruSizeLimits) {
+        while self.entries.len() > bounds.entries || self.bytes > bounds.bytes {
+            let Some((_, key)) = self.used.pop_first() else { return };
+            self.remove(&key);
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.entries.clear();
+        self.used.clear();
+        self.bytes = 0;
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn remove(&mut self, key: &[u8]) {
+        if let Some(entry) = self.entries.remove(key) {
+            self.used.remove(&entry.used);
+            self.bytes -= entry.bytes;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[derive(Clone, Debug)]
+    enum Op {
+        Get(u8),
+        /// Key, length of the value.
+        Insert(u8, usize),
+        /// Changes the time to live.
+        Ttl(u64),
+        Wait(u64),
+        Shrink(usize),
+        Clear,
+    }
+
+    fn op() -> impl Strategy<Value = Op> {
+        prop_oneof![
+            8 => (0..12_u8).prop_map(Op::Get),
+            8 => (0..12_u8, 0..200_usize).prop_map(|(k, l)| Op::Insert(k, l)),
+            1 => (1..50_u64).prop_map(Op::Ttl),
+            4 => (0..20_u64).prop_map(Op::Wait),
+            1 => (1..8_usize).prop_map(Op::Shrink),
+            1 => Just(Op::Clear),
+        ]
+    }
+
+    /// A model of the cache: a list with the least recently used entry first, and the times of
+    /// insertion.
+    type Model = Vec<(u8, Vec<u8>, u64)>;
+
+    fn size(model: &Model) -> usize {
+        model.iter().map(|(_, value, _)| 1 + value.len() + OVERHEAD).sum()
+    }
+
+    fn shrink(model: &mut Model, bounds: LruSizeLimits) {
+        while model.len() > bounds.entries || size(model) > bounds.bytes {
+            model.remove(0);
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(256))]
+
+        #[test]
+        fn lru_cache_agrees_with_a_simple_list_model(
+            ops in prop::collection::vec(op(), 1..200),
+            entries in 1..8_usize,
+            bytes in 1500..4000_usize,
+        ) {
+            let mut bounds = LruSizeLimits { entries, bytes };
+            let (mut lru, mut model) = (ExpiringLruCache::default(), Model::new());
+            let (mut now, mut ttl) = (0, 20);
+            for (n, op) in ops.into_iter().enumerate() {
+                match op {
+                    Op::Wait(time) => now += time,
+                    Op::Ttl(time) => ttl = time,
+                    Op::Clear => {
+                        lru.clear();
+                        model.clear();
+                    }
+                    Op::Shrink(entries) => {
+                        bounds.entries = entries;
+                        lru.shrink(bounds);
+                        shrink(&mut model, bounds);
+                    }
+                    Op::Insert(key, length) => {
+                        let value = vec![n as u8; length];
+                        lru.insert(vec![key].into(), value.clone().into(), now, bounds);
+                        model.retain(|(known, _, _)| *known != key);
+                        if 1 + length + OVERHEAD <= bounds.bytes / MAX_SHARE {
+                            model.push((key, value, now));
+                        }
+                        shrink(&mut model, bounds);
+                    }
+                    Op::Get(key) => {
+                        let at = model.iter().position(|(known, _, _)| *known == key);
+                        let found = at.map(|at| model.remove(at));
+                        let found = found.filter(|(_, _, inserted)| now - inserted < ttl);
+                        let given = lru.get(&[key], now, ttl).map(|value| value.to_vec());
+                        prop_assert_eq!(given, found.as_ref().map(|(_, value, _)| value.clone()));
+                        model.extend(found);
+                    }
+                }
+                prop_assert_eq!(lru.len(), model.len());
+                prop_assert_eq!(lru.used.len(), model.len());
+                prop_assert_eq!(lru.bytes, size(&model));
+                prop_assert!(lru.len() <= bounds.entries && lru.bytes <= bounds.bytes);
+            }
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! The decisions of the ready-made plugins, as plain values without a clock.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub(super) mod buckets;
+pub(super) mod lru;
+pub(super) mod rule;

@@ -1,0 +1,244 @@
+//! The errors of publishing and subscribing.
+
+use std::fmt;
+use std::time::Duration;
+
+use nebula::call::NodeRef;
+use nebula::codec::CodecError;
+use nebula::{IntoStatus, Status};
+
+use super::hub::SameName;
+use super::logic::keys::BadPattern;
+use super::logic::outbox::EventDestination;
+use super::logic::peer_queue::DeliveryOutcome;
+use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
+
+/// An event was not published, or some receivers did not get it.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PublishError {
+    /// The event cannot be encoded. Nobody has it.
+    #[error("the event cannot be encoded: {0}")]
+    Unencodable(#[from] CodecError),
+    /// The encoded event is too large. Nobody has it.
+    #[error(
+        "the event has {bytes} bytes, and at most {limit} are allowed: publish a reference to the \
+         data, and serve the data by a method"
+    )]
+    TooLarge {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        limit: usize,
+    },
+    /// The key is too long. Nobody has the event.
+    #[error("the key of the event has {bytes} bytes, and at most {limit} are allowed")]
+    KeyTooLarge {
+        /// Its length.
+        bytes: usize,
+        /// The limit.
+        limit: usize,
+    },
+    /// The topic is invalid. Nobody has the event.
+    #[error("invalid topic: {0}")]
+    Topic(#[from] BadPattern),
+    /// The topic has wildcards. Nobody has the event.
+    #[error("the topic {0:?} has wildcards, which are for subscribers: name one topic")]
+    TopicWithWildcards(String),
+    /// A queue had no room in time. Nobody has the event.
+    #[error(
+        "the event was not published: subscribers were too slow for {waited:?}; try again later, or let \
+         them miss events: publish without `.wait()`, and subscribe without `.lossless()`"
+    )]
+    NoRoom {
+        /// How long the publisher waited.
+        waited: Duration,
+    },
+    /// Too few nodes subscribed in time, and too few groups had workers. Nobody has the event.
+    #[error(
+        "the event was not published: {found} nodes and groups subscribe to it, and {wanted} were \
+         requested"
+    )]
+    NoSubscribers {
+        /// How many were requested.
+        wanted: usize,
+        /// How many there are.
+        found: usize,
+    },
+    /// It was published, but not all receivers have acknowledged it.
+    #[error("not all subscribers have the event: {}", list(.0))]
+    NotReceived(Vec<NotReceived>),
+    /// Another type has the same name. Nobody has the event.
+    #[error(transparent)]
+    SameName(#[from] SameName),
+    /// The node does not publish. Nobody has the event.
+    #[error("the node cannot publish events: {0}")]
+    Service(Box<str>),
+    /// The node has stopped. Nobody has the event.
+    #[error("the event was not published: the node has stopped")]
+    NodeStopped,
+}
+
+/// A receiver that has not acknowledged an event. `Display` says what is known.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct NotReceived {
+    receiver: EventDestination,
+    delivery: DeliveryOutcome,
+}
+
+impl NotReceived {
+    pub(super) fn new(receiver: EventDestination, delivery: DeliveryOutcome) -> Self {
+        Self { receiver, delivery }
+    }
+
+    /// The node, unless it is a group of workers.
+    pub fn node(&self) -> Option<&NodeRef> {
+        match &self.receiver {
+            EventDestination::Node(node) => Some(node),
+            EventDestination::Group(_) => None,
+        }
+    }
+
+    /// The group of workers, unless it is a node.
+    pub fn group(&self) -> Option<&str> {
+        match &self.receiver {
+            EventDestination::Node(_) => None,
+            EventDestination::Group(group) => Some(group),
+        }
+    }
+
+    /// Whether it certainly did not get the event. Otherwise it may have got it.
+    pub fn is_certain(&self) -> bool {
+        self.delivery == DeliveryOutcome::NotDelivered
+    }
+}
+
+impl fmt::Display for NotReceived {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.receiver {
+            EventDestination::Node(node) => write!(f, "{node}")?,
+            EventDestination::Group(group) => write!(f, "the group {group:?}")?,
+        }
+        match &self.delivery {
+            DeliveryOutcome::NotDelivered => f.write_str(" did not get it"),
+            DeliveryOutcome::Failed(error) => write!(f, " failed: {error:?}"),
+            DeliveryOutcome::Done | DeliveryOutcome::Unknown => f.write_str(" may have got it"),
+        }
+    }
+}
+
+fn list(all: &[NotReceived]) -> String {
+    all.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Too large events, invalid topics and slow subscribers have a status of their own; everything else is
+/// an internal error.
+impl IntoStatus for PublishError {
+    fn status(&self) -> Status {
+        let message = self.to_string();
+        match self {
+            Self::TooLarge { .. } | Self::KeyTooLarge { .. } => Status::too_large(message),
+            Self::Topic(_) | Self::TopicWithWildcards(_) => Status::bad_request(message),
+            Self::NoRoom { .. } | Self::NoSubscribers { .. } | Self::NodeStopped => {
+                Status::service_not_available(message)
+            }
+            _ => Status::internal_error(message),
+        }
+    }
+}
+
+impl_from_service_error!(PublishError);
+impl_into_status_and_error!(PublishError);
+
+/// A subscription did not begin.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SubscribeError {
+    /// A pattern is invalid.
+    #[error(transparent)]
+    Pattern(#[from] BadPattern),
+    /// A key cannot be encoded.
+    #[error("the key cannot be encoded: {0}")]
+    Key(#[from] CodecError),
+    /// A key is too long.
+    #[error("a key may have {limit} bytes at most")]
+    KeyTooLarge {
+        /// The limit.
+        limit: usize,
+    },
+    /// The key has a hash table with several entries, whose order changes.
+    #[error(
+        "events `{event}` cannot be found by this key of the type `{key_type}`: its parts have no fixed order; \
+         use a `BTreeSet` or a `BTreeMap` in it"
+    )]
+    UnorderedKey {
+        /// The name of the events.
+        event: &'static str,
+        /// The type of the key.
+        key_type: &'static str,
+    },
+    /// The node has too many subscriptions to this type of events.
+    #[error(
+        "this node has {limit} subscriptions to these events: subscribe once, and distribute the \
+         events in the program"
+    )]
+    TooMany {
+        /// The limit.
+        limit: usize,
+    },
+    /// The node has too many subscriptions with patterns to this type of events.
+    #[error(
+        "this node has {limit} subscriptions with patterns to these events: ask for keys instead"
+    )]
+    TooManyPatterns {
+        /// The limit.
+        limit: usize,
+    },
+    /// The name of a group is invalid.
+    #[error(
+        "{0:?} is no name for a group: write a short text without white space, hidden characters, `@` and `/`"
+    )]
+    GroupName(String),
+    /// Options were set that groups do not have.
+    #[error(
+        "a group has no `.buffer(..)`, `.lossless()` and `.from_others()`: its events wait where they \
+         were published; leave these out"
+    )]
+    GroupOptions,
+    /// This node has a worker of the group.
+    #[error(
+        "this node has a worker in the group {0:?}: to handle several events at once, give that one \
+         `.concurrency(..)`"
+    )]
+    InGroup(String),
+    /// Another type has the same name.
+    #[error(transparent)]
+    SameName(#[from] SameName),
+    /// The service that receives the events does not start.
+    #[error("the node cannot receive events: {0}")]
+    Service(Box<str>),
+    /// The node has stopped.
+    #[error("the node has stopped")]
+    NodeStopped,
+}
+
+/// Invalid keys and patterns, and too many subscriptions, have a status of their own; everything else is
+/// an internal error.
+impl IntoStatus for SubscribeError {
+    fn status(&self) -> Status {
+        let message = self.to_string();
+        match self {
+            Self::Pattern(_)
+            | Self::Key(_)
+            | Self::KeyTooLarge { .. }
+            | Self::UnorderedKey { .. } => Status::bad_request(message),
+            Self::TooMany { .. } | Self::TooManyPatterns { .. } | Self::NodeStopped => {
+                Status::service_not_available(message)
+            }
+            _ => Status::internal_error(message),
+        }
+    }
+}
+
+impl_from_service_error!(SubscribeError);
+impl_into_status_and_error!(SubscribeError);

@@ -1,0 +1,355 @@
+//! The events that wait for one subscription.
+//!
+//! Promise: events of a publisher come out in the order in which they went in, and what was dropped
+//! is reported at the place where it is missing.
+//!
+//! Limits: a number of events and a number of encoded bytes. The newest event always fits. Beyond
+//! the limits the oldest events are dropped.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+
+use nebula::call::NodeRef;
+use nebula::{NodeId, TraceContext};
+
+/// The maximum number of publishers whose losses are counted separately, in a subscription that nobody
+/// reads.
+const MAX_KINDS: usize = 1024;
+
+/// An event as it was published.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct BufferedEvent<E> {
+    pub(crate) publisher: Arc<NodeRef>,
+    /// Its number among the events of this type that the node published.
+    pub(crate) number: u64,
+    pub(crate) event: E,
+    /// The span in which it was published.
+    pub(crate) trace: Option<Box<TraceContext>>,
+    /// Its encoded length.
+    pub(crate) bytes: usize,
+}
+
+/// The events of a subscription that have not been read. `E` is the event.
+#[derive(Debug)]
+pub(crate) struct SubscriptionBuffer<E> {
+    /// Losses before the first entry.
+    lost_before: Vec<Missed>,
+    entries: VecDeque<Result<BufferedEvent<E>, Missed>>,
+    bytes: usize,
+    max_events: usize,
+    max_bytes: usize,
+    /// Whether the caller checks [`is_full`](Self::is_full) and nothing may be dropped.
+    is_lossless: bool,
+}
+
+impl<E> SubscriptionBuffer<E> {
+    pub(crate) fn new(max_events: usize, max_bytes: usize, is_lossless: bool) -> Self {
+        let max_events = max_events.max(1);
+        let (lost_before, entries) = (Vec::new(), VecDeque::new());
+        Self { lost_before, entries, bytes: 0, max_events, max_bytes, is_lossless }
+    }
+
+    /// Whether another event would take the place of an older one.
+    pub(crate) fn is_full(&self) -> bool {
+        self.entries.len() >= self.max_events || self.bytes >= self.max_bytes
+    }
+
+    /// The number of waiting events and losses.
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len() + self.lost_before.len()
+    }
+
+    /// Appends an event. Events that were dropped to make room are added to `dropped`.
+    pub(crate) fn push(&mut self, event: BufferedEvent<E>, dropped: &mut Vec<E>) {
+        while !self.is_lossless
+            && (self.entries.len() >= self.max_events
+                || (self.bytes + event.bytes > self.max_bytes && !self.entries.is_empty()))
+        {
+            dropped.extend(self.drop_oldest());
+        }
+        self.bytes += event.bytes;
+        self.entries.push_back(Ok(event));
+    }
+
+    /// Appends a loss. It is added to the last entry if that is a loss of the same kind. Events that
+    /// were dropped to make room are added to `dropped`.
+    pub(crate) fn push_missed(&mut self, missed: Missed, dropped: &mut Vec<E>) {
+        if self.entries.is_empty() {
+            return merge(&mut self.lost_before, missed);
+        }
+        match self.entries.back_mut() {
+            Some(Err(last)) if is_same_kind(last, &missed) => last.add(missed.count),
+            _ => self.entries.push_back(Err(missed)),
+        }
+        while !self.is_lossless && self.entries.len() > self.max_events {
+            dropped.extend(self.drop_oldest());
+        }
+    }
+
+    /// The next event or loss.
+    pub(crate) fn pop(&mut self) -> Option<Result<BufferedEvent<E>, Missed>> {
+        if !self.lost_before.is_empty() {
+            return Some(Err(self.lost_before.remove(0)));
+        }
+        let entry = self.entries.pop_front()?;
+        if let Ok(event) = &entry {
+            self.bytes -= event.bytes;
+        }
+        Some(entry)
+    }
+
+    /// Begins with the last events of some publishers, which they published before the numbers in `begins`.
+    /// They replace what the buffer has of these publishers from before those numbers, which is returned. Those
+    /// that the buffer has keep their place, unless their time is zero, which is unknown. It grows by their number.
+    pub(crate) fn begin_with(
+        &mut self,
+        begins: &BTreeMap<NodeId, u64>,
+        last: Vec<(u64, BufferedEvent<E>)>,
+        not_kept: Vec<Missed>,
+    ) -> VecDeque<Result<BufferedEvent<E>, Missed>> {
+        self.max_events += last.len();
+        self.max_bytes += last.iter().map(|(_, event)| event.bytes).sum::<usize>();
+        let id = |event: &BufferedEvent<E>| (event.publisher.id, event.number);
+        let mut missing: BTreeSet<_> =
+            last.iter().filter(|(time, _)| *time > 0).map(|(_, event)| id(event)).collect();
+        let (rest, mut replaced): (VecDeque<_>, VecDeque<_>) =
+            std::mem::take(&mut self.entries).into_iter().partition(|entry| match entry {
+                Ok(event) => {
+                    let begin = begins.get(&event.publisher.id);
+                    begin.is_none_or(|next| event.number >= *next) || missing.remove(&id(event))
+                }
+                Err(missed) => !begins.contains_key(&missed.publisher.id),
+            });
+        self.entries = rest;
+        self.lost_before.retain(|missed| !begins.contains_key(&missed.publisher.id));
+        not_kept.into_iter().for_each(|missed| merge(&mut self.lost_before, missed));
+        for (time, event) in last.into_iter().rev() {
+            match time == 0 || missing.contains(&id(&event)) {
+                true => self.entries.push_front(Ok(event)),
+                false => replaced.push_back(Ok(event)),
+            }
+        }
+        self.bytes = self.entries.iter().flatten().map(|event| event.bytes).sum();
+        replaced
+    }
+
+    /// Begins after the last loss, if there is one. Returns the events before it.
+    pub(crate) fn begin_after_losses(&mut self) -> Vec<E> {
+        self.lost_before.clear();
+        let Some(last) = self.entries.iter().rposition(Result::is_err) else { return Vec::new() };
+        let before: Vec<_> = self.entries.drain(..=last).flatten().collect();
+        self.bytes -= before.iter().map(|event| event.bytes).sum::<usize>();
+        before.into_iter().map(|event| event.event).collect()
+    }
+
+    /// Drops the oldest entry and counts it as missed.
+    fn drop_oldest(&mut self) -> Option<E> {
+        match self.entries.pop_front()? {
+            Ok(BufferedEvent { publisher, event, bytes, .. }) => {
+                self.bytes -= bytes;
+                let missed = Missed::new(&publisher, 1, MissedReason::SlowSubscriber);
+                merge(&mut self.lost_before, missed);
+                Some(event)
+            }
+            Err(missed) => {
+                merge(&mut self.lost_before, missed);
+                None
+            }
+        }
+    }
+}
+
+/// Adds a loss to the one of the same kind. Beyond [`MAX_KINDS`], losses of several publishers are
+/// counted together.
+fn merge(all: &mut Vec<Missed>, missed: Missed) {
+    let is_full = all.len() >= MAX_KINDS;
+    let has_place = |known: &&mut Missed| {
+        is_same_kind(known, &missed) || (is_full && known.reason == missed.reason)
+    };
+    match all.iter_mut().find(has_place) {
+        Some(known) => known.add(missed.count),
+        None => all.push(missed),
+    }
+}
+
+fn is_same_kind(a: &Missed, b: &Missed) -> bool {
+    a.reason == b.reason && a.publisher.id == b.publisher.id
+}
+
+/// A number of events that a subscription did not get: they were published, and lost on the way.
+/// `Display` is one sentence: `3 events of web-2 were missed: this subscriber was too slow`.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub struct Missed {
+    /// The node that published them.
+    pub publisher: NodeRef,
+    /// How many. If events were lost between the nodes, it includes those with other keys than this
+    /// subscription asked for, because the keys of lost events are unknown.
+    pub count: u64,
+    /// Why.
+    pub reason: MissedReason,
+}
+
+/// Why events were missed.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum MissedReason {
+    /// More events waited for this subscription than its [buffer](crate::pubsub::Subscribe::buffer) holds.
+    SlowSubscriber,
+    /// More events waited on the publishing node than its queue towards this node holds.
+    SlowConnection,
+    /// The two nodes could not reach each other for some time.
+    Disconnected,
+    /// The event cannot be read here, because its type was changed in a way that serde does not
+    /// allow.
+    Unreadable,
+    /// The publishing node does not keep the last event of each key any more: it has published too many keys. It is
+    /// reported to a new subscription to events with `keep_last`.
+    NotKept,
+}
+
+impl Missed {
+    pub(crate) fn new(publisher: &NodeRef, count: u64, reason: MissedReason) -> Self {
+        Self { publisher: publisher.clone(), count, reason }
+    }
+
+    /// Adds events that were missed for the same reason.
+    pub(crate) fn add(&mut self, count: u64) {
+        self.count = self.count.saturating_add(count);
+    }
+}
+
+impl fmt::Display for Missed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let events = if self.count == 1 { "event" } else { "events" };
+        let were = if self.count == 1 { "was" } else { "were" };
+        let reason = match self.reason {
+            MissedReason::SlowSubscriber => "this subscriber was too slow",
+            MissedReason::SlowConnection => "the connection was too slow",
+            MissedReason::Disconnected => "the node could not be reached for a time",
+            MissedReason::Unreadable => "this program has another type for them",
+            MissedReason::NotKept => "the node has too many keys to keep the last event of each",
+        };
+        write!(f, "{} {events} of {} {were} missed: {reason}", self.count, self.publisher)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(id: u8) -> NodeRef {
+        NodeRef { id: NodeId::from_bytes([id; 32]), name: format!("n{id}").into() }
+    }
+
+    fn event(publisher: u8, number: u64, bytes: usize) -> BufferedEvent<u64> {
+        let publisher = Arc::new(node(publisher));
+        BufferedEvent { publisher, number, event: number, trace: None, bytes }
+    }
+
+    fn rest(buffer: &mut SubscriptionBuffer<u64>) -> Vec<Result<u64, u64>> {
+        let next = || buffer.pop().map(|one| one.map(|e| e.event).map_err(|m| m.count));
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn buffer_drops_the_oldest_events_and_counts_them_when_it_is_full() {
+        let mut buffer = SubscriptionBuffer::new(3, 100, false);
+        for number in 0..5 {
+            buffer.push(event(1, number, 10), &mut Vec::new());
+        }
+        assert!(buffer.is_full());
+        assert_eq!(rest(&mut buffer), [Err(2), Ok(2), Ok(3), Ok(4)]);
+        for number in 0..3 {
+            buffer.push(event(1, number, 60), &mut Vec::new());
+        }
+        assert_eq!(rest(&mut buffer), [Err(2), Ok(2)]);
+        // A single event that is larger than the buffer still fits.
+        buffer.push(event(1, 0, 1000), &mut Vec::new());
+        assert_eq!(rest(&mut buffer), [Ok(0)]);
+        assert_eq!(buffer.bytes, 0);
+    }
+
+    #[test]
+    fn buffer_reports_a_loss_where_it_happened() {
+        let mut buffer = SubscriptionBuffer::new(10, 100, false);
+        buffer.push(event(1, 0, 1), &mut Vec::new());
+        buffer.push_missed(Missed::new(&node(1), 3, MissedReason::Disconnected), &mut Vec::new());
+        buffer.push_missed(Missed::new(&node(1), 4, MissedReason::Disconnected), &mut Vec::new());
+        buffer.push_missed(Missed::new(&node(2), 5, MissedReason::Disconnected), &mut Vec::new());
+        buffer.push(event(1, 8, 1), &mut Vec::new());
+        assert_eq!(rest(&mut buffer), [Ok(0), Err(7), Err(5), Ok(8)]);
+    }
+
+    #[test]
+    fn lossless_buffer_drops_nothing() {
+        let mut buffer = SubscriptionBuffer::new(2, 100, true);
+        for number in 0..10 {
+            buffer.push(event(1, number, 50), &mut Vec::new());
+        }
+        let missed = Missed::new(&node(1), 3, MissedReason::Unreadable);
+        buffer.push_missed(missed, &mut Vec::new());
+        assert!(buffer.is_full());
+        assert_eq!(rest(&mut buffer).len(), 11);
+    }
+
+    #[test]
+    fn buffer_keeps_a_bounded_number_of_losses_when_nobody_reads() {
+        let mut buffer = SubscriptionBuffer::new(4, 100, false);
+        for number in 0..1000 {
+            let publisher = (number % 3) as u8;
+            buffer.push(event(publisher, number, 1), &mut Vec::new());
+            buffer.push_missed(
+                Missed::new(&node(publisher), 1, MissedReason::Disconnected),
+                &mut Vec::new(),
+            );
+        }
+        assert!(buffer.len() <= 4 + 6, "{}", buffer.len());
+        let sum: u64 = rest(&mut buffer).iter().map(|one| one.map_or_else(|n| n, |_| 1)).sum();
+        assert_eq!(sum, 2000);
+    }
+
+    #[test]
+    fn buffer_begins_after_the_last_loss_when_a_subscription_is_ready() {
+        let mut buffer = SubscriptionBuffer::new(10, 100, false);
+        for number in [1, 2] {
+            buffer.push(event(1, number, 1), &mut Vec::new());
+            buffer
+                .push_missed(Missed::new(&node(1), 3, MissedReason::Disconnected), &mut Vec::new());
+        }
+        buffer.push(event(1, 9, 5), &mut Vec::new());
+        assert_eq!(buffer.begin_after_losses(), [1, 2]);
+        assert_eq!((buffer.bytes, rest(&mut buffer)), (5, vec![Ok(9)]));
+    }
+
+    #[test]
+    fn buffer_begins_with_the_last_events_and_without_older_ones() {
+        let mut buffer = SubscriptionBuffer::new(10, 100, false);
+        buffer.push(event(1, 6, 1), &mut Vec::new());
+        buffer.push(event(2, 1, 1), &mut Vec::new());
+        buffer.push(event(1, 7, 1), &mut Vec::new());
+        buffer.push(event(1, 8, 1), &mut Vec::new());
+        let begins = BTreeMap::from([(node(1).id, 8)]);
+        let missed = Missed::new(&node(1), 5, MissedReason::NotKept);
+        let last = vec![(5, event(1, 3, 1)), (6, event(1, 7, 1))];
+        assert_eq!(buffer.begin_with(&begins, last, vec![missed]).len(), 2);
+        assert_eq!(rest(&mut buffer), [Err(5), Ok(3), Ok(1), Ok(7), Ok(8)]);
+    }
+
+    #[test]
+    fn buffer_begins_with_the_last_events_of_several_nodes_in_their_order() {
+        let mut buffer = SubscriptionBuffer::new(10, 100, false);
+        buffer.push(event(3, 1, 1), &mut Vec::new());
+        // The time of this one is unknown, so that it may be older than the others.
+        buffer.push(event(1, 7, 9), &mut Vec::new());
+        buffer.push_missed(Missed::new(&node(2), 4, MissedReason::Disconnected), &mut Vec::new());
+        buffer.push(event(2, 5, 1), &mut Vec::new());
+        let begins = BTreeMap::from([(node(1).id, 8), (node(2).id, 5)]);
+        let last = vec![(0, event(1, 7, 9)), (1, event(2, 4, 9)), (2, event(1, 6, 9))];
+        buffer.begin_with(&begins, last, Vec::new());
+        assert_eq!(buffer.bytes, 29);
+        assert_eq!(rest(&mut buffer), [Ok(7), Ok(4), Ok(6), Ok(1), Ok(5)]);
+    }
+}

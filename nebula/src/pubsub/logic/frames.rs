@@ -1,0 +1,295 @@
+//! The encoding of the events in a batch.
+//!
+//! ```text
+//! events = { number: u64, flags: u8, key length: u16, body length: u32, [ trace ], [ time: u64 ], key, body }
+//! trace  = trace id: 16 bytes, span id: 8 bytes
+//! ```
+//!
+//! Integers are big endian. `number` is that of the event among those of its type and publisher.
+//! Bit 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
+//! bit 2 if that is sampled. Bit 3 is set if there is a time: when the event was published, in nanoseconds since
+//! the Unix epoch. Nodes of the release `88b674cd` refuse it. The key is always in postcard.
+
+use std::cell::Cell;
+
+use bytes::{Buf, BufMut, Bytes};
+use nebula::TraceContext;
+use nebula::codec::Format;
+
+/// The length of the number of an event.
+const NUMBER: usize = 8;
+/// The length of the flags and lengths after it.
+const HEADER: usize = 7;
+/// The length of a trace.
+const TRACE: usize = 24;
+/// The length of a time.
+const TIME: usize = 8;
+
+const CBOR: u8 = 1;
+const HAS_TRACE: u8 = 2;
+const IS_SAMPLED: u8 = 4;
+const HAS_TIME: u8 = 8;
+
+/// The longest frame for which the buffer of the thread is kept, in bytes.
+const KEPT_BUFFER: usize = 64 << 10;
+/// The length from which on a frame takes the buffer instead of a copy, in bytes.
+const TAKES_BUFFER: usize = 4 << 10;
+
+thread_local! {
+    static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// An encoded event: its frame without the number. A clone is one reference count.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct EncodedEvent(Bytes);
+
+impl EncodedEvent {
+    /// Encodes an event. `write_key` and `write_body` append the key and the body. `time` is zero for none.
+    pub(crate) fn encode<E>(
+        format: Format,
+        trace: Option<TraceContext>,
+        time: u64,
+        write_key: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+        write_body: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        // A nested call finds no buffer here, and uses a new one.
+        let mut out = BUFFER.try_with(Cell::take).unwrap_or_default();
+        out.clear();
+        let format = if format == Format::Cbor { CBOR } else { 0 };
+        let sampled = |trace: TraceContext| if trace.is_sampled() { IS_SAMPLED } else { 0 };
+        let has_time = if time > 0 { HAS_TIME } else { 0 };
+        out.put_u8(format | trace.map_or(0, |trace| HAS_TRACE | sampled(trace)) | has_time);
+        out.put_bytes(0, HEADER - 1);
+        if let Some(trace) = &trace {
+            out.put_slice(&trace.trace_id());
+            out.put_slice(&trace.span_id());
+        }
+        if time > 0 {
+            out.put_u64(time);
+        }
+        let key_begin = out.len();
+        write_key(&mut out)?;
+        let body_begin = out.len();
+        write_body(&mut out)?;
+        // Both lengths are checked before the event is sent.
+        let key = u16::try_from(body_begin - key_begin).unwrap_or(u16::MAX);
+        let body = u32::try_from(out.len() - body_begin).unwrap_or(u32::MAX);
+        if let Some(mut lengths) = out.get_mut(1..HEADER) {
+            lengths.put_u16(key);
+            lengths.put_u32(body);
+        }
+        if out.len() >= TAKES_BUFFER {
+            return Ok(Self(out.into()));
+        }
+        let frame = Bytes::copy_from_slice(&out);
+        if out.capacity() <= KEPT_BUFFER {
+            // This fails only while the thread is being destroyed.
+            let _ = BUFFER.try_with(|kept| kept.set(out));
+        }
+        Ok(Self(frame))
+    }
+
+    /// The length of its frame.
+    pub(crate) fn len(&self) -> usize {
+        NUMBER + self.0.len()
+    }
+
+    /// The key.
+    pub(crate) fn key(&self) -> Bytes {
+        self.part(|frame| frame.key)
+    }
+
+    /// The body.
+    pub(crate) fn body(&self) -> Bytes {
+        self.part(|frame| frame.body)
+    }
+
+    /// The span in which it was published.
+    pub(crate) fn trace(&self) -> Option<TraceContext> {
+        self.frame()?.trace
+    }
+
+    /// When it was published, in nanoseconds since the Unix epoch, if its type keeps the last event of each key.
+    pub(crate) fn time(&self) -> Option<u64> {
+        self.frame().map(|frame| frame.time).filter(|time| *time > 0)
+    }
+
+    fn frame(&self) -> Option<EventFrame<'_>> {
+        read_frame(0, &mut &*self.0)
+    }
+
+    fn part(&self, part: impl FnOnce(EventFrame<'_>) -> &[u8]) -> Bytes {
+        self.frame().map(part).map(|part| self.0.slice_ref(part)).unwrap_or_default()
+    }
+
+    /// Appends its frame, without the time if the receiver does not know times.
+    pub(crate) fn write(&self, number: u64, knows_times: bool, out: &mut Vec<u8>) {
+        out.put_u64(number);
+        let flags = self.0.first().copied().unwrap_or_default();
+        let time = HEADER + if flags & HAS_TRACE != 0 { TRACE } else { 0 };
+        let parts = (self.0.get(1..time), self.0.get(time + TIME..));
+        match parts {
+            (Some(head), Some(rest)) if flags & HAS_TIME != 0 && !knows_times => {
+                out.put_u8(flags & !HAS_TIME);
+                out.put_slice(head);
+                out.put_slice(rest);
+            }
+            _ => out.put_slice(&self.0),
+        }
+    }
+}
+
+/// The frames of numbered events, for a receiver that knows times or does not.
+pub(crate) fn write_all(events: &[(u64, EncodedEvent)], knows_times: bool) -> Vec<u8> {
+    let mut out = Vec::with_capacity(events.iter().map(|(_, event)| event.len()).sum());
+    events.iter().for_each(|(number, event)| event.write(*number, knows_times, &mut out));
+    out
+}
+
+/// An event in a received batch.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct EventFrame<'b> {
+    pub(crate) number: u64,
+    pub(crate) format: Format,
+    pub(crate) trace: Option<TraceContext>,
+    /// When it was published, in nanoseconds since the Unix epoch; zero if that is unknown.
+    pub(crate) time: u64,
+    pub(crate) key: &'b [u8],
+    pub(crate) body: &'b [u8],
+}
+
+/// Reads the events of a batch. `None` if the bytes are no list of events: none of them may be used then.
+pub(crate) fn read(mut bytes: &[u8]) -> Option<Vec<EventFrame<'_>>> {
+    let mut frames = Vec::new();
+    while !bytes.is_empty() {
+        let number = bytes.try_get_u64().ok()?;
+        frames.push(read_frame(number, &mut bytes)?);
+    }
+    Some(frames)
+}
+
+/// Reads a frame after its number.
+fn read_frame<'b>(number: u64, bytes: &mut &'b [u8]) -> Option<EventFrame<'b>> {
+    let flags = bytes.try_get_u8().ok()?;
+    if flags & !(CBOR | HAS_TRACE | IS_SAMPLED | HAS_TIME) != 0 {
+        return None;
+    }
+    let format = if flags & CBOR == 0 { Format::Postcard } else { Format::Cbor };
+    let key = usize::from(bytes.try_get_u16().ok()?);
+    let body = usize::try_from(bytes.try_get_u32().ok()?).ok()?;
+    let trace = match flags & HAS_TRACE {
+        0 => None,
+        _ => Some(read_trace(bytes, flags & IS_SAMPLED != 0)?),
+    };
+    let time = if flags & HAS_TIME == 0 { 0 } else { bytes.try_get_u64().ok()? };
+    let (key, rest) = bytes.split_at_checked(key)?;
+    let (body, rest) = rest.split_at_checked(body)?;
+    *bytes = rest;
+    Some(EventFrame { number, format, trace, time, key, body })
+}
+
+fn read_trace(bytes: &mut &[u8], is_sampled: bool) -> Option<TraceContext> {
+    let (trace, rest) = bytes.split_first_chunk::<16>()?;
+    let (span, rest) = rest.split_first_chunk::<8>()?;
+    *bytes = rest;
+    TraceContext::from_ids(*trace, *span, is_sampled)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::convert::Infallible;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// An event with this key and body.
+    pub(in crate::pubsub) fn encoded(
+        format: Format,
+        trace: Option<TraceContext>,
+        key: &[u8],
+        body: &[u8],
+    ) -> EncodedEvent {
+        encoded_at(0, format, trace, key, body)
+    }
+
+    fn encoded_at(
+        time: u64,
+        format: Format,
+        trace: Option<TraceContext>,
+        key: &[u8],
+        body: &[u8],
+    ) -> EncodedEvent {
+        let write = |part: &[u8], out: &mut Vec<u8>| {
+            out.extend_from_slice(part);
+            Ok::<_, Infallible>(())
+        };
+        let event = EncodedEvent::encode(
+            format,
+            trace,
+            time,
+            |out| write(key, out),
+            |out| write(body, out),
+        );
+        event.unwrap_or_else(|never| match never {})
+    }
+
+    type Parts = (u64, Format, Option<TraceContext>, Vec<u8>, Vec<u8>);
+
+    fn events() -> impl Strategy<Value = Vec<Parts>> {
+        let format = prop_oneof![Just(Format::Postcard), Just(Format::Cbor)];
+        let trace = any::<Option<([u8; 16], [u8; 8], bool)>>().prop_map(|trace| {
+            trace.and_then(|(trace, span, sampled)| TraceContext::from_ids(trace, span, sampled))
+        });
+        let bytes = |length| proptest::collection::vec(any::<u8>(), 0..length);
+        let event = (any::<u64>(), format, trace, bytes(20), bytes(5000));
+        proptest::collection::vec(event, 0..20)
+    }
+
+    proptest! {
+        #[test]
+        fn frames_are_read_as_written(
+            events in events(),
+            times in proptest::collection::vec(0..3_u64, 20),
+            knows_times in any::<bool>(),
+        ) {
+            let mut out = Vec::new();
+            for ((number, format, trace, key, body), time) in events.iter().zip(&times) {
+                let event = encoded_at(*time, *format, *trace, key, body);
+                prop_assert_eq!((&*event.key(), &*event.body()), (&**key, &**body));
+                prop_assert_eq!(event.trace(), *trace);
+                let before = out.len();
+                event.write(*number, knows_times, &mut out);
+                let left_out = if *time > 0 && !knows_times { TIME } else { 0 };
+                prop_assert_eq!(out.len() - before, event.len() - left_out);
+            }
+            let frames = read(&out).unwrap();
+            prop_assert_eq!(frames.len(), events.len());
+            for (frame, time) in frames.iter().zip(&times) {
+                prop_assert_eq!(frame.time, if knows_times { *time } else { 0 });
+            }
+            for (frame, (number, format, trace, key, body)) in frames.iter().zip(&events) {
+                prop_assert_eq!((frame.number, frame.format), (*number, *format));
+                prop_assert_eq!((frame.trace, frame.key, frame.body), (*trace, &**key, &**body));
+            }
+            if let Some(cut) = out.len().checked_sub(1) {
+                prop_assert!(read(&out[..cut]).is_none());
+            }
+        }
+
+        #[test]
+        fn frames_of_any_bytes_are_read_or_refused(
+            bytes in proptest::collection::vec(0_u8..4, 0..80)
+        ) {
+            if let Some(frames) = read(&bytes) {
+                let length = frames.iter().map(|one| {
+                    let trace = one.trace.map_or(0, |_| TRACE);
+                    NUMBER + HEADER + trace + one.key.len() + one.body.len()
+                });
+                let without_times = length.sum::<usize>();
+                let times = bytes.len() - without_times;
+                prop_assert!(times % TIME == 0 && times / TIME <= frames.len());
+            }
+        }
+    }
+}

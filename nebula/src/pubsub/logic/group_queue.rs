@@ -1,0 +1,657 @@
+//! The events of one type that wait for a worker of one group.
+//!
+//! An event that a worker cannot read goes to another one. If all others are busy, it waits for them, and later events
+//! go first.
+//!
+//! Limits: as for a [queue](super::peer_queue) towards a node. Beyond them the oldest events are dropped. Those that a
+//! worker could not read count as given to a worker: [`MAX_IN_FLIGHT`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::SystemTime;
+
+use macula::sorted::{SortedMap, SortedSet};
+use nebula::NodeId;
+
+use super::frames::EncodedEvent;
+use super::peer_queue::{DeliveryOutcome, MAX_BYTES, MAX_EVENTS, ReceiptSender, settle};
+use crate::pubsub::contract::HandleReply;
+
+/// The maximum number of workers that are lost while they handle the same event.
+pub(crate) const MAX_FAILURES: u32 = 3;
+
+/// An event for one worker.
+#[derive(Debug)]
+pub(crate) struct GroupJob {
+    /// The number of the event.
+    number: u64,
+    pub(crate) event: EncodedEvent,
+    pub(crate) receipt: Option<ReceiptSender>,
+    /// How many workers were lost while they handled it.
+    pub(crate) failures: u32,
+    /// The workers that could not read it.
+    unable: SortedSet<WorkerId>,
+    /// Why the last of them could not.
+    pub(crate) error: String,
+    /// Whether a worker may have handled it.
+    may_have_run: bool,
+}
+
+/// Why a worker has not said what it did with an event.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum UnansweredJob {
+    /// It may have handled it. With `is_over`, it had its time, and still handles it.
+    MayHaveRun { is_over: bool },
+    /// It never got it.
+    NotRun,
+}
+
+impl GroupJob {
+    pub(crate) fn new(number: u64, event: EncodedEvent, receipt: Option<ReceiptSender>) -> Self {
+        Self {
+            number,
+            event,
+            receipt,
+            failures: 0,
+            unable: SortedSet::new(),
+            error: String::new(),
+            may_have_run: false,
+        }
+    }
+
+    /// A worker could not read it.
+    fn add_unable(&mut self, worker: WorkerId, error: String) {
+        self.unable.insert(worker);
+        self.error = error;
+    }
+
+    /// Tells the publisher what a worker did with the event. Returns the job if it must be given to a worker again.
+    pub(crate) fn answered(
+        mut self,
+        worker: WorkerId,
+        answer: Result<HandleReply, UnansweredJob>,
+        is_idempotent: bool,
+    ) -> Option<Self> {
+        let delivery = match answer {
+            Ok(HandleReply::Done) => Some(DeliveryOutcome::Done),
+            Ok(HandleReply::Failed(error)) => Some(DeliveryOutcome::Failed(error)),
+            Ok(HandleReply::Unreadable(error)) => {
+                self.add_unable(worker, error);
+                None
+            }
+            Ok(HandleReply::Busy) | Err(UnansweredJob::NotRun) => None,
+            Err(UnansweredJob::MayHaveRun { is_over }) => {
+                self.may_have_run = true;
+                self.failures += 1;
+                let may_repeat = is_idempotent || cfg!(mutant = "lost_event_is_handled_twice");
+                let ends = is_over || !may_repeat || self.failures >= MAX_FAILURES;
+                ends.then_some(DeliveryOutcome::Unknown)
+            }
+        };
+        if let Some(delivery) = delivery {
+            settle(self.receipt, delivery);
+            return None;
+        }
+        if let Some(receipt) = self.receipt.as_ref().filter(|_| !self.may_have_run) {
+            receipt.wait_again();
+        }
+        Some(self)
+    }
+
+    /// Tells the publisher that no worker gets the event any more.
+    pub(crate) fn give_up(self) {
+        self.end(DeliveryOutcome::NotDelivered);
+    }
+
+    /// Tells the publisher that no worker can read the event.
+    pub(crate) fn fail_as_unreadable(mut self) {
+        let error = std::mem::take(&mut self.error);
+        self.end(DeliveryOutcome::Failed(error));
+    }
+
+    fn end(self, delivery: DeliveryOutcome) {
+        let may_have_run = self.may_have_run && !cfg!(mutant = "lost_event_was_not_delivered");
+        settle(self.receipt, if may_have_run { DeliveryOutcome::Unknown } else { delivery });
+    }
+
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.receipt.as_ref().is_some_and(ReceiptSender::is_withdrawn)
+    }
+}
+
+/// The events that wait for a worker of a group.
+#[derive(Debug, Default)]
+pub(crate) struct JobQueue {
+    jobs: VecDeque<GroupJob>,
+    bytes: usize,
+    /// Jobs that some workers could not read, by number. They are in flight.
+    unreadable: BTreeMap<u64, GroupJob>,
+    /// Jobs that were taken and are not finished.
+    in_flight: usize,
+    in_flight_bytes: usize,
+}
+
+/// The maximum number of events that a node gives to the workers of a group at the same time.
+const MAX_IN_FLIGHT: usize = 1024;
+/// Their maximum length in all, in bytes, unless there is only one.
+const MAX_IN_FLIGHT_BYTES: usize = 64 << 20;
+
+impl JobQueue {
+    /// Whether an event of this length fits without dropping others.
+    pub(crate) fn has_room(&self, length: usize) -> bool {
+        self.jobs.is_empty() || (self.jobs.len() < MAX_EVENTS && self.bytes + length <= MAX_BYTES)
+    }
+
+    /// Whether publishers that wait for room should go on.
+    pub(crate) fn is_half_empty(&self) -> bool {
+        self.jobs.len() <= MAX_EVENTS / 2 && self.bytes <= MAX_BYTES / 2
+    }
+
+    /// Whether all jobs are finished.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_finished = self.in_flight == 0 || cfg!(mutant = "node_stops_before_its_workers");
+        self.jobs.is_empty() && is_finished
+    }
+
+    /// Appends a job. Returns how many older ones were dropped to make room.
+    pub(crate) fn push(&mut self, job: GroupJob) -> u64 {
+        let mut dropped = 0;
+        while !self.has_room(job.event.len()) {
+            let Some(oldest) = self.jobs.pop_front() else { break };
+            self.bytes -= oldest.event.len();
+            oldest.give_up();
+            dropped += 1;
+        }
+        self.bytes += job.event.len();
+        self.jobs.push_back(job);
+        dropped
+    }
+
+    /// Whether a job can be taken. Those that their publishers have withdrawn are dropped, as long as they are the
+    /// next ones.
+    pub(crate) fn has_next(&mut self) -> bool {
+        while let Some(job) = self.jobs.front() {
+            if !job.is_withdrawn() {
+                return self.in_flight < MAX_IN_FLIGHT
+                    && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES;
+            }
+            self.bytes -= job.event.len();
+            self.jobs.pop_front();
+        }
+        false
+    }
+
+    /// The next job.
+    pub(crate) fn take(&mut self) -> Option<GroupJob> {
+        let job = self.jobs.pop_front()?;
+        self.bytes -= job.event.len();
+        self.in_flight += 1;
+        self.in_flight_bytes += job.event.len();
+        Some(job)
+    }
+
+    /// Whether jobs that some workers could not read wait for others.
+    pub(crate) fn has_unreadable(&self) -> bool {
+        !self.unreadable.is_empty()
+    }
+
+    /// The first job that some workers could not read and another one can take now, with that worker. There is no
+    /// worker if the job has ended: nobody else is left, or it was withdrawn.
+    pub(crate) fn take_unreadable(
+        &mut self,
+        workers: &mut WorkerBalancer,
+    ) -> Option<(GroupJob, Option<WorkerId>)> {
+        let (number, worker) = self.unreadable.iter().find_map(|(number, job)| {
+            let has_ended = workers.are_all_among(&job.unable)
+                || job.is_withdrawn()
+                || cfg!(mutant = "few_old_workers_end_an_event") && job.unable.len() > 2;
+            let worker = if has_ended { None } else { workers.next_except(&job.unable) };
+            (has_ended || worker.is_some()).then_some((*number, worker))
+        })?;
+        let mut job = self.unreadable.remove(&number)?;
+        // So that they are never many more than there are workers.
+        job.unable.retain(|worker| workers.contains(worker));
+        if worker.is_none() {
+            self.finish(job.event.len());
+        }
+        Some((job, worker))
+    }
+
+    /// A job that was taken is not finished, and is the next one again for the workers that may read it.
+    pub(crate) fn put_back(&mut self, job: GroupJob) {
+        if !job.unable.is_empty() {
+            self.unreadable.insert(job.number, job);
+            return;
+        }
+        self.finish(job.event.len());
+        self.bytes += job.event.len();
+        self.jobs.push_front(job);
+    }
+
+    /// A job of this length that was taken is finished.
+    pub(crate) fn finish(&mut self, length: usize) {
+        self.in_flight -= 1;
+        self.in_flight_bytes -= length;
+    }
+
+    /// Ends the queue, because the group has no workers any more. Returns how many jobs are left.
+    pub(crate) fn close(&mut self) -> usize {
+        let left = self.jobs.len() + self.unreadable.len();
+        let unreadable = std::mem::take(&mut self.unreadable).into_values();
+        let jobs = std::mem::take(&mut self.jobs).into_iter().chain(unreadable);
+        jobs.for_each(GroupJob::give_up);
+        self.bytes = 0;
+        left
+    }
+}
+
+// Which worker of a group gets the next event of this node.
+//
+// A worker that is busy says so at once. It gets nothing more until it has finished an event of this node, or says
+// that it is free again. Among the others, the one with the fewest events of this node is next, for its concurrency.
+// It may have up to [`MAX_WAITING`] more events than it handles at once, so that quick handlers need not wait for the
+// network.
+//
+// Workers of the release `88b674cd` take up to half a second to say that they are busy. So they are asked before
+// each event, unless they have just finished one.
+
+/// How many more events of this node a worker may have than it handles at once.
+const MAX_WAITING: usize = 64;
+
+/// A worker, from its start to its end. After an update of its node it is another one.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct WorkerId {
+    pub(crate) node: NodeId,
+    /// When it was started, by the clock of its node.
+    pub(crate) started: SystemTime,
+}
+
+/// The workers of a group, one on each node.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerBalancer {
+    all: SortedMap<WorkerId, WorkerLoad>,
+    /// The number of events that were given to them.
+    given: u64,
+}
+
+#[derive(Debug)]
+struct WorkerLoad {
+    /// How many events it handles at once; `None` for an older release.
+    at_once: Option<usize>,
+    state: WorkerState,
+    /// The events of this node that it has.
+    events: usize,
+    /// How many more it may have than it handles at once. It falls when it is busy, and rises with each event.
+    waiting: usize,
+    /// The number of the last event that it was given.
+    last: u64,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum WorkerState {
+    /// It may have room.
+    Free,
+    /// It has none, as far as is known.
+    Busy,
+    /// It was asked to say when it has room.
+    Asked,
+}
+
+impl WorkerBalancer {
+    /// Sets which workers there are, and how many events each handles at once: `None` for an older release.
+    pub(crate) fn set(&mut self, now: &SortedMap<WorkerId, Option<usize>>) {
+        self.all.retain(|id, worker| now.get(id) == Some(&worker.at_once));
+        for (id, &at_once) in now {
+            let state = if at_once.is_none() { WorkerState::Busy } else { WorkerState::Free };
+            self.all.entry(*id).or_insert(WorkerLoad {
+                at_once,
+                state,
+                events: 0,
+                waiting: MAX_WAITING,
+                last: 0,
+            });
+        }
+    }
+
+    /// The worker that gets the next event; `None` if all are busy.
+    pub(crate) fn next(&mut self) -> Option<WorkerId> {
+        self.next_except(&SortedSet::new())
+    }
+
+    /// The same for an event that some workers cannot read.
+    pub(crate) fn next_except(&mut self, unable: &SortedSet<WorkerId>) -> Option<WorkerId> {
+        let free = self.all.iter_mut().filter(|(id, worker)| {
+            let can_read = !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
+            can_read && worker.has_room()
+        });
+        let load = |worker: &WorkerLoad| worker.events / worker.at_once.unwrap_or(1).max(1);
+        let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last))?;
+        self.given += 1;
+        worker.events += 1;
+        worker.last = self.given;
+        if worker.at_once.is_none() {
+            worker.state = WorkerState::Busy;
+        }
+        Some(*id)
+    }
+
+    pub(crate) fn contains(&self, worker: &WorkerId) -> bool {
+        self.all.contains_key(worker)
+    }
+
+    /// Whether there are workers, and all are among these.
+    pub(crate) fn are_all_among(&self, unable: &SortedSet<WorkerId>) -> bool {
+        !self.all.is_empty() && self.all.keys().all(|id| unable.contains(id))
+    }
+
+    /// A worker has no event any more that it was given. `has_room` tells whether it may take another one.
+    pub(crate) fn finished(&mut self, id: WorkerId, has_room: bool) {
+        let Some(worker) = self.all.get_mut(&id) else { return };
+        worker.events = worker.events.saturating_sub(1);
+        worker.waiting = match has_room {
+            true => MAX_WAITING.min(worker.waiting + 1),
+            false => worker.waiting / 2,
+        };
+        match (has_room, worker.state) {
+            (true, _) => worker.state = WorkerState::Free,
+            (false, WorkerState::Free) => worker.state = WorkerState::Busy,
+            (false, _) => {}
+        }
+    }
+
+    /// Asks the busy workers to say when they have room, and returns those that were not asked yet.
+    pub(crate) fn ask_busy(&mut self) -> impl Iterator<Item = WorkerId> {
+        let busy = self.all.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
+        busy.map(|(id, worker)| {
+            worker.state = WorkerState::Asked;
+            *id
+        })
+    }
+
+    /// No worker is asked any more.
+    pub(crate) fn forget_questions(&mut self) {
+        let asked = self.all.values_mut().filter(|worker| worker.state == WorkerState::Asked);
+        asked.for_each(|worker| worker.state = WorkerState::Busy);
+    }
+
+    /// A worker that was asked has room, or must be asked again.
+    pub(crate) fn answered(&mut self, id: WorkerId, has_room: bool) {
+        if let Some(worker) = self.all.get_mut(&id)
+            && worker.state == WorkerState::Asked
+        {
+            worker.state = if has_room { WorkerState::Free } else { WorkerState::Busy };
+        }
+    }
+}
+
+impl WorkerLoad {
+    fn has_room(&self) -> bool {
+        let most = self.at_once.unwrap_or(1).saturating_add(self.waiting);
+        self.state == WorkerState::Free && self.events < most
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use nebula::NodeId;
+    use nebula::codec::Format;
+    use tokio::time::Instant;
+
+    use super::super::peer_queue::receipt;
+    use super::*;
+
+    /// A worker that was started after so many seconds.
+    fn worker(node: u8, started: u64) -> WorkerId {
+        let started = SystemTime::UNIX_EPOCH + Duration::from_secs(started);
+        WorkerId { node: NodeId::from_bytes([node; 32]), started }
+    }
+
+    fn set(workers: &mut WorkerBalancer, now: &[WorkerId]) {
+        workers.set(&now.iter().map(|id| (*id, Some(1))).collect());
+    }
+
+    fn event() -> EncodedEvent {
+        let nothing = |_: &mut Vec<u8>| Ok::<(), ()>(());
+        EncodedEvent::encode(Format::Cbor, None, 0, nothing, nothing).unwrap()
+    }
+
+    fn queue(events: u64) -> JobQueue {
+        let mut queue = JobQueue::default();
+        for number in 0..events {
+            queue.push(GroupJob::new(number, event(), None));
+        }
+        queue
+    }
+
+    /// The next job goes to a worker that cannot read it.
+    fn refuse_next(queue: &mut JobQueue, worker: WorkerId) {
+        let mut job = queue.take().unwrap();
+        job.add_unable(worker, "unknown variant".to_owned());
+        queue.put_back(job);
+    }
+
+    /// The number of the job that is taken again, and its worker.
+    fn take_again(
+        queue: &mut JobQueue,
+        workers: &mut WorkerBalancer,
+    ) -> Option<(u64, Option<WorkerId>)> {
+        queue.take_unreadable(workers).map(|(job, worker)| (job.number, worker))
+    }
+
+    #[test]
+    fn unreadable_event_waits_for_a_busy_worker_and_later_ones_go_first() {
+        let (old, new) = (worker(0, 0), worker(1, 0));
+        let (mut queue, mut workers) = (queue(3), WorkerBalancer::default());
+        set(&mut workers, &[old, new]);
+        workers.finished(new, false);
+        for _ in 0..2 {
+            assert_eq!(workers.next(), Some(old));
+            refuse_next(&mut queue, old);
+            workers.finished(old, true);
+            assert_eq!(take_again(&mut queue, &mut workers), None);
+        }
+        assert!(queue.has_next() && queue.has_unreadable());
+        assert_eq!((workers.next(), queue.take().unwrap().number), (Some(old), 2));
+        workers.finished(new, true);
+        assert_eq!(take_again(&mut queue, &mut workers), Some((0, Some(new))));
+        assert_eq!(take_again(&mut queue, &mut workers), Some((1, Some(new))));
+        assert!(!queue.has_unreadable() && !queue.is_idle());
+    }
+
+    #[test]
+    fn event_ends_when_no_worker_is_left_that_may_read_it() {
+        let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
+        set(&mut workers, &[worker(0, 0), worker(1, 0)]);
+        refuse_next(&mut queue, worker(0, 0));
+        // It waits while there is no worker, and for the same node after an update.
+        set(&mut workers, &[]);
+        assert_eq!(take_again(&mut queue, &mut workers), None);
+        set(&mut workers, &[worker(0, 9)]);
+        let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
+        assert_eq!(next, Some(worker(0, 9)));
+        job.add_unable(worker(0, 9), "unknown variant".to_owned());
+        queue.put_back(job);
+        assert!(!queue.is_idle());
+        assert_eq!(take_again(&mut queue, &mut workers), Some((0, None)));
+        assert!(queue.is_idle());
+    }
+
+    #[test]
+    fn event_waits_for_a_busy_worker_however_many_cannot_read_it() {
+        for old in [3, 4, 40] {
+            let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
+            set(&mut workers, &(0..=old).map(|node| worker(node, 0)).collect::<Vec<_>>());
+            workers.finished(worker(old, 0), false);
+            assert_eq!(workers.next(), Some(worker(0, 0)));
+            refuse_next(&mut queue, worker(0, 0));
+            for node in 1..old {
+                let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
+                assert_eq!(next, Some(worker(node, 0)));
+                job.add_unable(worker(node, 0), "unknown variant".to_owned());
+                queue.put_back(job);
+            }
+            assert_eq!(take_again(&mut queue, &mut workers), None);
+            workers.finished(worker(old, 0), true);
+            assert_eq!(take_again(&mut queue, &mut workers), Some((0, Some(worker(old, 0)))));
+        }
+    }
+
+    #[test]
+    fn only_workers_that_are_there_are_remembered() {
+        let (mut queue, mut workers) = (queue(1), WorkerBalancer::default());
+        set(&mut workers, &[worker(0, 0), worker(1, 0)]);
+        workers.finished(worker(1, 0), false);
+        refuse_next(&mut queue, worker(0, 0));
+        for start in 1..100 {
+            set(&mut workers, &[worker(0, start), worker(1, 0)]);
+            let (mut job, next) = queue.take_unreadable(&mut workers).unwrap();
+            assert_eq!(next, Some(worker(0, start)));
+            job.add_unable(worker(0, start), "unknown variant".to_owned());
+            queue.put_back(job);
+        }
+        assert!(queue.unreadable[&0].unable.len() <= 2);
+    }
+
+    /// What the publisher of a job is told when `end` has ended it.
+    #[allow(clippy::disallowed_methods)]
+    async fn told(may_have_run: bool, end: impl FnOnce(JobQueue, GroupJob)) -> DeliveryOutcome {
+        let (sender, receipt) = receipt();
+        let mut queue = queue(1);
+        let mut job = queue.take().unwrap();
+        (job.receipt, job.may_have_run) = (Some(sender), may_have_run);
+        end(queue, job);
+        receipt.wait(Instant::now()).await
+    }
+
+    #[tokio::test]
+    async fn publisher_is_told_that_a_worker_may_have_handled_the_event() {
+        for (may_have_run, expected) in
+            [(false, DeliveryOutcome::NotDelivered), (true, DeliveryOutcome::Unknown)]
+        {
+            let is_left = |mut queue: JobQueue, job| {
+                queue.put_back(job);
+                queue.close();
+            };
+            assert_eq!(told(may_have_run, is_left).await, expected);
+            let is_left_and_unreadable = |mut queue: JobQueue, mut job: GroupJob| {
+                job.add_unable(worker(0, 0), "unknown variant".to_owned());
+                queue.put_back(job);
+                queue.close();
+            };
+            assert_eq!(told(may_have_run, is_left_and_unreadable).await, expected);
+            let is_dropped = |mut queue: JobQueue, job| {
+                queue.put_back(job);
+                let later = |number| GroupJob::new(number, event(), None);
+                assert_eq!((1..=MAX_EVENTS as u64).map(|it| queue.push(later(it))).sum::<u64>(), 1);
+            };
+            assert_eq!(told(may_have_run, is_dropped).await, expected);
+        }
+        let is_unreadable = |_, mut job: GroupJob| {
+            job.add_unable(worker(0, 0), "unknown variant".to_owned());
+            job.fail_as_unreadable();
+        };
+        let expected = DeliveryOutcome::Failed("unknown variant".to_owned());
+        assert_eq!(told(false, is_unreadable).await, expected);
+        assert_eq!(told(true, is_unreadable).await, DeliveryOutcome::Unknown);
+    }
+
+    #[test]
+    fn unreadable_events_are_among_those_that_are_left() {
+        let mut queue = queue(3);
+        refuse_next(&mut queue, worker(0, 0));
+        assert_eq!((queue.close(), queue.has_unreadable()), (3, false));
+    }
+
+    fn id(number: u8) -> WorkerId {
+        WorkerId { node: NodeId::from_bytes([number; 32]), started: SystemTime::UNIX_EPOCH }
+    }
+
+    fn workers(at_once: &[Option<usize>]) -> WorkerBalancer {
+        let mut workers = WorkerBalancer::default();
+        workers.set(&(0..).map(id).zip(at_once.iter().copied()).collect());
+        workers
+    }
+
+    #[test]
+    fn events_go_to_the_worker_with_the_fewest_and_then_in_turn() {
+        let mut workers = workers(&[Some(1); 3]);
+        let first: Vec<_> = (0..7).filter_map(|_| workers.next()).collect();
+        assert_eq!(first, [0, 1, 2, 0, 1, 2, 0].map(id));
+        workers.finished(id(1), true);
+        workers.finished(id(1), true);
+        assert_eq!(
+            [workers.next(), workers.next(), workers.next()],
+            [1, 1, 2].map(|n| Some(id(n)))
+        );
+    }
+
+    #[test]
+    fn worker_gets_events_for_its_concurrency_and_a_limited_number_more() {
+        let mut workers = workers(&[Some(1), Some(3)]);
+        let first: Vec<_> = (0..8).filter_map(|_| workers.next()).collect();
+        assert_eq!(first.iter().filter(|worker| **worker == id(1)).count(), 6);
+        assert_eq!(std::iter::from_fn(|| workers.next()).count(), 4 + 2 * MAX_WAITING - 8);
+        workers.finished(id(0), true);
+        assert_eq!((workers.next(), workers.next()), (Some(id(0)), None));
+    }
+
+    #[test]
+    fn busy_worker_gets_nothing_until_it_has_room() {
+        let mut workers = workers(&[Some(1); 2]);
+        assert_eq!(workers.next(), Some(id(0)));
+        assert_eq!(workers.next(), Some(id(1)));
+        workers.finished(id(0), false);
+        assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
+        workers.finished(id(1), false);
+        assert_eq!(workers.next(), None);
+        assert_eq!(workers.ask_busy().collect::<Vec<_>>(), [id(0), id(1)]);
+        assert_eq!(workers.ask_busy().count(), 0);
+        workers.answered(id(0), false);
+        assert_eq!((workers.next(), workers.ask_busy().collect::<Vec<_>>()), (None, vec![id(0)]));
+        workers.forget_questions();
+        assert_eq!(workers.ask_busy().count(), 2);
+        workers.answered(id(0), true);
+        assert_eq!(workers.next(), Some(id(0)));
+        // It has finished an earlier event meanwhile.
+        workers.finished(id(1), true);
+        workers.answered(id(1), false);
+        assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(0))));
+    }
+
+    #[test]
+    fn event_goes_to_a_worker_that_can_read_it() {
+        let mut workers = workers(&[Some(1); 3]);
+        assert_eq!(workers.next_except(&[id(0)].into()), Some(id(1)));
+        assert_eq!(workers.next_except(&[id(0), id(1)].into()), Some(id(2)));
+        workers.finished(id(2), false);
+        // The worker that is left is busy.
+        assert_eq!(workers.next_except(&[id(1), id(0)].into()), None);
+        assert!(!workers.are_all_among(&[id(1), id(0)].into()));
+        assert!(workers.are_all_among(&[id(2), id(1), id(0)].into()));
+        assert_eq!(workers.next(), Some(id(0)));
+        workers.set(&SortedMap::new());
+        assert!(!workers.are_all_among(&[id(0)].into()));
+    }
+
+    #[test]
+    fn older_worker_is_asked_before_each_event_unless_it_has_just_finished_one() {
+        let mut workers = workers(&[None, Some(1)]);
+        assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
+        assert_eq!(workers.ask_busy().collect::<Vec<_>>(), [id(0)]);
+        workers.answered(id(0), true);
+        assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
+        workers.finished(id(0), true);
+        assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
+    }
+
+    #[test]
+    fn worker_that_is_updated_or_has_left_is_forgotten() {
+        let mut workers = workers(&[None, Some(1)]);
+        workers.set(&SortedMap::from([(id(0), Some(4))]));
+        assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(0))));
+        workers.set(&SortedMap::new());
+        workers.finished(id(0), true);
+        assert_eq!(workers.next(), None);
+    }
+}

@@ -1,0 +1,381 @@
+//! Which events of a type a node wants, by key.
+//!
+//! A node that subscribes keeps its [`NodeInterests`]. Each publisher has a copy, the [`KeyFilter`], and
+//! sends only events that pass it. A filter may be wider than the interests, never narrower: a new
+//! filter passes everything, and keys are only taken out by a new epoch, which replaces the filter.
+//!
+//! Limits: beyond [`MAX_INTERESTS`] keys and patterns, a node asks for all events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::keys::Pattern;
+
+/// The maximum number of keys and patterns that a publisher filters by.
+pub(crate) const MAX_INTERESTS: usize = 4096;
+/// The number of unused keys that publishers keep before they are told to forget them.
+const MAX_UNUSED: usize = 64;
+
+/// A key or a pattern for keys.
+#[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) enum Interest {
+    /// The key in postcard.
+    Key(Bytes),
+    /// The text of a pattern.
+    Pattern(String),
+}
+
+/// What a subscription asks for.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) enum KeySelection {
+    #[default]
+    Everything,
+    Only(BTreeSet<Interest>),
+}
+
+impl KeySelection {
+    /// The keys and patterns; `None` for all events.
+    pub(crate) fn interests(&self) -> Option<Vec<Interest>> {
+        match self {
+            Self::Everything => None,
+            Self::Only(interests) => Some(interests.iter().cloned().collect()),
+        }
+    }
+
+    /// Whether it includes events with this key.
+    pub(crate) fn passes(&self, key: &[u8]) -> bool {
+        let Self::Only(interests) = self else { return true };
+        interests.iter().any(|interest| match interest {
+            Interest::Key(known) => **known == *key,
+            Interest::Pattern(text) => {
+                let pattern = text.parse::<Pattern>();
+                pattern.is_ok_and(|pattern| text_of(key).is_some_and(|key| pattern.matches(key)))
+            }
+        })
+    }
+
+    pub(crate) fn has_patterns(&self) -> bool {
+        let Self::Only(interests) = self else { return false };
+        interests.iter().any(|interest| matches!(interest, Interest::Pattern(_)))
+    }
+}
+
+/// What all subscriptions of a node ask for together.
+#[derive(Debug, Default)]
+pub(crate) struct NodeInterests {
+    /// Increases when publishers must replace their filter instead of extending it.
+    epoch: u64,
+    /// The subscriptions that want all events.
+    everything: usize,
+    /// The subscriptions that hold publishers back when they are slow.
+    lossless: usize,
+    /// How many subscriptions want each key or pattern. Zero if publishers still have it.
+    counts: BTreeMap<Interest, usize>,
+    /// The keys of `counts` in the order in which they were added.
+    order: Vec<Interest>,
+    unused: usize,
+}
+
+/// How much of the [`NodeInterests`] a publisher knows.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct InterestPosition {
+    epoch: u64,
+    length: usize,
+}
+
+/// A change of the filter of a publisher.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct FilterUpdate {
+    pub(crate) epoch: u64,
+    /// When the service was started that receives the events, in milliseconds since the Unix epoch.
+    pub(crate) since: u64,
+    /// Whether the list replaces the filter. Else it is added.
+    pub(crate) replaces: bool,
+    /// Whether publishers wait for this node instead of dropping events.
+    pub(crate) lossless: bool,
+    /// `None` for all events.
+    pub(crate) only: Option<Vec<Interest>>,
+}
+
+impl NodeInterests {
+    /// Adds what a subscription wants.
+    pub(crate) fn add(&mut self, wanted: &KeySelection, lossless: bool) {
+        let before = self.mode();
+        self.lossless += usize::from(lossless);
+        match wanted {
+            KeySelection::Everything => self.everything += 1,
+            KeySelection::Only(interests) => {
+                for interest in interests {
+                    let count = self.counts.entry(interest.clone()).or_insert_with(|| {
+                        self.order.push(interest.clone());
+                        self.unused += 1;
+                        0
+                    });
+                    if *count == 0 {
+                        self.unused -= 1;
+                    }
+                    *count += 1;
+                }
+            }
+        }
+        if self.mode() != before {
+            self.begin_epoch();
+        }
+    }
+
+    /// Removes what a subscription wanted. Returns whether publishers should be told to send less.
+    pub(crate) fn remove(&mut self, wanted: &KeySelection, lossless: bool) -> bool {
+        let (before, epoch) = (self.mode(), self.epoch);
+        self.lossless -= usize::from(lossless);
+        match wanted {
+            KeySelection::Everything => self.everything = self.everything.saturating_sub(1),
+            KeySelection::Only(interests) => {
+                for interest in interests {
+                    if let Some(count) = self.counts.get_mut(interest).filter(|count| **count > 0) {
+                        *count -= 1;
+                        self.unused += usize::from(*count == 0);
+                    }
+                }
+            }
+        }
+        let used = self.counts.len() - self.unused;
+        if self.mode() != before || self.unused > MAX_UNUSED.max(used) {
+            self.begin_epoch();
+        }
+        self.epoch != epoch
+    }
+
+    fn wants_everything(&self) -> bool {
+        self.everything > 0 || self.counts.len() - self.unused > MAX_INTERESTS
+    }
+
+    /// What publishers can only be told by replacing their filter.
+    fn mode(&self) -> (bool, bool) {
+        (self.wants_everything(), self.lossless > 0)
+    }
+
+    /// Forgets unused keys, and lets all publishers replace their filter.
+    fn begin_epoch(&mut self) {
+        self.epoch += 1;
+        self.counts.retain(|_, count| *count > 0);
+        self.order.retain(|interest| self.counts.contains_key(interest));
+        self.unused = 0;
+    }
+
+    /// What a publisher has to be told that knows the interests up to `position`, and its position
+    /// afterwards. `None` if it knows all.
+    pub(crate) fn since(
+        &self,
+        position: Option<InterestPosition>,
+    ) -> Option<(FilterUpdate, InterestPosition)> {
+        let everything = self.wants_everything();
+        let length = if everything { 0 } else { self.order.len() };
+        let now = InterestPosition { epoch: self.epoch, length };
+        if position == Some(now) {
+            return None;
+        }
+        let known = position.filter(|known| known.epoch == self.epoch);
+        let from = known.map_or(0, |known| known.length);
+        let added = self.order.get(from..).unwrap_or_default();
+        let only = (!everything).then(|| added.to_vec());
+        let (replaces, lossless) = (known.is_none(), self.lossless > 0);
+        Some((FilterUpdate { epoch: self.epoch, since: 0, replaces, lossless, only }, now))
+    }
+}
+
+/// The keys that another node wants, on the publishing node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyFilter {
+    epoch: u64,
+    lossless: bool,
+    /// `None` for all events.
+    only: Option<(BTreeSet<Bytes>, BTreeSet<Pattern>)>,
+}
+
+impl KeyFilter {
+    /// Applies a change. One from an earlier epoch is ignored: it arrived late.
+    pub(crate) fn update(&mut self, update: FilterUpdate) {
+        if update.epoch < self.epoch {
+            return;
+        }
+        self.lossless = update.lossless;
+        let Some(interests) = update.only else {
+            (self.epoch, self.only) = (update.epoch, None);
+            return;
+        };
+        // A repeated update may arrive after a later one of the same epoch, which it must not undo.
+        if update.replaces && (update.epoch > self.epoch || self.only.is_none()) {
+            (self.epoch, self.only) = (update.epoch, Some(Default::default()));
+        }
+        // Without a filter, all events pass already.
+        let Some((keys, patterns)) = &mut self.only else { return };
+        if keys.len() + patterns.len() + interests.len() > 3 * MAX_INTERESTS {
+            return self.only = None;
+        }
+        for interest in interests {
+            match interest {
+                Interest::Key(key) => {
+                    keys.insert(key);
+                }
+                Interest::Pattern(text) => match text.parse() {
+                    Ok(pattern) => {
+                        patterns.insert(pattern);
+                    }
+                    // A later release may have other patterns.
+                    Err(_) => return self.only = None,
+                },
+            }
+        }
+    }
+
+    /// Whether publishers wait for this node instead of dropping events.
+    pub(crate) fn is_lossless(&self) -> bool {
+        self.lossless
+    }
+
+    /// Whether an event with this key passes.
+    pub(crate) fn passes(&self, key: &[u8]) -> bool {
+        let Some((keys, patterns)) = &self.only else { return true };
+        keys.contains(key)
+            || (!patterns.is_empty()
+                && text_of(key).is_some_and(|key| patterns.iter().any(|one| one.matches(key))))
+    }
+}
+
+/// The text of a text key in postcard: its length as a varint, and its bytes.
+pub(crate) fn text_of(key: &[u8]) -> Option<&str> {
+    let length = key.iter().position(|byte| byte & 0x80 == 0)? + 1;
+    std::str::from_utf8(key.get(length..)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key(text: &str) -> Bytes {
+        nebula::codec::encode(&text.to_owned(), nebula::codec::Format::Postcard).unwrap()
+    }
+
+    fn only<const N: usize>(keys: [&str; N]) -> KeySelection {
+        KeySelection::Only(keys.map(|text| Interest::Key(key(text))).into())
+    }
+
+    #[test]
+    fn text_of_a_key_is_read_for_any_length() {
+        for text in ["", "lobby", &"x".repeat(127), &"é".repeat(300)] {
+            assert_eq!(text_of(&key(text)), Some(text));
+        }
+        assert_eq!(text_of(&[0x80]), None);
+        assert_eq!(text_of(&[1, 0xff]), None);
+    }
+
+    #[test]
+    fn filter_passes_patterns_and_keys_after_an_update() {
+        let mut interests = NodeInterests::default();
+        let pattern = KeySelection::Only([Interest::Pattern("eu.*.orders".to_owned())].into());
+        interests.add(&pattern, false);
+        interests.add(&only(["lobby"]), false);
+        let mut filter = KeyFilter::default();
+        assert!(filter.passes(&key("other")));
+        filter.update(interests.since(None).unwrap().0);
+        assert!(filter.passes(&key("lobby")) && filter.passes(&key("eu.de.orders")));
+        assert!(!filter.passes(&key("other")) && !filter.passes(&key("eu.orders")));
+    }
+
+    #[test]
+    fn publishers_are_told_only_new_keys_until_many_are_unused() {
+        let mut interests = NodeInterests::default();
+        interests.add(&only(["a", "b"]), false);
+        let (_, known) = interests.since(None).unwrap();
+        interests.add(&only(["b", "c"]), false);
+        let (update, known) = interests.since(Some(known)).unwrap();
+        assert!(!update.replaces);
+        assert_eq!(update.only.unwrap(), [Interest::Key(key("c"))]);
+        interests.remove(&only(["a"]), false);
+        assert_eq!(interests.since(Some(known)), None);
+        for number in 0..=MAX_UNUSED {
+            interests.add(&only([&*number.to_string()]), false);
+            interests.remove(&only([&*number.to_string()]), false);
+        }
+        let (update, _) = interests.since(Some(known)).unwrap();
+        assert!(update.replaces && update.only.unwrap().len() < MAX_UNUSED);
+    }
+
+    #[test]
+    fn node_asks_for_all_events_when_it_has_too_many_keys() {
+        let mut interests = NodeInterests::default();
+        let keys: Vec<_> = (0..=MAX_INTERESTS).map(|n| only([&*n.to_string()])).collect();
+        keys.iter().for_each(|key| interests.add(key, false));
+        assert_eq!(interests.since(None).unwrap().0.only, None);
+        interests.remove(&keys[0], false);
+        assert_eq!(interests.since(None).unwrap().0.only.unwrap().len(), MAX_INTERESTS);
+    }
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Add(usize),
+        Remove(usize),
+        Tell { repeated: bool },
+        Reconnect,
+    }
+
+    fn steps() -> impl Strategy<Value = Vec<Step>> {
+        let step = prop_oneof![
+            4 => (0..12_usize).prop_map(Step::Add),
+            4 => (0..12_usize).prop_map(Step::Remove),
+            2 => any::<bool>().prop_map(|repeated| Step::Tell { repeated }),
+            1 => Just(Step::Reconnect),
+        ];
+        proptest::collection::vec(step, 0..200)
+    }
+
+    proptest! {
+        #[test]
+        fn filter_passes_all_that_subscribers_want_after_each_update(steps in steps()) {
+            let wanted = |index: usize| match index {
+                0 => KeySelection::Everything,
+                index => only([&*format!("k{}", index % 8), &*format!("k{}", index / 2)]),
+            };
+            let (mut interests, mut filter) = (NodeInterests::default(), KeyFilter::default());
+            let (mut live, mut known) = (Vec::new(), None);
+            let mut last = None;
+            for step in steps {
+                match step {
+                    Step::Add(index) => {
+                        interests.add(&wanted(index), false);
+                        live.push(index);
+                        continue;
+                    }
+                    Step::Remove(index) => {
+                        let Some(at) = live.iter().position(|one| *one == index) else { continue };
+                        live.swap_remove(at);
+                        interests.remove(&wanted(index), false);
+                    }
+                    Step::Tell { repeated } => {
+                        if let Some((update, now)) = interests.since(known) {
+                            filter.update(update.clone());
+                            if repeated {
+                                last.iter().cloned().for_each(|old| filter.update(old));
+                            }
+                            (known, last) = (Some(now), Some(update));
+                        }
+                        for index in &live {
+                            match wanted(*index) {
+                                KeySelection::Everything => prop_assert!(filter.passes(&key("any"))),
+                                KeySelection::Only(keys) => for one in keys {
+                                    let Interest::Key(key) = one else { unreachable!() };
+                                    prop_assert!(filter.passes(&key));
+                                },
+                            }
+                        }
+                    }
+                    Step::Reconnect => (filter, known, last) = (KeyFilter::default(), None, None),
+                }
+            }
+        }
+    }
+}

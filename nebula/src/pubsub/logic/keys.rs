@@ -1,0 +1,510 @@
+//! Contains [`Pattern`], which chooses events by their text keys.
+//!
+//! Promise: the comparison with a key allocates nothing. Its number of steps is at most
+//! proportional to the segments of the pattern times the segments of the key.
+//!
+//! Limits: a pattern has at most 1024 bytes and 64 segments. Keys have no limit here.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use nebula::codec::{self, CodecError, Format, Wire};
+
+use crate::builtin::cbor::{clear_negative_zeros, has_list};
+
+/// The maximum length of a pattern, in bytes.
+const MAX_BYTES: usize = 1024;
+
+/// The maximum number of segments of a pattern.
+const MAX_SEGMENTS: usize = 64;
+
+/// The maximum length of a text that an error repeats, in characters.
+const MAX_QUOTED: usize = 100;
+
+/// A pattern for text keys of events: `eu.*.orders`, `sensors.#`.
+///
+/// Keys and patterns consist of segments between dots. In a pattern, `*` is exactly one segment and
+/// `#` is any number of segments, also none. Both can stand at any position and more than once. All
+/// other segments match only the same text; upper and lower case differ.
+///
+/// ```
+/// use nebula::pubsub::Pattern;
+///
+/// let orders: Pattern = "eu.*.orders".parse()?;
+/// assert!(orders.matches("eu.berlin.orders"));
+/// assert!(!orders.matches("eu.orders"));
+///
+/// let sensors: Pattern = "sensors.#".parse()?;
+/// assert!(sensors.matches("sensors"));
+/// assert!(sensors.matches("sensors.kitchen.oven"));
+/// # Ok::<(), nebula::pubsub::BadPattern>(())
+/// ```
+///
+/// A key can be any text. Its segments can be empty: `a..b` has three segments, and the empty key
+/// has one. Only a wildcard matches an empty segment, or one that contains white space, hidden
+/// characters, `*` or `#`, because a pattern cannot contain such a segment.
+///
+/// A clone is one reference count. Two patterns are equal if their texts are, not whenever they
+/// match the same keys.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct Pattern(Arc<str>);
+
+impl Pattern {
+    /// Whether it has wildcards. Without them, it matches only the key that it spells.
+    pub fn has_wildcards(&self) -> bool {
+        self.0.contains(['*', '#'])
+    }
+
+    /// Whether the whole key matches.
+    pub fn matches(&self, key: &str) -> bool {
+        let is_dot = |byte: &u8| *byte == b'.';
+        let mut pattern = self.0.as_bytes().split(is_dot);
+        let mut key = key.as_bytes().split(is_dot);
+        // The segments after the last `#`, and the segments of the key that they are compared with.
+        let mut after_hash = None;
+        loop {
+            let wanted = pattern.next();
+            if wanted == Some(b"#") {
+                after_hash = Some((pattern.clone(), key.clone()));
+                continue;
+            }
+            match (wanted, key.next()) {
+                (None, None) => return true,
+                // The key is too short. It would be shorter still if a `#` took more of it.
+                (Some(_), None) => return false,
+                (Some(wanted), Some(segment)) if wanted == b"*" || wanted == segment => {}
+                // The last `#` takes one more segment. The earlier ones keep theirs: if they took
+                // more, less of the key would be left for the rest of the pattern.
+                _ => {
+                    let Some((rest, start)) = &mut after_hash else { return false };
+                    start.next();
+                    (pattern, key) = (rest.clone(), start.clone());
+                }
+            }
+        }
+    }
+
+    /// The text as written.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Display for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0)
+    }
+}
+
+impl FromStr for Pattern {
+    type Err = BadPattern;
+
+    fn from_str(text: &str) -> Result<Self, BadPattern> {
+        match check(text) {
+            Ok(()) => Ok(Self(text.into())),
+            Err(fault) => Err(BadPattern { pattern: shorten(text), fault }),
+        }
+    }
+}
+
+/// The text is not a valid [`Pattern`]. The message says why, and what to write.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the pattern {pattern:?} {fault}")]
+pub struct BadPattern {
+    /// The text, or its beginning.
+    pattern: String,
+    fault: PatternFault,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+enum PatternFault {
+    #[error("is empty: write `#` to match every key")]
+    Empty,
+    #[error("has {0} bytes, but the limit is {MAX_BYTES}: write `#` for some of its segments")]
+    TooManyBytes(usize),
+    #[error("has {0} segments, but the limit is {MAX_SEGMENTS}: write `#` for some of them")]
+    TooManySegments(usize),
+    #[error("contains '{}': remove it, or write `*` for the whole segment", .0.escape_default())]
+    Character(char),
+    #[error("has an empty segment: remove a dot, or write `*` for the segment")]
+    EmptySegment,
+    #[error("contains `**`: write `#` for any number of segments")]
+    DoubleStar,
+    #[error("has a wildcard inside {0:?}: write `*` or `#` for the whole segment")]
+    WildcardInSegment(String),
+}
+
+fn check(text: &str) -> Result<(), PatternFault> {
+    if text.is_empty() {
+        return Err(PatternFault::Empty);
+    }
+    if text.len() > MAX_BYTES {
+        return Err(PatternFault::TooManyBytes(text.len()));
+    }
+    let segments = text.split('.').count();
+    if segments > MAX_SEGMENTS {
+        return Err(PatternFault::TooManySegments(segments));
+    }
+    if let Some(c) = text.chars().find(|c| c.is_whitespace() || macula::text::is_hidden(*c)) {
+        return Err(PatternFault::Character(c));
+    }
+    text.split('.').try_for_each(|segment| match segment {
+        "*" | "#" => Ok(()),
+        "" => Err(PatternFault::EmptySegment),
+        "**" => Err(PatternFault::DoubleStar),
+        _ if segment.contains(['*', '#']) => Err(PatternFault::WildcardInSegment(shorten(segment))),
+        _ => Ok(()),
+    })
+}
+
+/// Returns the text, or its beginning and `…` if it is too long for an error.
+fn shorten(text: &str) -> String {
+    let mut short: String = text.chars().take(MAX_QUOTED).collect();
+    if short.len() < text.len() {
+        short.push('…');
+    }
+    short
+}
+
+// The bytes by which keys are compared on a node.
+//
+// Promise: equal keys of one type have equal bytes, and others have not. Nodes with the same type of keys
+// compare these bytes. A node that has another type decodes the event, and takes the bytes of the key that it
+// finds there.
+
+/// How often a key is encoded anew to see whether its parts keep their order. For a set of two, each time shows it
+/// with a chance of a half.
+const ATTEMPTS: usize = 64;
+
+/// The bytes of a key.
+pub(crate) fn key_bytes<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = Vec::new();
+    encode_key(key, &mut bytes).map(|()| bytes)
+}
+
+/// Appends the bytes of a key: it in postcard, with `0.0` for each `-0.0`.
+pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    let start = out.len();
+    codec::encode_unchecked(key, Format::Postcard, out)?;
+    // The last bytes of `-0.0` in postcard. Other values may have them too.
+    let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
+    if !cfg!(mutant = "negative_zero_is_another_key") && out.get(start..).is_some_and(begins) {
+        let mut named = with_names(key)?;
+        if clear_negative_zeros(&mut named) {
+            out.truncate(start);
+            let key: K = codec::decode(&named, Format::Cbor)?;
+            codec::encode_unchecked(&key, Format::Postcard, out)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a key is encoded in the same way each time. A `HashSet` with several elements is not.
+pub(crate) fn has_fixed_order<K: Wire>(key: &K) -> bool {
+    let Ok(first) = with_names(key) else { return true };
+    if !has_list(&first, 1) {
+        return true;
+    }
+    let is_same = |_| match codec::decode::<K>(&first, Format::Cbor) {
+        Ok(key) => with_names(&key).is_ok_and(|again| again == first),
+        Err(_) => true,
+    };
+    (0..ATTEMPTS).all(is_same)
+}
+
+fn with_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
+    let mut named = Vec::new();
+    codec::encode_unchecked(key, Format::Cbor, &mut named).map(|()| named)
+}
+
+#[cfg(test)]
+mod pattern_tests {
+    use proptest::prelude::*;
+    use proptest::sample::select;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    fn pattern(text: &str) -> Pattern {
+        text.parse().unwrap()
+    }
+
+    /// The expected result for a pattern.
+    #[derive(Debug)]
+    enum Expected {
+        Valid,
+        Refused(PatternFault),
+        Matches(&'static str),
+        Differs(&'static str),
+    }
+
+    /// The cases of Macula's tests for names and topics. Its `**` is `#` here.
+    #[test]
+    fn pattern_passes_the_conformance_cases_of_macula() {
+        use Expected::{Differs, Matches, Refused, Valid};
+        use PatternFault::{Character, DoubleStar, Empty, EmptySegment, WildcardInSegment};
+
+        let cases = [
+            // Names without wildcards.
+            ("a", Valid),
+            ("a.b.c.d.e.f.g", Valid),
+            ("123.456.789", Valid),
+            ("org.service-test_123.method", Valid),
+            ("", Refused(Empty)),
+            (".org.service", Refused(EmptySegment)),
+            ("org.service.", Refused(EmptySegment)),
+            ("org..service", Refused(EmptySegment)),
+            ("org service", Refused(Character(' '))),
+            // Different: Macula refuses these characters. Here, keys are any text of the user.
+            ("org/@$%&=+[]{}|:;\"',?!.service", Valid),
+            // Names with wildcards.
+            ("*", Valid),
+            ("#", Valid),
+            ("org.*.service", Valid),
+            ("org.#", Valid),
+            ("org.*.#", Valid),
+            ("*.*.service", Valid),
+            (".org.*", Refused(EmptySegment)),
+            ("org.*.", Refused(EmptySegment)),
+            ("org..#", Refused(EmptySegment)),
+            // Different: Macula accepts a wildcard inside a segment, which never matches there.
+            ("org.service*", Refused(WildcardInSegment("service*".into()))),
+            ("org.service#abc", Refused(WildcardInSegment("service#abc".into()))),
+            // Different: Macula has a function that corrects these. Here, the user corrects them.
+            (" org.example ", Refused(Character(' '))),
+            ("Org....Example", Refused(EmptySegment)),
+            // Topics.
+            ("example.topic", Valid),
+            ("example.*.topic", Valid),
+            ("example.#", Valid),
+            ("example topic", Refused(Character(' '))),
+            // No wildcard: the same text only.
+            ("example.topic", Matches("example.topic")),
+            ("example.topic", Differs("example.other")),
+            ("example.topic", Differs("Example.topic")),
+            ("example.topic", Differs("example")),
+            ("example.topic", Differs("example.topic.message")),
+            // `*` is exactly one segment.
+            ("*", Matches("test")),
+            ("*.topic", Matches("example.topic")),
+            ("example.*.message", Matches("example.test.message")),
+            ("*.*.three", Matches("one.two.three")),
+            ("*.two.*", Matches("one.two.three")),
+            ("*.*.*", Matches("one.two.three")),
+            ("example.*", Differs("example")),
+            ("*", Differs("example.test.message")),
+            ("*.three", Differs("one.two.three.four")),
+            // `#` is any number of segments, also none, at any position.
+            ("example.#", Matches("example")),
+            ("example.#", Matches("example.topic")),
+            ("example.#", Matches("example.topic.message.data")),
+            ("#", Matches("example")),
+            ("#", Matches("example.topic.message")),
+            ("example.#.message", Matches("example.message")),
+            ("example.#.message", Matches("example.test.message")),
+            ("example.#.message", Matches("example.one.two.three.message")),
+            ("example.#.other", Differs("example.topic")),
+            // The cases of the dialect with `**`.
+            ("energy.*.measured", Matches("energy.home.measured")),
+            ("energy.*.measured", Differs("energy.measured")),
+            ("energy.*.measured", Differs("energy.home.device.measured")),
+            ("energy.#", Matches("energy")),
+            ("energy.#", Matches("energy.home")),
+            ("energy.#", Matches("energy.home.measured")),
+            ("energy.#", Matches("energy.home.device.power")),
+            ("energy.#", Differs("building.home.measured")),
+            ("energy.#.measured", Matches("energy.home.measured")),
+            ("energy.#.measured", Matches("energy.home.device.measured")),
+            ("energy.#.measured", Matches("energy.home.floor.device.measured")),
+            ("energy.*.#.measured", Matches("energy.home.measured")),
+            ("energy.*.#.measured", Matches("energy.home.device.measured")),
+            ("energy.*.#.measured", Matches("energy.home.floor.device.measured")),
+            ("energy.*.#.measured", Differs("energy.measured")),
+            // Different: there is one dialect, and no setting for the separator or the wildcards.
+            ("energy.**", Refused(DoubleStar)),
+            ("energy/#", Refused(WildcardInSegment("energy/#".into()))),
+            ("energy/+", Differs("energy/home")),
+        ];
+        for (text, expected) in cases {
+            let parsed = text.parse::<Pattern>();
+            let passed = match &expected {
+                Valid => parsed.is_ok(),
+                Refused(fault) => parsed.is_err_and(|error| error.fault == *fault),
+                Matches(key) => parsed.unwrap().matches(key),
+                Differs(key) => !parsed.unwrap().matches(key),
+            };
+            assert!(passed, "{text:?}: {expected:?}");
+        }
+    }
+
+    #[test]
+    fn wildcards_match_empty_segments_when_a_key_has_some() {
+        for (text, key, matches) in [
+            ("*", "", true),
+            ("#", "", true),
+            ("*.*", "", false),
+            ("a", "", false),
+            ("a.*.b", "a..b", true),
+            ("a.b", "a..b", false),
+            ("*.a", ".a", true),
+            ("a", ".a", false),
+            ("a.*", "a.", true),
+            ("a", "a.", false),
+            ("*.*.*", "..", true),
+            ("#.a.#", "..a..", true),
+        ] {
+            assert_eq!(pattern(text).matches(key), matches, "{text:?} {key:?}");
+        }
+    }
+
+    #[test]
+    fn wildcards_match_any_text_when_a_pattern_cannot_contain_it() {
+        for key in ["a.new york.b", "a.*.b", "a.#.b", "a.**.b", "a.\u{202e}\n.b", "a.❤\u{fe0f}.b"]
+        {
+            assert!(pattern("a.*.b").matches(key), "{key:?}");
+            assert!(pattern("a.#").matches(key), "{key:?}");
+            assert!(!pattern("a.c.b").matches(key), "{key:?}");
+        }
+    }
+
+    #[test]
+    fn error_says_what_to_write_when_a_pattern_is_invalid() {
+        for (text, message) in [
+            ("", "is empty: write `#` to match every key"),
+            ("a..b", "has an empty segment: remove a dot, or write `*` for the segment"),
+            ("new york", "contains ' ': remove it, or write `*` for the whole segment"),
+            ("a\u{1b}[2J", "contains '\\u{1b}': remove it, or write `*` for the whole segment"),
+            ("a\u{200b}", "contains '\\u{200b}': remove it, or write `*` for the whole segment"),
+            (
+                "a.service*",
+                "has a wildcard inside \"service*\": write `*` or `#` for the whole segment",
+            ),
+            ("a.**", "contains `**`: write `#` for any number of segments"),
+        ] {
+            let error = text.parse::<Pattern>().unwrap_err();
+            assert_eq!(error.to_string(), format!("the pattern {text:?} {message}"));
+        }
+    }
+
+    #[test]
+    fn pattern_is_refused_when_it_exceeds_a_limit() {
+        let fault = |text: &str| text.parse::<Pattern>().map_err(|error| error.fault);
+        assert!(fault(&"a".repeat(1024)).is_ok());
+        assert_eq!(fault(&"a".repeat(1025)), Err(PatternFault::TooManyBytes(1025)));
+        assert!(fault(&["*"; 64].join(".")).is_ok());
+        assert_eq!(fault(&["*"; 65].join(".")), Err(PatternFault::TooManySegments(65)));
+    }
+
+    #[test]
+    fn error_repeats_only_the_beginning_when_a_pattern_is_long() {
+        let error = "é".repeat(1_000_000).parse::<Pattern>().unwrap_err();
+        let start = format!("the pattern \"{}…\" has 2000000 bytes", "é".repeat(100));
+        assert!(error.to_string().starts_with(&start), "{error}");
+    }
+
+    #[test]
+    fn pattern_shows_its_text_as_written() {
+        let text = "eu.*.Orders.#.#";
+        assert_eq!(pattern(text).as_str(), text);
+        assert_eq!(pattern(text).to_string(), text);
+    }
+
+    /// A matcher that tries every length of each `#` would run for years.
+    #[test]
+    fn matches_ends_when_a_long_key_almost_matches_many_wildcards() {
+        let text = format!("{}#.b", "#.a.".repeat(31));
+        let key = ["a"; 512].join(".");
+        assert!(!pattern(&text).matches(&key));
+        assert!(pattern(&text).matches(&format!("{key}.b")));
+    }
+
+    /// Follows the definition of the wildcards, in exponential time.
+    fn matches_by_definition(pattern: &[&str], key: &[&str]) -> bool {
+        match (pattern, key) {
+            ([], _) => key.is_empty(),
+            (["#", rest @ ..], _) => {
+                (0..=key.len()).any(|taken| matches_by_definition(rest, &key[taken..]))
+            }
+            ([wanted, rest @ ..], [segment, others @ ..]) => {
+                (*wanted == "*" || wanted == segment) && matches_by_definition(rest, others)
+            }
+            _ => false,
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 10_000,
+            rng_seed: RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn matches_follows_the_definition_when_segments_are_random(
+            segments in prop::collection::vec(select(vec!["a", "b", "*", "#"]), 1..8),
+            key in prop::collection::vec(select(vec!["a", "b", ""]), 1..8),
+        ) {
+            let expected = matches_by_definition(&segments, &key);
+            prop_assert_eq!(pattern(&segments.join(".")).matches(&key.join(".")), expected);
+        }
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "keys of users may have them")]
+mod key_tests {
+    use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+
+    fn bytes<K: Wire>(key: &K) -> Vec<u8> {
+        let mut out = vec![7];
+        encode_key(key, &mut out).unwrap();
+        assert_eq!(out.remove(0), 7);
+        out
+    }
+
+    #[derive(Clone, Deserialize, Serialize)]
+    struct Place {
+        name: String,
+        at: Vec<(f32, Option<f64>)>,
+    }
+
+    #[test]
+    fn equal_keys_have_equal_bytes_when_a_zero_has_a_sign() {
+        assert_eq!(bytes(&-0.0_f64), bytes(&0.0_f64));
+        assert_eq!(bytes(&-0.0_f32), bytes(&0.0_f32));
+        let place =
+            |x, y| Place { name: "\0\0\0\u{80}".into(), at: vec![(x, Some(y)), (1.5, None)] };
+        assert_eq!(bytes(&place(-0.0, -0.0)), bytes(&place(0.0, 0.0)));
+        assert_ne!(bytes(&place(-0.0, -1.0)), bytes(&place(0.0, 1.0)));
+        assert_ne!(bytes(&f64::MIN_POSITIVE), bytes(&-f64::MIN_POSITIVE));
+    }
+
+    #[test]
+    fn other_keys_keep_their_bytes_when_they_look_like_a_zero_with_a_sign() {
+        for key in [[0, 0, 0, 0x80], [0xfb, 0x80, 0, 0], [0xfa, 0, 0, 0x80]] {
+            assert_eq!(bytes(&key), key);
+            let long = (key, "\0\0\0\u{80}\u{fb}\u{80}".repeat(99), key.to_vec(), u64::MAX);
+            assert_eq!(bytes(&long), codec::encode(&long, Format::Postcard).unwrap());
+        }
+        assert_eq!(bytes(&0x8000_0000_u32), [0x80, 0x80, 0x80, 0x80, 8]);
+    }
+
+    #[test]
+    fn order_is_fixed_unless_a_key_has_a_hash_table_with_several_entries() {
+        assert!(has_fixed_order(&"lobby".to_owned()) && has_fixed_order(&7_u32));
+        assert!(has_fixed_order(&vec![3, 1, 2]) && has_fixed_order(&(1, "x".to_owned())));
+        assert!(has_fixed_order(&BTreeSet::from([1, 2])));
+        assert!(has_fixed_order(&BTreeMap::from([(1, 2), (2, 3)])));
+        assert!(has_fixed_order(&HashSet::from([1])));
+        assert!(!has_fixed_order(&HashSet::from([1, 2])));
+        assert!(!has_fixed_order(&Some((
+            1,
+            HashMap::from([(1, "a".to_owned()), (2, "b".into())])
+        ))));
+    }
+}

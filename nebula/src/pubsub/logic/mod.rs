@@ -1,0 +1,15 @@
+//! The queues, orders, filters and encodings of events: plain values without a clock, tasks or a network.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+pub(super) mod buffer;
+pub(super) mod frames;
+pub(super) mod group_queue;
+pub(super) mod interest;
+pub(super) mod kept;
+pub(super) mod keys;
+pub(super) mod outbox;
+pub(super) mod peer_queue;
+pub(super) mod sequence;
+pub(super) mod subscribing_nodes;

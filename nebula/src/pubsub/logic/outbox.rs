@@ -1,0 +1,336 @@
+//! The events of one type that leave this node.
+//!
+//! Each event gets a number, and goes into the queue of each node and each group that wants it. The
+//! order of the numbers is the order for all subscribers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula::sorted::SortedMap;
+use nebula::NodeId;
+use nebula::call::NodeRef;
+use tokio::sync::Notify;
+
+use super::frames::EncodedEvent;
+use super::group_queue::{GroupJob, JobQueue};
+use super::kept::LastEvents;
+use super::peer_queue::{PeerQueue, Receipt, ReceiptSender, SendSession, receipt};
+use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
+use crate::pubsub::tap::TapSender;
+
+/// The maximum number of groups that events of one type go to.
+const MAX_GROUPS: usize = 256;
+
+/// The queues of one type of events.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    /// A random number, new with each start of the process.
+    run: u64,
+    /// The number of the next event.
+    next: u64,
+    pub(crate) peers: BTreeMap<NodeId, RemoteSubscriber>,
+    pub(crate) groups: SortedMap<String, WorkerGroup>,
+    /// The last events, if the type keeps them.
+    last: Option<LastEvents>,
+    /// Copies of all events, for operators.
+    taps: Vec<TapSender>,
+    needed: NeededEncodings,
+    /// The version of the directory that the receivers were taken from.
+    version: u64,
+    is_closed: bool,
+}
+
+/// Another node with subscribers.
+#[derive(Debug)]
+pub(crate) struct RemoteSubscriber {
+    pub(crate) subscribing_node: SubscribingNode,
+    /// Whether its type differs from ours, so that events are sent with names.
+    needs_names: bool,
+    pub(crate) queue: PeerQueue,
+    /// Wakes the task that sends the events.
+    pub(crate) wake: Arc<Notify>,
+}
+
+/// A group of workers.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerGroup {
+    pub(crate) queue: JobQueue,
+    /// Whether the directory has a worker. Without one, the queue is kept for some time.
+    pub(crate) has_workers: bool,
+    /// Wakes the task that calls the workers.
+    pub(crate) wake: Arc<Notify>,
+}
+
+/// An event in the encodings that its receivers need.
+#[derive(Clone, Debug)]
+pub(crate) struct OutgoingEvent {
+    pub(crate) key: Bytes,
+    /// As short as the type allows.
+    pub(crate) compact: Option<EncodedEvent>,
+    /// With names.
+    pub(crate) named: Option<EncodedEvent>,
+}
+
+/// The encodings that the receivers of a type need.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct NeededEncodings {
+    pub(crate) compact: bool,
+    pub(crate) named: bool,
+}
+
+impl OutgoingEvent {
+    /// The length of the longest encoding.
+    pub(crate) fn len(&self) -> usize {
+        [&self.compact, &self.named].into_iter().flatten().map(EncodedEvent::len).max().unwrap_or(0)
+    }
+}
+
+/// Where an event has gone.
+#[derive(Debug, Default)]
+pub(crate) struct PublishSummary {
+    pub(crate) number: u64,
+    pub(crate) nodes: usize,
+    pub(crate) groups: usize,
+    /// How many older events were dropped to make room.
+    pub(crate) dropped: u64,
+    /// What becomes of the event, by receiver, if that was asked.
+    pub(crate) receipts: Vec<(EventDestination, Receipt)>,
+}
+
+/// A receiver of events.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum EventDestination {
+    Node(NodeRef),
+    Group(String),
+}
+
+impl Outbox {
+    pub(crate) fn new(run: u64, keeps_last: bool) -> Self {
+        Self {
+            run,
+            next: 1,
+            peers: BTreeMap::new(),
+            groups: SortedMap::new(),
+            last: keeps_last.then(LastEvents::default),
+            taps: Vec::new(),
+            needed: NeededEncodings { compact: false, named: keeps_last },
+            version: 0,
+            is_closed: false,
+        }
+    }
+
+    pub(crate) fn run(&self) -> u64 {
+        self.run
+    }
+
+    /// The number of the next event.
+    pub(crate) fn next(&self) -> u64 {
+        self.next
+    }
+
+    /// The encodings that receivers need. Kept events have names, because their receivers are not known
+    /// yet.
+    pub(crate) fn needed(&self) -> NeededEncodings {
+        self.needed
+    }
+
+    fn set_needed(&mut self) {
+        let needs_names = |peer: &RemoteSubscriber| peer.needs_names;
+        self.needed = NeededEncodings {
+            compact: !self.peers.values().all(needs_names),
+            named: self.last.is_some()
+                || !self.taps.is_empty()
+                || !self.groups.is_empty()
+                || self.peers.values().any(needs_names),
+        };
+    }
+
+    /// Whether an event has the encodings that receivers need.
+    pub(crate) fn can_send(&self, event: &OutgoingEvent) -> bool {
+        let NeededEncodings { compact, named } = self.needed;
+        (event.compact.is_some() || !compact) && (event.named.is_some() || !named)
+    }
+
+    /// Whether an event can be published now. With `waits`, each queue that it would go to must have
+    /// room; otherwise only those to nodes that hold publishers back.
+    pub(crate) fn has_room(&self, event: &OutgoingEvent, waits: bool) -> bool {
+        let length = event.len();
+        let blocks = |peer: &RemoteSubscriber| {
+            (waits || peer.queue.filter.is_lossless())
+                && !peer.queue.has_room(length)
+                && peer.queue.filter.passes(&event.key)
+        };
+        !self.peers.values().any(blocks)
+            && (!waits || self.groups.values().all(|group| group.queue.has_room(length)))
+    }
+
+    /// Gives an event its number, and puts it into the queues.
+    pub(crate) fn publish(
+        &mut self,
+        event: &OutgoingEvent,
+        needs_receipts: bool,
+    ) -> PublishSummary {
+        let number = self.next;
+        self.next += 1;
+        let mut queued = PublishSummary { number, ..PublishSummary::default() };
+        let OutgoingEvent { key, compact, named } = event;
+        for peer in self.peers.values_mut().filter(|peer| peer.queue.filter.passes(key)) {
+            let Some(event) = (if peer.needs_names { named } else { compact }) else { continue };
+            let receiver = || EventDestination::Node(peer.subscribing_node.node.clone());
+            let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
+            queued.dropped += peer.queue.push(number, event.clone(), receipt);
+            queued.nodes += 1;
+            if peer.queue.has_batch() {
+                peer.wake.notify_one();
+            }
+        }
+        for (name, group) in &mut self.groups {
+            let Some(named) = named else { continue };
+            let receiver = || EventDestination::Group(name.clone());
+            let receipt = needs_receipts.then(|| add_receipt(&mut queued.receipts, receiver()));
+            queued.dropped += group.queue.push(GroupJob::new(number, named.clone(), receipt));
+            queued.groups += 1;
+            group.wake.notify_one();
+        }
+        if let Some(named) = named {
+            if let Some(last) = &mut self.last {
+                last.insert(number, named.clone());
+            }
+            self.taps.iter().for_each(|tap| tap.send(named));
+        }
+        queued
+    }
+
+    /// Sends a copy of each event there. No receiver waits for that.
+    pub(crate) fn add_tap(&mut self, tap: TapSender) {
+        self.taps.push(tap);
+        self.set_needed();
+    }
+
+    pub(crate) fn remove_closed_taps(&mut self) {
+        self.taps.retain(|tap| !tap.is_closed());
+        self.set_needed();
+    }
+
+    /// The number of nodes that want events with this key, and of groups with workers.
+    pub(crate) fn count_wanting(&self, key: &[u8]) -> usize {
+        let nodes = self.peers.values().filter(|peer| peer.queue.filter.passes(key)).count();
+        nodes + self.groups.values().filter(|group| group.has_workers).count()
+    }
+
+    /// The last events whose key passes, and how many such keys were forgotten.
+    pub(crate) fn last_events(
+        &self,
+        passes: impl Fn(&[u8]) -> bool,
+    ) -> (Vec<(u64, EncodedEvent)>, u64) {
+        let Some(last) = &self.last else { return Default::default() };
+        (last.passing(&passes), last.count_forgotten(&passes))
+    }
+
+    /// Follows the directory: begins queues for new receivers, and ends those of receivers that have
+    /// gone. An older version than the last one is ignored. `types` are those of this node. Returns the new
+    /// receivers, each with what wakes its task.
+    pub(crate) fn set_subscribing_nodes(
+        &mut self,
+        version: u64,
+        now: &SubscribingNodes,
+        types: EventTypeKeys,
+    ) -> Vec<(EventDestination, Arc<Notify>)> {
+        let mut new = Vec::new();
+        if self.is_closed || version < self.version {
+            return new;
+        }
+        self.version = version;
+        self.peers.retain(|_, peer| {
+            let id = peer.subscribing_node.node.id;
+            let at = now.nodes.binary_search_by_key(&id, |other| other.node.id);
+            let stays = at.ok().and_then(|at| now.nodes.get(at)) == Some(&peer.subscribing_node);
+            if !stays {
+                peer.close();
+            }
+            stays
+        });
+        for other in &now.nodes {
+            self.peers.entry(other.node.id).or_insert_with(|| {
+                let (type_key, knows_times) = (other.common_type(types), !other.is_older);
+                let session =
+                    SendSession { run: self.run, start: self.next, type_key, knows_times };
+                let kept = self.last.as_ref().map(|last| last.passing(|_| true));
+                let queue = PeerQueue::new(session, kept.unwrap_or_default());
+                let (needs_names, wake) = (other.needs_names(types), Arc::new(Notify::new()));
+                new.push((EventDestination::Node(other.node.clone()), Arc::clone(&wake)));
+                RemoteSubscriber { subscribing_node: other.clone(), needs_names, queue, wake }
+            });
+        }
+        for (name, group) in &mut self.groups {
+            let has_workers = now.groups.contains(name);
+            if std::mem::replace(&mut group.has_workers, has_workers) != has_workers {
+                group.wake.notify_one();
+            }
+        }
+        for name in now.groups.iter().take(MAX_GROUPS) {
+            self.groups.entry(name.clone()).or_insert_with(|| {
+                let group = WorkerGroup { has_workers: true, ..WorkerGroup::default() };
+                new.push((EventDestination::Group(name.clone()), Arc::clone(&group.wake)));
+                group
+            });
+        }
+        self.set_needed();
+        new
+    }
+
+    /// Ends the queue of a group that has no workers. Returns how many events were left, or `None` if it
+    /// has workers again.
+    pub(crate) fn end_unused_group(&mut self, name: &str) -> Option<usize> {
+        let has_workers = self.groups.get(name).is_some_and(|group| group.has_workers);
+        (!has_workers).then(|| self.end_group(name))
+    }
+
+    /// Ends the queue of a group. Returns how many events were left.
+    pub(crate) fn end_group(&mut self, name: &str) -> usize {
+        let left = self.groups.remove(name).map_or(0, |mut group| group.queue.close());
+        self.set_needed();
+        left
+    }
+
+    /// Whether everything was sent.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.peers.values().all(|peer| peer.queue.is_idle())
+            && self.groups.values().all(|group| group.queue.is_idle())
+    }
+
+    /// Ends all queues, because the node stops.
+    pub(crate) fn close(&mut self) {
+        self.is_closed = true;
+        std::mem::take(&mut self.peers).values_mut().for_each(RemoteSubscriber::close);
+        std::mem::take(&mut self.groups).values_mut().for_each(WorkerGroup::close);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+}
+
+impl RemoteSubscriber {
+    fn close(&mut self) {
+        self.queue.close();
+        self.wake.notify_one();
+    }
+}
+
+impl WorkerGroup {
+    fn close(&mut self) {
+        self.queue.close();
+        self.wake.notify_one();
+    }
+}
+
+fn add_receipt(
+    receipts: &mut Vec<(EventDestination, Receipt)>,
+    receiver: EventDestination,
+) -> ReceiptSender {
+    let (sender, receipt) = receipt();
+    receipts.push((receiver, receipt));
+    sender
+}

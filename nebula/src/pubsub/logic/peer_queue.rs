@@ -1,0 +1,406 @@
+//! The events of one type that wait for one other node.
+//!
+//! Protocol: events travel in numbered batches. A batch covers the numbers from the end of the one
+//! before it, so that the other node notices a missing one. A batch is sent until it is confirmed.
+//! The first batch opens the session; until it is confirmed, no other is sent.
+//!
+//! Limits: [`MAX_EVENTS`] and [`MAX_BYTES`]. The newest event always fits. Beyond the limits the
+//! oldest events are dropped, and the next batch says how many.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::sync::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::frames::{self, EncodedEvent};
+use super::interest::KeyFilter;
+
+/// The maximum number of events that wait for a node.
+pub(crate) const MAX_EVENTS: usize = 65_536;
+/// The maximum length of the events that wait for a node, in bytes.
+pub(crate) const MAX_BYTES: usize = 4 << 20;
+/// The maximum length of a batch of several events, in bytes. Longer messages would get a stream of
+/// their own, and could overtake others.
+pub(crate) const BATCH_BYTES: usize = 30 << 10;
+/// The maximum number of batches under way to a node that is far away.
+pub(crate) const MAX_IN_FLIGHT: usize = 16;
+/// The maximum number of batches under way to a node nearby. Calls have to wait behind them.
+const MIN_IN_FLIGHT: usize = 4;
+/// For each such time that an answer takes, another batch may be under way.
+const TIME_PER_BATCH: Duration = Duration::from_micros(500);
+
+/// What a batch covers.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct BatchHeader {
+    /// A random number of the publisher, new with each start of its process.
+    pub(crate) run: u64,
+    /// The [key](nebula::codec::type_key) of the type of the events, or else of that of their keys. The
+    /// receiver must have the same. `None` if both may differ: it cannot use the keys that are sent with the
+    /// events, and all events have names.
+    pub(crate) type_key: Option<u64>,
+    /// The first number that the batch covers.
+    pub(crate) first: u64,
+    /// The number after the last one that it covers.
+    pub(crate) end: u64,
+    /// How many events were dropped before those of the batch.
+    pub(crate) lost: u64,
+    /// Set in the first batch of a session: the number of the first event that was published in it.
+    /// Events with smaller numbers were kept for new subscribers.
+    pub(crate) opened: Option<u64>,
+}
+
+/// Some events for another node.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct EventBatch {
+    pub(crate) head: BatchHeader,
+    /// Encoded as [`frames`](super::frames).
+    pub(crate) events: Bytes,
+}
+
+/// A batch whose events are not put together yet, which takes time and needs no lock.
+#[derive(Debug)]
+pub(crate) struct UnencodedBatch {
+    head: BatchHeader,
+    knows_times: bool,
+    events: Vec<(u64, EncodedEvent)>,
+    /// The events, if the batch was sent before.
+    encoded: Bytes,
+}
+
+impl UnencodedBatch {
+    /// Puts the events together.
+    pub(crate) fn encode(self) -> EventBatch {
+        let Self { head, knows_times, events, encoded } = self;
+        let events = match events.is_empty() {
+            true => encoded,
+            false => frames::write_all(&events, knows_times).into(),
+        };
+        EventBatch { head, events }
+    }
+}
+
+#[derive(Debug)]
+struct QueuedEvent {
+    number: u64,
+    event: EncodedEvent,
+    receipt: Option<ReceiptSender>,
+}
+
+/// What the batches of a session have in common.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SendSession {
+    /// As in [`BatchHeader`].
+    pub(crate) run: u64,
+    /// The number at which it begins.
+    pub(crate) start: u64,
+    /// As in [`BatchHeader`].
+    pub(crate) type_key: Option<u64>,
+    /// Whether the other node knows the times of events.
+    pub(crate) knows_times: bool,
+}
+
+/// The events that wait for one other node.
+#[derive(Debug)]
+pub(crate) struct PeerQueue {
+    pub(crate) filter: KeyFilter,
+    session: SendSession,
+    is_open: bool,
+    /// Whether a batch was made.
+    has_built_batch: bool,
+    events: VecDeque<QueuedEvent>,
+    bytes: usize,
+    /// The end of the last batch.
+    covered: u64,
+    lost: u64,
+    in_flight: usize,
+    /// The shortest time that an answer took lately.
+    round_trip: Duration,
+    /// Batches that must be sent again, by their first number.
+    to_resend: BTreeMap<u64, EventBatch>,
+    /// Batches that arrived before one with smaller numbers, and wait for it there. They count as
+    /// under way, and are kept in case the session ends.
+    early: BTreeMap<u64, EventBatch>,
+    /// Receipts of events that were sent, by number.
+    receipts: BTreeMap<u64, ReceiptSender>,
+}
+
+impl PeerQueue {
+    /// A queue for the events of a session, and for those before it that were kept.
+    pub(crate) fn new(session: SendSession, kept: Vec<(u64, EncodedEvent)>) -> Self {
+        let covered = kept.first().map_or(session.start, |(number, _)| *number);
+        let bytes = kept.iter().map(|(_, event)| event.len()).sum();
+        let kept = kept.into_iter();
+        Self {
+            filter: KeyFilter::default(),
+            session,
+            is_open: false,
+            has_built_batch: false,
+            events: kept
+                .map(|(number, event)| QueuedEvent { number, event, receipt: None })
+                .collect(),
+            bytes,
+            covered,
+            lost: 0,
+            in_flight: 0,
+            round_trip: Duration::ZERO,
+            to_resend: BTreeMap::new(),
+            early: BTreeMap::new(),
+            receipts: BTreeMap::new(),
+        }
+    }
+
+    /// Whether an event of this length fits without dropping others.
+    pub(crate) fn has_room(&self, length: usize) -> bool {
+        self.events.is_empty()
+            || (self.events.len() < MAX_EVENTS && self.bytes + length <= MAX_BYTES)
+    }
+
+    /// Whether publishers that wait for room should go on.
+    pub(crate) fn is_half_empty(&self) -> bool {
+        self.events.len() <= MAX_EVENTS / 2 && self.bytes <= MAX_BYTES / 2
+    }
+
+    /// Whether everything was sent and confirmed.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.events.is_empty() && self.in_flight == 0 && self.to_resend.is_empty()
+    }
+
+    /// Appends an event. Returns how many older ones were dropped to make room.
+    pub(crate) fn push(
+        &mut self,
+        number: u64,
+        event: EncodedEvent,
+        receipt: Option<ReceiptSender>,
+    ) -> u64 {
+        let before = self.lost;
+        while !self.has_room(event.len()) {
+            let Some(oldest) = self.events.pop_front() else { break };
+            self.bytes -= oldest.event.len();
+            self.lost += 1;
+            settle(oldest.receipt, DeliveryOutcome::NotDelivered);
+        }
+        self.bytes += event.len();
+        self.events.push_back(QueuedEvent { number, event, receipt });
+        self.lost - before
+    }
+
+    /// Whether there is a batch to send. While others are under way, only a full one is sent: so events
+    /// leave at once when the connection is idle, and in large batches when it is busy.
+    pub(crate) fn has_batch(&self) -> bool {
+        match self.in_flight {
+            0 if !self.is_open => true,
+            0 => !self.to_resend.is_empty() || (!self.events.is_empty() && self.has_window()),
+            _ if !self.is_open => false,
+            _ => !self.to_resend.is_empty() || (self.bytes >= BATCH_BYTES && self.has_window()),
+        }
+    }
+
+    /// Whether another batch may be under way.
+    fn has_window(&self) -> bool {
+        let times = self.round_trip.as_micros() / TIME_PER_BATCH.as_micros();
+        let window = usize::try_from(times).unwrap_or(MAX_IN_FLIGHT);
+        self.in_flight + self.early.len() < window.clamp(MIN_IN_FLIGHT, MAX_IN_FLIGHT)
+    }
+
+    /// The next batch to send, if there [is one](Self::has_batch).
+    pub(crate) fn next_batch(&mut self) -> Option<UnencodedBatch> {
+        if !self.has_batch() {
+            return None;
+        }
+        let mut batch = match self.to_resend.pop_first() {
+            Some((_, EventBatch { head, events })) => {
+                UnencodedBatch { head, knows_times: false, events: Vec::new(), encoded: events }
+            }
+            None => self.build_batch(),
+        };
+        if !self.is_open {
+            // One that opens a session again has no events from before it.
+            batch.head.opened.get_or_insert(batch.head.first);
+        }
+        self.in_flight += 1;
+        Some(batch)
+    }
+
+    /// An answer took so long. Short times count at once, and longer ones slowly, because they may only
+    /// mean that the other node is busy.
+    pub(crate) fn record_round_trip(&mut self, time: Duration) {
+        let slowly = self.round_trip + self.round_trip / 16 + Duration::from_micros(10);
+        self.round_trip = time.min(slowly);
+    }
+
+    /// The batch was received, and the node expects the number `next`.
+    pub(crate) fn confirm(&mut self, batch: EventBatch, next: u64) {
+        self.in_flight -= 1;
+        self.is_open = true;
+        let next = if cfg!(mutant = "early_event_is_confirmed") { batch.head.end } else { next };
+        if batch.head.end > next {
+            self.early.insert(batch.head.first, batch);
+        }
+        self.early = self.early.split_off(&next);
+        let waiting = self.receipts.split_off(&next);
+        for (_, receipt) in std::mem::replace(&mut self.receipts, waiting) {
+            settle(Some(receipt), DeliveryOutcome::Done);
+        }
+    }
+
+    /// The batch may not have arrived. It is sent again.
+    pub(crate) fn send_again(&mut self, batch: EventBatch) {
+        self.in_flight -= 1;
+        self.to_resend.insert(batch.head.first, batch);
+    }
+
+    /// The batch cannot be sent. Its events are lost, and it is sent again without them.
+    pub(crate) fn give_up(&mut self, mut batch: EventBatch) {
+        let events = frames::read(&batch.events).map_or(0, |events| events.len());
+        batch.head.lost += events as u64;
+        let later = self.receipts.split_off(&batch.head.end);
+        let lost = self.receipts.split_off(&batch.head.first);
+        lost.into_values().for_each(|receipt| settle(Some(receipt), DeliveryOutcome::NotDelivered));
+        self.receipts.extend(later);
+        batch.events = Bytes::new();
+        self.send_again(batch);
+    }
+
+    /// The node does not know the session of the batch. It is sent again in a new session.
+    pub(crate) fn reopen(&mut self, batch: EventBatch) {
+        self.is_open = false;
+        self.to_resend.append(&mut self.early);
+        self.send_again(batch);
+    }
+
+    /// Ends the queue, because the node has no subscribers any more or has left.
+    pub(crate) fn close(&mut self) {
+        let receipts = std::mem::take(&mut self.receipts).into_values();
+        receipts.for_each(|receipt| settle(Some(receipt), DeliveryOutcome::Unknown));
+        let events = std::mem::take(&mut self.events).into_iter();
+        events.for_each(|event| settle(event.receipt, DeliveryOutcome::NotDelivered));
+        self.bytes = 0;
+    }
+
+    /// Takes events for a batch from the queue. The first batch contains all events that were kept
+    /// for new subscribers.
+    fn build_batch(&mut self) -> UnencodedBatch {
+        let (mut events, mut length) = (Vec::new(), 0);
+        let mut end = self.session.start.max(self.covered);
+        while let Some(QueuedEvent { number, event, .. }) = self.events.front() {
+            let fits = length + event.len() <= BATCH_BYTES;
+            if !fits && length > 0 && *number >= self.session.start {
+                break;
+            }
+            length += event.len();
+            end = end.max(number + 1);
+            let Some(sent) = self.events.pop_front() else { break };
+            self.bytes -= sent.event.len();
+            if let Some(receipt) = sent.receipt {
+                if !receipt.begin() && !cfg!(mutant = "withdrawn_event_is_sent") {
+                    // The publisher was told that nobody has it.
+                    continue;
+                }
+                self.receipts.insert(sent.number, receipt);
+            }
+            events.push((sent.number, sent.event));
+        }
+        let first = std::mem::replace(&mut self.covered, end);
+        let lost = std::mem::take(&mut self.lost);
+        let SendSession { run, start, type_key, knows_times } = self.session;
+        let opened = (!std::mem::replace(&mut self.has_built_batch, true)).then_some(start);
+        let head = BatchHeader { run, type_key, first, end, lost, opened };
+        UnencodedBatch { head, knows_times, events, encoded: Bytes::new() }
+    }
+}
+
+/// What became of an event that was published with `acknowledged()`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum DeliveryOutcome {
+    /// The subscribers of the node have it, or a worker is done with it.
+    Done,
+    /// It did not arrive.
+    NotDelivered,
+    /// It may have arrived.
+    Unknown,
+    /// A worker returned this error.
+    Failed(String),
+}
+
+/// Tells a publisher what became of its event.
+#[derive(Debug)]
+pub(crate) struct ReceiptSender {
+    sender: oneshot::Sender<DeliveryOutcome>,
+    /// Whether a worker may be handling the event, or the publisher has withdrawn it.
+    handling: Arc<Mutex<ReceiptState>>,
+}
+
+/// Where a publisher hears what became of its event.
+#[derive(Debug)]
+pub(crate) struct Receipt {
+    receiver: oneshot::Receiver<DeliveryOutcome>,
+    handling: Arc<Mutex<ReceiptState>>,
+}
+
+/// Whether an event for a worker may be handled.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum ReceiptState {
+    /// It waits in this node.
+    Waiting,
+    /// It was sent.
+    Begun,
+    /// The publisher gave up before it was sent.
+    Withdrawn,
+}
+
+/// Creates both ends of a receipt.
+pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
+    let (sender, receiver) = oneshot::channel();
+    let handling = Arc::new(Mutex::new(ReceiptState::Waiting));
+    let receipt = Receipt { receiver, handling: Arc::clone(&handling) };
+    (ReceiptSender { sender, handling }, receipt)
+}
+
+impl ReceiptSender {
+    /// Begins to send the event. Returns `false` if the publisher has withdrawn it.
+    pub(crate) fn begin(&self) -> bool {
+        let mut handling = self.handling.lock();
+        if *handling == ReceiptState::Waiting {
+            *handling = ReceiptState::Begun;
+        }
+        *handling == ReceiptState::Begun
+    }
+
+    /// The event was certainly not handled, and waits again.
+    pub(crate) fn wait_again(&self) {
+        *self.handling.lock() = ReceiptState::Waiting;
+    }
+
+    /// Whether the publisher has given up before the event was sent.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        *self.handling.lock() == ReceiptState::Withdrawn
+    }
+}
+
+impl Receipt {
+    /// Waits until it is known what became of the event, at most until the deadline. An event that was
+    /// not sent by then is withdrawn.
+    pub(crate) async fn wait(self, deadline: Instant) -> DeliveryOutcome {
+        if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
+            return delivery.unwrap_or(DeliveryOutcome::Unknown);
+        }
+        let mut handling = self.handling.lock();
+        if *handling == ReceiptState::Begun {
+            return DeliveryOutcome::Unknown;
+        }
+        *handling = ReceiptState::Withdrawn;
+        DeliveryOutcome::NotDelivered
+    }
+}
+
+/// Tells the publisher what became of its event. It may have stopped waiting.
+pub(crate) fn settle(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
+    if let Some(receipt) = receipt {
+        let _ = receipt.sender.send(delivery);
+    }
+}

@@ -1,0 +1,132 @@
+//! The order of the batches that one publisher sends.
+//!
+//! Promise: each batch is delivered once and in order, whatever was repeated or overtaken on the
+//! way. What was lost between two sessions is counted.
+//!
+//! Limits: batches that arrive early are kept, at most [`MAX_EARLY`] of them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::peer_queue::{EventBatch, MAX_IN_FLIGHT};
+
+/// The maximum number of early batches that are kept. A publisher has no more under way.
+const MAX_EARLY: usize = MAX_IN_FLIGHT;
+
+/// The batches of one publisher. `None` before the first one.
+#[derive(Debug, Default)]
+pub(crate) struct BatchSequencer(Option<ReceiveSession>);
+
+#[derive(Debug)]
+struct ReceiveSession {
+    run: u64,
+    /// The next number.
+    next: u64,
+    /// Batches that arrived before others with smaller numbers.
+    early: BTreeMap<u64, EventBatch>,
+}
+
+/// A batch whose turn it is.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) struct OrderedBatch {
+    /// How many events were lost before the batch because the nodes were disconnected.
+    pub(crate) missed: u64,
+    pub(crate) batch: EventBatch,
+    /// Events with smaller numbers were delivered before.
+    pub(crate) from: u64,
+}
+
+/// The session of a batch is unknown here. The publisher must open it again.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct UnknownSession;
+
+impl BatchSequencer {
+    /// The next number that is expected; zero before the first batch.
+    pub(crate) fn next(&self) -> u64 {
+        self.0.as_ref().map_or(0, |session| session.next)
+    }
+
+    /// Whether the batch would be delivered now.
+    pub(crate) fn is_next(&self, batch: &EventBatch) -> bool {
+        match &self.0 {
+            Some(session) if session.run == batch.head.run && batch.head.opened.is_none() => {
+                session.next == batch.head.first
+            }
+            _ => batch.head.opened.is_some(),
+        }
+    }
+
+    /// Takes a batch, and returns those whose turn it is now. `count` counts the events of the batch
+    /// with numbers in a range.
+    ///
+    /// # Errors
+    ///
+    /// The session is unknown. Nothing has changed.
+    pub(crate) fn accept(
+        &mut self,
+        batch: EventBatch,
+        count: impl Fn(Range<u64>) -> u64,
+    ) -> Result<Vec<OrderedBatch>, UnknownSession> {
+        let run = batch.head.run;
+        let known = self.0.as_mut().filter(|session| session.run == run);
+        let session = match (known, batch.head.opened) {
+            (Some(session), Some(start)) if start > session.next => {
+                return Ok(session.begin_again(batch, start, count));
+            }
+            (Some(session), _) => session,
+            (None, Some(_)) => {
+                let (next, early) = (batch.head.first, BTreeMap::new());
+                let session = self.0.insert(ReceiveSession { run, next, early });
+                return Ok(vec![session.take(batch, 0)]);
+            }
+            (None, None) => return Err(UnknownSession),
+        };
+        let mut in_order = Vec::new();
+        if batch.head.first > session.next {
+            if session.early.len() < MAX_EARLY || session.early.contains_key(&batch.head.first) {
+                session.early.insert(batch.head.first, batch);
+                return Ok(in_order);
+            }
+            return Err(UnknownSession);
+        }
+        if batch.head.end > session.next {
+            in_order.push(session.take(batch, 0));
+            while let Some(batch) = session.early.remove(&session.next) {
+                in_order.push(session.take(batch, 0));
+            }
+        }
+        Ok(in_order)
+    }
+}
+
+impl ReceiveSession {
+    /// Goes on with a new session of the same publisher, which begins at the number `start`.
+    fn begin_again(
+        &mut self,
+        batch: EventBatch,
+        start: u64,
+        count: impl Fn(Range<u64>) -> u64,
+    ) -> Vec<OrderedBatch> {
+        let mut in_order = Vec::new();
+        // The publisher does not send these again, and what is between them is lost.
+        while let Some((first, early)) = self.early.pop_first() {
+            if early.head.end > self.next {
+                let missed = first.saturating_sub(self.next);
+                in_order.push(self.take(early, missed));
+            }
+        }
+        let kept = if start > self.next { count(self.next..start) } else { 0 };
+        let missed = start.saturating_sub(self.next).saturating_sub(kept);
+        in_order.push(self.take(batch, missed));
+        in_order
+    }
+
+    fn take(&mut self, batch: EventBatch, missed: u64) -> OrderedBatch {
+        let from = self.next;
+        self.next = self.next.max(batch.head.end);
+        OrderedBatch { missed, batch, from }
+    }
+}
+
+#[cfg(test)]
+mod tests;

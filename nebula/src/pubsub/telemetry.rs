@@ -1,0 +1,153 @@
+//! The counters of one type of events, which are no-ops without the feature `metrics`, and the span of publishing. The
+//! guide has the tables of their names and fields: `docs/guide/observability.md`.
+
+use nebula::TraceContext;
+use tracing::field::{Empty, display};
+use tracing::{Level, Span, debug_span, span_enabled};
+
+use super::error::PublishError;
+use super::logic::buffer::MissedReason;
+use super::publish::Published;
+
+/// The counters of a type on one node.
+#[cfg(feature = "metrics")]
+pub(super) struct TopicMetrics {
+    published: metrics::Counter,
+    received: metrics::Counter,
+    dropped: metrics::Counter,
+    missed: [metrics::Counter; REASONS.len()],
+}
+
+/// The reasons, with their values of the label `reason`.
+#[cfg(feature = "metrics")]
+const REASONS: [(MissedReason, &str); 5] = [
+    (MissedReason::SlowSubscriber, "slow_subscriber"),
+    (MissedReason::SlowConnection, "slow_connection"),
+    (MissedReason::Disconnected, "disconnected"),
+    (MissedReason::Unreadable, "unreadable"),
+    (MissedReason::NotKept, "not_kept"),
+];
+
+#[cfg(feature = "metrics")]
+impl TopicMetrics {
+    pub(super) fn new(node: &str, event: &'static str) -> Self {
+        let counter = |name: &'static str, description: &'static str| {
+            metrics::describe_counter!(name, metrics::Unit::Count, description);
+            metrics::counter!(name, "node" => node.to_owned(), "event" => event)
+        };
+        metrics::describe_counter!(
+            "nebula_events_missed_total",
+            metrics::Unit::Count,
+            "events that subscriptions of this node did not get"
+        );
+        Self {
+            published: counter("nebula_events_published_total", "events that this node published"),
+            received: counter(
+                "nebula_events_received_total",
+                "events that subscriptions of this node received",
+            ),
+            dropped: counter(
+                "nebula_events_dropped_total",
+                "events that this node dropped because a queue to another node was full",
+            ),
+            missed: REASONS.map(|(_, reason)| {
+                metrics::counter!(
+                    "nebula_events_missed_total",
+                    "node" => node.to_owned(), "event" => event, "reason" => reason
+                )
+            }),
+        }
+    }
+
+    /// An event was published, and subscriptions of this node have it if it `is_received`. So many
+    /// older ones were dropped from queues to other nodes.
+    pub(super) fn published(&self, is_received: bool, dropped: u64) {
+        self.published.increment(1);
+        self.received(u64::from(is_received));
+        if dropped > 0 {
+            self.dropped.increment(dropped);
+        }
+    }
+
+    /// Subscriptions of this node got so many events.
+    pub(super) fn received(&self, events: u64) {
+        if events > 0 {
+            self.received.increment(events);
+        }
+    }
+
+    /// Subscriptions of this node missed so many events.
+    pub(super) fn missed(&self, reason: MissedReason, events: u64) {
+        if events == 0 {
+            return;
+        }
+        let known = REASONS.iter().zip(&self.missed).find(|((known, _), _)| *known == reason);
+        if let Some((_, counter)) = known {
+            counter.increment(events);
+        }
+    }
+}
+
+#[cfg(not(feature = "metrics"))]
+pub(super) struct TopicMetrics;
+
+#[cfg(not(feature = "metrics"))]
+impl TopicMetrics {
+    pub(super) fn new(_node: &str, _event: &'static str) -> Self {
+        Self
+    }
+
+    pub(super) fn published(&self, _is_received: bool, _dropped: u64) {}
+
+    pub(super) fn received(&self, _events: u64) {}
+
+    pub(super) fn missed(&self, _reason: MissedReason, _events: u64) {}
+}
+
+const TARGET: &str = "nebula::events";
+
+/// Whether spans are shown.
+pub(super) fn are_spans_shown() -> bool {
+    span_enabled!(target: TARGET, Level::DEBUG)
+}
+
+/// Begins the span, if spans are shown. Returns the place in a trace that the event has: this span, or
+/// else the one around it.
+pub(super) fn begin_span(event: &'static str) -> (Span, Option<TraceContext>) {
+    let outer = TraceContext::current();
+    if !are_spans_shown() {
+        return (Span::none(), outer);
+    }
+    let own = match &outer {
+        Some(outer) => outer.child(rand::random),
+        None => TraceContext::root(rand::random),
+    };
+    let span = debug_span!(
+        target: TARGET, "nebula.publish", otel.kind = "producer", event,
+        trace_id = %own.trace_hex(), span_id = %own.span_hex(), parent_id = Empty,
+        nodes = Empty, groups = Empty, dropped = Empty, outcome = Empty,
+    );
+    if let Some(outer) = outer {
+        span.record("parent_id", display(outer.span_hex()));
+    }
+    (span, Some(own))
+}
+
+/// Records how publishing ended.
+pub(super) fn end_span(span: &Span, published: &Result<Published, PublishError>) {
+    if span.is_disabled() {
+        return;
+    }
+    let outcome = match published {
+        Ok(Published { nodes, groups, dropped }) => {
+            span.record("nodes", nodes).record("groups", groups).record("dropped", dropped);
+            "ok"
+        }
+        Err(PublishError::NotReceived(_)) => "not_received",
+        Err(PublishError::NoRoom { .. }) => "no_room",
+        Err(PublishError::NoSubscribers { .. }) => "no_subscribers",
+        Err(PublishError::NodeStopped) => "stopped",
+        Err(_) => "invalid",
+    };
+    span.record("outcome", outcome);
+}

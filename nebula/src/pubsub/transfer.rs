@@ -1,0 +1,405 @@
+//! How batches of events get to another node: the service that receives them, and the task that sends them.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use nebula::call::{CallError, NodeRef};
+use nebula::{Context, Node, NodeId, Service, ServiceError, ServiceHandle};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::announce::announce_to;
+use super::contract::{BatchReply, EventReceiver, EventReceiverClient};
+use super::logic::buffer::{Missed, MissedReason};
+use super::logic::frames::{self, EventFrame};
+use super::logic::interest::InterestPosition;
+use super::logic::peer_queue::{BatchHeader, EventBatch, PeerQueue};
+use super::logic::sequence::{BatchSequencer, OrderedBatch};
+use super::logic::subscribing_nodes::{EventTypeKeys, KEY_TYPE_METADATA, TYPE_KEY_METADATA};
+use super::subscribers::{AfterUnlock, DeliveredEvent, SharedEvent};
+use super::topic::Topic;
+use crate::builtin::{StopHook, since_epoch, spawn};
+
+/// What a subscribing node knows of a publishing one.
+#[derive(Debug, Default)]
+pub(super) struct PublisherLink {
+    /// Locked while events are decoded and delivered, so that they stay in order. That runs code of the
+    /// application, for which no other thread must block.
+    sequence: tokio::sync::Mutex<BatchSequencer>,
+    /// What the publisher knows of the interests of this node. Locked while it is announced.
+    pub(super) announced: tokio::sync::Mutex<Option<AnnouncedInterests>>,
+    /// How many sessions the publisher has opened. It forgets the interests with each.
+    pub(super) sessions: AtomicU64,
+    /// Whether the keys of its events have the same type as here, as far as its last session tells.
+    pub(super) has_same_keys: AtomicBool,
+}
+
+/// What a publisher was told of the interests of this node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AnnouncedInterests {
+    /// The number of its sessions at that time.
+    pub(super) sessions: u64,
+    /// `None` if it does not publish such events. It opens a session before it does.
+    pub(super) position: Option<InterestPosition>,
+}
+
+/// The service that receives events for the subscriptions of a node.
+pub(super) struct EventReceiverService {
+    pub(super) topic: Arc<Topic>,
+    pub(super) node: Node,
+}
+
+impl EventReceiver for EventReceiverService {
+    async fn receive(&self, cx: &Context, head: BatchHeader, events: Bytes) -> BatchReply {
+        let Some(caller) = cx.caller() else { return BatchReply::Reopen };
+        let publisher = Arc::new(NodeRef { id: caller.id, name: caller.name.as_ref().into() });
+        let EventTypeKeys { event, key } = self.topic.types;
+        if head.type_key.is_some() && ![event, key].contains(&head.type_key) {
+            return BatchReply::Reopen;
+        }
+        let link = self.topic.link(publisher.id);
+        if head.opened.is_some() {
+            link.has_same_keys.store(head.type_key.is_some(), Ordering::SeqCst);
+            link.sessions.fetch_add(1, Ordering::SeqCst);
+            let (topic, node) = (Arc::clone(&self.topic), self.node.clone());
+            spawn(&self.node, announce_to(topic, node, publisher.id));
+        }
+        let batch = EventBatch { head, events };
+        loop {
+            let changed = self.topic.changed.notified();
+            match self.topic.receive(&publisher, &link, &batch).await {
+                Some(taken) => return taken,
+                None => changed.await,
+            }
+        }
+    }
+}
+
+impl Topic {
+    /// The state of a publishing node.
+    pub(super) fn link(&self, publisher: nebula::NodeId) -> Arc<PublisherLink> {
+        Arc::clone(self.publishers.lock().entry(publisher).or_default())
+    }
+
+    /// Delivers a batch, and those that waited for it. `None` if a subscription that holds publishers
+    /// back has no room: nothing has changed then.
+    async fn receive(
+        &self,
+        publisher: &Arc<NodeRef>,
+        link: &PublisherLink,
+        batch: &EventBatch,
+    ) -> Option<BatchReply> {
+        let mut sequence = link.sequence.lock().await;
+        if sequence.is_next(batch) && self.subscribers.read().is_blocked(publisher.id) {
+            return None;
+        }
+        let mut batch = batch.clone();
+        let numbers = frames::read(&batch.events)
+            .map(|frames| frames.iter().map(|frame| frame.number).collect::<Vec<_>>());
+        let numbers = numbers.unwrap_or_else(|| {
+            tracing::warn!(%publisher, event = self.info.name, "a batch of events is malformed");
+            batch.head.lost += batch.head.end.saturating_sub(batch.head.first);
+            batch.events = Bytes::new();
+            Vec::new()
+        });
+        let count = |range: std::ops::Range<u64>| {
+            numbers.iter().filter(|number| range.contains(number)).count() as u64
+        };
+        let Ok(in_order) = sequence.accept(batch, count) else {
+            return Some(BatchReply::Reopen);
+        };
+        in_order.iter().for_each(|one| self.deliver(publisher, one));
+        Some(BatchReply::Next(sequence.next()))
+    }
+
+    /// Gives the events of a batch to the subscriptions.
+    fn deliver(&self, publisher: &Arc<NodeRef>, in_order: &OrderedBatch) {
+        let OrderedBatch { missed, batch, from } = in_order;
+        let head = &batch.head;
+        let mut deferred = AfterUnlock::default();
+        for (count, reason) in
+            [(*missed, MissedReason::Disconnected), (head.lost, MissedReason::SlowConnection)]
+        {
+            if count > 0 {
+                self.metrics.missed(reason, count);
+                let missed = Missed::new(publisher, count, reason);
+                self.subscribers.read().push_missed(&missed, &mut deferred);
+            }
+        }
+        // Decoded without the lock of the subscribers, since this is code of the application.
+        let decoded = self.decode_wanted(batch, *from);
+        let subscribers = self.subscribers.read();
+        let mut events = Vec::with_capacity(decoded.len());
+        let mut received = 0;
+        for DecodedEvent { frame, key, event } in &decoded {
+            if let (Some(event), Some(key)) = (event, key) {
+                let &EventFrame { number, trace, .. } = frame;
+                let (run, bytes) = (head.run, frame.key.len() + frame.body.len());
+                events.push(DeliveredEvent { publisher, run, number, key, event, trace, bytes });
+            } else {
+                // In order with the others.
+                received += subscribers.deliver(&events, &mut deferred);
+                events.clear();
+                let missed = Missed::new(publisher, 1, MissedReason::Unreadable);
+                self.metrics.missed(missed.reason, 1);
+                match key {
+                    Some(key) => subscribers.push_missed_of(key, &missed, &mut deferred),
+                    None => subscribers.push_missed(&missed, &mut deferred),
+                }
+            }
+        }
+        received += subscribers.deliver(&events, &mut deferred);
+        drop(subscribers);
+        self.metrics.received(received as u64);
+        self.metrics.missed(MissedReason::SlowSubscriber, deferred.run());
+    }
+
+    /// The events of a batch that a subscription may want, from a number on.
+    fn decode_wanted<'b>(&self, batch: &'b EventBatch, from: u64) -> Vec<DecodedEvent<'b>> {
+        let frames = frames::read(&batch.events).unwrap_or_default().into_iter();
+        let has_same_keys = batch.head.type_key.is_some() || cfg!(mutant = "keys_of_other_types");
+        // A program in which these events have no key sends an empty one.
+        let sent_key = |frame: &EventFrame<'b>| {
+            (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
+        };
+        let subscribers = self.subscribers.read();
+        let wants = |frame: &EventFrame<'b>| {
+            frame.number >= from && sent_key(frame).is_none_or(|key| subscribers.wants(key))
+        };
+        let wanted: Vec<_> = frames.filter(wants).collect();
+        drop(subscribers);
+        let decode = |frame: EventFrame<'b>| {
+            let event = match (self.decode)(frame.body, frame.format) {
+                Ok(event) => Some(event),
+                Err(error) => {
+                    tracing::debug!(event = self.info.name, %error, "an event cannot be read");
+                    None
+                }
+            };
+            let key = match sent_key(&frame) {
+                Some(key) => Some(Cow::Borrowed(key)),
+                None => event.as_ref().and_then(self.key_of).map(|key| Cow::Owned(key.to_vec())),
+            };
+            DecodedEvent { frame, key, event }
+        };
+        let is_last = |event: &DecodedEvent<'_>| self.is_last(event, batch.head.opened);
+        wanted.into_iter().map(decode).filter(is_last).collect()
+    }
+
+    /// Whether an event is not an old one that its publisher has kept, while another node has published a newer one
+    /// of its key. A session begins with kept events, whose numbers are less than `opened`.
+    fn is_last(&self, event: &DecodedEvent<'_>, opened: Option<u64>) -> bool {
+        let (Some(key), time @ 1..) = (&event.key, event.frame.time) else { return true };
+        let is_newest = self.newest.lock().add(key, time);
+        is_newest || opened.is_none_or(|start| event.frame.number >= start)
+    }
+}
+
+/// An event of a batch.
+struct DecodedEvent<'b> {
+    frame: EventFrame<'b>,
+    /// Its [key](super::logic::keys) on this node. `None` if it is unknown.
+    key: Option<Cow<'b, [u8]>>,
+    /// `None` if it cannot be decoded.
+    event: Option<SharedEvent>,
+}
+
+/// Starts the service that receives events of other nodes. Returns `false` if it runs already.
+pub(super) async fn start_receiver(topic: Arc<Topic>, node: Node) -> Result<bool, ServiceError> {
+    let mut receiver = topic.receiver.lock().await;
+    let is_missing = receiver.is_none();
+    if is_missing {
+        let service = EventReceiverService { topic: Arc::clone(&topic), node: node.clone() };
+        let stop = StopHook::new("CloseSubscriptionsOnStop", &topic, close_subscriptions);
+        let mut service = Service::new(service).name(&topic.service).plugin(stop);
+        if let Some(key) = topic.types.event {
+            service = service.metadata(TYPE_KEY_METADATA, format!("{key:x}"));
+        }
+        // It is there in any case, and tells that this release knows it.
+        let key = topic.types.key.map_or_else(|| "?".to_owned(), |key| format!("{key:x}"));
+        service = service.metadata(KEY_TYPE_METADATA, key);
+        let service = node.serve(service).await?;
+        topic.receiving_since.store(started(&service), Ordering::SeqCst);
+        *receiver = Some(service);
+    }
+    Ok(is_missing)
+}
+
+/// When a service was started, in milliseconds since the Unix epoch.
+pub(super) fn started(service: &ServiceHandle) -> u64 {
+    since_epoch(service.info().started).as_millis() as u64
+}
+
+impl Topic {
+    /// Stops the service that receives events, unless there were subscriptions since the last one
+    /// ended for this time.
+    pub(super) async fn stop_receiver_if_unused(&self, ending: u64) {
+        let mut receiver = self.receiver.lock().await;
+        if self.subscribers.read().len() > 0 || self.endings.load(Ordering::SeqCst) != ending {
+            return;
+        }
+        if let Some(service) = receiver.take()
+            && let Err(error) = service.stop().await
+        {
+            tracing::debug!(%error, "a service for events was not stopped");
+        }
+        // What is published until the next subscription is not missed.
+        self.publishers.lock().clear();
+    }
+}
+
+/// Ends the subscriptions when the node stops.
+async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> nebula::Result<()> {
+    if node.is_none_or(|node| node.mesh().is_draining()) {
+        // The events that this node has published are still sent.
+        topic.close_subscriptions();
+    }
+    Ok(())
+}
+
+/// The pause before a batch that did not arrive is sent again.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Sends events until their queue has ended.
+pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wake: Arc<Notify>) {
+    let client = match EventReceiverClient::named(&node, &topic.service) {
+        Ok(client) => client,
+        Err(error) => return tracing::error!(%error, "events cannot be sent"),
+    };
+    let mut calls = FuturesUnordered::new();
+    loop {
+        loop {
+            let next = |queue: &mut PeerQueue| (queue.next_batch(), queue.is_half_empty());
+            let Some((batch, has_room)) = with_queue(&topic, peer.id, &wake, next) else { return };
+            if has_room {
+                topic.notify_changed();
+            }
+            match batch {
+                Some(batch) => calls.push(send(&client, peer.id, batch.encode())),
+                None => break,
+            }
+        }
+        tokio::select! {
+            Some((batch, answer, time)) = calls.next() => {
+                let settle = |queue: &mut PeerQueue| match answer {
+                    Ok(BatchReply::Next(next)) => {
+                        queue.record_round_trip(time);
+                        queue.confirm(batch, next);
+                    }
+                    Ok(BatchReply::Reopen) => queue.reopen(batch),
+                    Err(error) if is_unsendable(&error) => queue.give_up(batch),
+                    Err(_) => queue.send_again(batch),
+                };
+                if with_queue(&topic, peer.id, &wake, settle).is_none() {
+                    return;
+                }
+            }
+            () = wake.notified() => {}
+        }
+    }
+}
+
+/// Calls `work` with the queue of this task, if it still exists.
+fn with_queue<R>(
+    topic: &Topic,
+    peer: NodeId,
+    wake: &Arc<Notify>,
+    work: impl FnOnce(&mut PeerQueue) -> R,
+) -> Option<R> {
+    let mut outbox = topic.outbox.lock();
+    let peer = outbox.peers.get_mut(&peer).filter(|peer| Arc::ptr_eq(&peer.wake, wake))?;
+    Some(work(&mut peer.queue))
+}
+
+/// Whether the same message would fail again in the same way.
+pub(super) fn is_unsendable(error: &CallError) -> bool {
+    matches!(error, CallError::TooLarge { .. } | CallError::Protocol(_))
+}
+
+/// Sends a batch, and returns it with the answer and the time that this took. After a failure it returns after a pause.
+async fn send(
+    client: &EventReceiverClient,
+    peer: NodeId,
+    batch: EventBatch,
+) -> (EventBatch, Result<BatchReply, CallError>, Duration) {
+    let began = Instant::now();
+    let answer = client.receive(batch.head, batch.events.clone()).to(peer).await;
+    let time = began.elapsed();
+    match &answer {
+        Ok(BatchReply::Next(_)) => return (batch, answer, time),
+        Ok(BatchReply::Reopen) => {}
+        Err(error) if is_unsendable(error) => {
+            tracing::warn!(%error, "a batch of events cannot be sent")
+        }
+        Err(error) => tracing::debug!(%error, "a batch of events is sent again"),
+    }
+    tokio::time::sleep(PAUSE).await;
+    (batch, answer, time)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Barrier, mpsc};
+    use std::thread;
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+    use nebula::codec::Format;
+    use nebula::event;
+    use serde::{Deserialize, Deserializer, Serialize};
+
+    use super::*;
+    use crate::pubsub::logic::frames::tests::encoded;
+
+    /// Passed when the decoding of the event 0 begins, and again before it ends.
+    static DECODING: Barrier = Barrier::new(2);
+
+    #[event(crate = "crate")]
+    #[derive(Clone, Debug, Deserialize, Serialize)]
+    struct Slow {
+        #[serde(deserialize_with = "block")]
+        is_first: bool,
+    }
+
+    fn block<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+        let is_first = bool::deserialize(from)?;
+        if is_first && thread::current().name() == Some("first batch") {
+            DECODING.wait();
+            DECODING.wait();
+        }
+        Ok(is_first)
+    }
+
+    #[test]
+    fn batch_waits_without_its_thread_when_an_earlier_one_is_being_decoded() {
+        let topic = nebula::testing::run(1, async |mut cluster| {
+            Topic::new::<Slow>(&*cluster.node("a").start().await)
+        });
+        let link = PublisherLink::default();
+        let batch = |first: u64| {
+            let event = encoded(Format::Postcard, None, &[], &[u8::from(first == 0)]);
+            let opened = (first == 0).then_some(0);
+            let head =
+                BatchHeader { run: 1, type_key: None, first, end: first + 1, lost: 0, opened };
+            EventBatch { head, events: frames::write_all(&[(first, event)], true).into() }
+        };
+        let receive = |first| topic.receive(&topic.this_node, &link, &batch(first)).now_or_never();
+        let (polled, result) = mpsc::channel();
+        let second = thread::scope(|scope| {
+            let first = thread::Builder::new().name("first batch".into());
+            first.spawn_scoped(scope, || receive(0).is_some()).unwrap();
+            DECODING.wait();
+            scope.spawn(|| polled.send(receive(1).is_some()));
+            let second = result.recv_timeout(Duration::from_secs(30));
+            DECODING.wait();
+            second
+        });
+        assert_eq!(second, Ok(false), "it is pending");
+        assert!(matches!(receive(1), Some(Some(BatchReply::Next(2)))));
+    }
+}

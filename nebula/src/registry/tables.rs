@@ -1,0 +1,226 @@
+//! The tables of the registry: values by domain and key, names with one value each, and keys that
+//! any number of values share.
+//!
+//! An update that runs application code has a number, which is stored beside the value until it
+//! ends. Any other write of the value removes the number, and the update then has no effect.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::any::{Any, type_name};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::{fmt, mem};
+
+/// The values of a node. Drop the values that its functions return without holding the lock.
+#[derive(Debug, Default)]
+pub(crate) struct ValuesByDomain {
+    /// By domain, then by key. No domain is empty.
+    domains: BTreeMap<Box<str>, BTreeMap<Box<str>, DomainEntry>>,
+    /// The number of the latest update.
+    latest: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct DomainEntry {
+    value: ErasedValue,
+    update: Option<u64>,
+}
+
+impl ValuesByDomain {
+    pub(crate) fn get(&self, domain: &str, key: &str) -> Option<&ErasedValue> {
+        Some(&self.domains.get(domain)?.get(key)?.value)
+    }
+
+    /// Whether an update of the value is in progress.
+    pub(crate) fn is_changing(&self, domain: &str, key: &str) -> bool {
+        let slot = self.domains.get(domain).and_then(|keys| keys.get(key));
+        slot.is_some_and(|slot| slot.update.is_some())
+    }
+
+    /// Stores a value and returns the previous one.
+    pub(crate) fn put(
+        &mut self,
+        domain: &str,
+        key: &str,
+        value: ErasedValue,
+    ) -> Option<ErasedValue> {
+        if let Some(slot) = self.slot(domain, key) {
+            slot.update = None;
+            return Some(mem::replace(&mut slot.value, value));
+        }
+        let slot = DomainEntry { value, update: None };
+        self.domains.entry(domain.into()).or_default().insert(key.into(), slot);
+        None
+    }
+
+    pub(crate) fn remove(&mut self, domain: &str, key: &str) -> Option<ErasedValue> {
+        let keys = self.domains.get_mut(domain)?;
+        let gone = keys.remove(key)?;
+        if keys.is_empty() {
+            self.domains.remove(domain);
+        }
+        Some(gone.value)
+    }
+
+    /// Starts an update of a value.
+    pub(crate) fn begin(&mut self, domain: &str, key: &str) -> Option<(ErasedValue, u64)> {
+        let update = self.latest + 1;
+        let slot = self.slot(domain, key)?;
+        slot.update = Some(update);
+        let value = slot.value.clone();
+        self.latest = update;
+        Some((value, update))
+    }
+
+    /// Ends an update with a new value. Returns the previous value, or the new one as an error if
+    /// the update was overtaken.
+    pub(crate) fn commit(
+        &mut self,
+        domain: &str,
+        key: &str,
+        update: u64,
+        value: ErasedValue,
+    ) -> Result<ErasedValue, ErasedValue> {
+        match self.slot(domain, key).filter(|slot| slot.update == Some(update)) {
+            Some(slot) => Ok(mem::replace(&mut slot.value, value)),
+            None => Err(value),
+        }
+    }
+
+    /// Marks an update as ended, if it is still in progress.
+    pub(crate) fn end(&mut self, domain: &str, key: &str, update: u64) {
+        if let Some(slot) = self.slot(domain, key).filter(|slot| slot.update == Some(update)) {
+            slot.update = None;
+        }
+    }
+
+    /// Removes all values.
+    pub(crate) fn clear(&mut self) -> BTreeMap<Box<str>, BTreeMap<Box<str>, DomainEntry>> {
+        mem::take(&mut self.domains)
+    }
+
+    fn slot(&mut self, domain: &str, key: &str) -> Option<&mut DomainEntry> {
+        self.domains.get_mut(domain)?.get_mut(key)
+    }
+}
+
+/// Values by their names.
+#[derive(Debug, Default)]
+pub(crate) struct UniqueNameTable(BTreeMap<Box<str>, ErasedValue>);
+
+impl UniqueNameTable {
+    /// Registers a value under a free name. If the name is taken, the error is the type of its
+    /// value.
+    pub(crate) fn take(&mut self, name: &str, value: ErasedValue) -> Result<(), &'static str> {
+        match self.0.get(name) {
+            Some(holder) => Err(holder.type_name()),
+            None => {
+                self.0.insert(name.into(), value);
+                Ok(())
+            }
+        }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&ErasedValue> {
+        self.0.get(name)
+    }
+
+    /// Frees a name. Drop the returned value without holding the lock.
+    pub(crate) fn free(&mut self, name: &str) -> Option<ErasedValue> {
+        self.0.remove(name)
+    }
+}
+
+/// The values of each key, in the order in which they were added.
+#[derive(Debug, Default)]
+pub(crate) struct SharedNameTable {
+    keys: BTreeMap<Box<str>, BTreeMap<u64, ErasedValue>>,
+    /// The number of the next value.
+    next: u64,
+}
+
+impl SharedNameTable {
+    /// Adds a value after the others of its key. Returns the number with which it is removed.
+    pub(crate) fn add(&mut self, key: &str, value: ErasedValue) -> u64 {
+        let number = self.next;
+        self.next += 1;
+        self.keys.entry(key.into()).or_default().insert(number, value);
+        number
+    }
+
+    pub(crate) fn values(&self, key: &str) -> impl Iterator<Item = &ErasedValue> {
+        self.keys.get(key).into_iter().flat_map(BTreeMap::values)
+    }
+
+    pub(crate) fn count(&self, key: &str) -> usize {
+        self.keys.get(key).map_or(0, BTreeMap::len)
+    }
+
+    /// Removes a value. Drop the returned value without holding the lock.
+    pub(crate) fn remove(&mut self, key: &str, number: u64) -> Option<ErasedValue> {
+        let values = self.keys.get_mut(key)?;
+        let gone = values.remove(&number);
+        if values.is_empty() {
+            self.keys.remove(key);
+        }
+        gone
+    }
+}
+
+/// A shared value of any type. `Debug` shows the name of that type.
+#[derive(Clone)]
+pub(crate) struct ErasedValue {
+    value: Arc<dyn Any + Send + Sync>,
+    type_name: &'static str,
+}
+
+impl ErasedValue {
+    pub(crate) fn new<T: Send + Sync + 'static>(value: Arc<T>) -> Self {
+        Self { value, type_name: type_name::<T>() }
+    }
+
+    /// The value, if it is of this type.
+    pub(crate) fn get<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        Arc::clone(&self.value).downcast().ok()
+    }
+
+    pub(crate) fn type_name(&self) -> &'static str {
+        self.type_name
+    }
+}
+
+impl fmt::Debug for ErasedValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.type_name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// An update that was overtaken does not affect the next one.
+    #[test]
+    fn overtaken_update_does_not_affect_the_next() {
+        let any_value = |number: i64| ErasedValue::new(Arc::new(number));
+        let mut values = ValuesByDomain::default();
+        assert!(values.begin("d", "k").is_none());
+        values.put("d", "k", any_value(1));
+        let (_, first) = values.begin("d", "k").unwrap();
+        values.put("d", "k", any_value(2));
+        assert!(!values.is_changing("d", "k"));
+
+        let (value, second) = values.begin("d", "k").unwrap();
+        assert_eq!(value.get().as_deref(), Some(&2_i64));
+        values.end("d", "k", first);
+        assert!(values.is_changing("d", "k") && !values.is_changing("d", "other"));
+        assert!(values.commit("d", "k", first, any_value(3)).is_err());
+        assert!(values.commit("d", "k", second, any_value(4)).is_ok());
+        assert!(values.is_changing("d", "k"));
+        values.end("d", "k", second);
+        assert!(!values.is_changing("d", "k"));
+        assert_eq!(values.get("d", "k").and_then(ErasedValue::get).as_deref(), Some(&4_i64));
+    }
+}

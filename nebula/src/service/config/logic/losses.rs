@@ -1,0 +1,333 @@
+//! Finds values from code that would be lost because their type does not write them.
+//!
+//! Layers are merged as TOML, so a value from code passes through its `Serialize`. What that leaves
+//! out or masks would come back as another value.
+//!
+//! | the type | is found, because |
+//! |---|---|
+//! | never writes a field (`skip_serializing`) | it reads a field that it has not written |
+//! | leaves a value out (`skip_serializing_if`, `None`) | it writes that field after it was read again |
+//! | writes a mask (`[REDACTED]`) | it writes the same text after it was given another one |
+//!
+//! A `None` is put back. The other values cannot be known, so they are refused.
+//!
+//! Limits: serde does not tell of fields with `skip`, nor which fields are read inside `flatten`,
+//! `tag` and `untagged`. The search for masks reads at most [`MAX_READ`] values, which is enough for
+//! every section of up to 700 values.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use macula::sorted::{SortedMap, SortedSet};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use toml::Value;
+
+use super::location::{KeyPath, KeyStep, Layer};
+use super::reader::{DeserializeTrace, TracedStruct, read_traced};
+use super::serialize::{WrittenValue, serialize};
+use super::value::{ConfigValue, ValueKind};
+
+/// The number of values that the search for masks may read.
+const MAX_READ: usize = 1_000_000;
+
+/// What stands for the hidden part of a longer text, such as the password in a URL.
+const MASKS: [&str; 4] = ["*", "•", "redacted", "xxx"];
+
+/// The way from a section to one of its values.
+type OwnedKeyPath = Vec<KeyStep>;
+
+/// The result of reading a section as its type and writing it again.
+#[derive(Default)]
+pub(crate) struct RoundTrip {
+    trace: DeserializeTrace,
+    /// `None` after an error.
+    written: Option<WrittenValue>,
+    /// Whether a field was given by two of its names.
+    has_duplicate: bool,
+}
+
+/// [`round_trip`] for the type of a section.
+pub(crate) type RoundTripFn = fn(&ConfigValue) -> RoundTrip;
+
+pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(node: &ConfigValue) -> RoundTrip {
+    let run = || {
+        let (value, trace) = read_traced::<C>(node, &KeyPath::Top);
+        let has_duplicate = value.as_ref().is_err_and(|error| error.is_duplicate());
+        let written = value.ok().and_then(|value| serialize(&value).ok());
+        RoundTrip { trace, written, has_duplicate }
+    };
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_default()
+}
+
+/// Compares a value from code with the section into which it was merged.
+pub(crate) struct LossCheck<'a> {
+    merged: &'a ConfigValue,
+    /// The arrays, tables and own texts of the value that no other layer has replaced.
+    remaining: SortedMap<OwnedKeyPath, (&'a WrittenValue, &'a ConfigValue)>,
+    round_trip: RoundTripFn,
+    /// The round trip of `merged`.
+    again: RoundTrip,
+}
+
+impl<'a> LossCheck<'a> {
+    /// `source` is the value from code, and `layer` the one that it is in.
+    pub(crate) fn new(
+        source: &'a WrittenValue,
+        layer: Layer,
+        merged: &'a ConfigValue,
+        round_trip: RoundTripFn,
+    ) -> Self {
+        let mut check =
+            Self { merged, remaining: SortedMap::new(), round_trip, again: round_trip(merged) };
+        if !cfg!(mutant = "unwritten_settings_are_lost") {
+            check.add_remaining(source, merged, layer, OwnedKeyPath::new());
+        }
+        check
+    }
+
+    /// Checks the defaults, which are `code` without other layers. Returns the section with each
+    /// `None` that would be lost.
+    ///
+    /// # Errors
+    ///
+    /// The path of a value that would be lost.
+    pub(crate) fn check_defaults(&self, code: &ConfigValue) -> Result<ConfigValue, OwnedKeyPath> {
+        let lost = self.never_written(|_, _| true, true).or_else(|| self.short_tuple());
+        if let Some(path) = lost.or_else(|| self.masked()) {
+            return Err(path);
+        }
+        let alone = (self.round_trip)(code).written;
+        let mut complete = self.merged.clone();
+        for (path, is_none) in self.filled_in() {
+            // Otherwise the field is there because another layer has chosen another variant.
+            if alone.as_ref().is_some_and(|alone| alone.at(&path).is_none()) {
+                continue;
+            }
+            if !is_none && !self.is_left_out_as_none(&path) {
+                return Err(path);
+            }
+            complete.put(&path, ValueKind::None);
+        }
+        Ok(complete)
+    }
+
+    /// Returns the path of a value of a patch that would be lost. A patch of another type than the
+    /// configuration leaves out what it does not change.
+    pub(crate) fn lost_in_patch(&self) -> Option<OwnedKeyPath> {
+        let skipped = self.structs().filter(|(_, read, written, _)| is_same_type(read, written));
+        let mut skipped = skipped.flat_map(|(path, read, written, _)| {
+            let is_skipped =
+                |name: &&&str| matches!(written.get(name), Some(WrittenValue::Skipped));
+            read.fields.iter().filter(is_skipped).map(|name| below(path, name))
+        });
+        let has_other_value = |path: &OwnedKeyPath| {
+            let back = self.again.written.as_ref().and_then(|back| back.at(path));
+            // A `None` changes nothing, also if it is skipped.
+            back.is_some() && !self.again.trace.options.contains(path)
+        };
+        let lost = self.never_written(is_same_type, false);
+        lost.or_else(|| skipped.find(has_other_value)).or_else(|| self.masked())
+    }
+
+    fn add_remaining(
+        &mut self,
+        written: &'a WrittenValue,
+        node: &'a ConfigValue,
+        layer: Layer,
+        path: OwnedKeyPath,
+    ) {
+        let is_of_layer = |node: &ConfigValue| node.origin.layer() == layer;
+        match (written, &node.kind) {
+            (WrittenValue::Table { entries, .. }, ValueKind::Table(nodes)) => {
+                for (name, entry) in entries {
+                    if let Some(node) = nodes.get(name) {
+                        self.add_remaining(entry, node, layer, below(&path, name));
+                    }
+                }
+            }
+            // A custom merge may keep some of the elements.
+            (WrittenValue::Array(items), ValueKind::Array(nodes)) => {
+                for (index, (item, node)) in items.iter().zip(nodes).enumerate() {
+                    if is_of_layer(node) {
+                        let path = [&path[..], &[KeyStep::Index(index)]].concat();
+                        self.add_remaining(item, node, layer, path);
+                    }
+                }
+                if !is_of_layer(node) {
+                    return;
+                }
+            }
+            (WrittenValue::OwnText(_), _) if is_of_layer(node) => {}
+            _ => return,
+        }
+        self.remaining.insert(path, (written, node));
+    }
+
+    /// The remaining values that were written and read as structs.
+    fn structs(
+        &self,
+    ) -> impl Iterator<Item = (&OwnedKeyPath, &TracedStruct, &WrittenValue, &ConfigValue)> {
+        self.again.trace.structs.iter().filter_map(|(path, read)| {
+            let &(written, node) = self.remaining.get(path)?;
+            let is_struct = matches!(written, WrittenValue::Table { struct_type: Some(_), .. });
+            is_struct.then_some((path, read, written, node))
+        })
+    }
+
+    /// Finds a field that is read and was not written, in the structs that `counts` accepts. With
+    /// `may_be_given`, it is no loss if another layer has that field.
+    fn never_written(
+        &self,
+        counts: impl Fn(&TracedStruct, &WrittenValue) -> bool,
+        may_be_given: bool,
+    ) -> Option<OwnedKeyPath> {
+        let mut checked = SortedSet::new();
+        let mut structs = self.structs().filter(|(_, read, written, _)| counts(read, written));
+        structs.find_map(|(path, read, written, node)| {
+            let (known, unknown): (Vec<&str>, Vec<&str>) = read.fields.iter().partition(|name| {
+                written.get(name).is_some() || may_be_given && node.get(name).is_some()
+            });
+            // The elements of a list are checked once.
+            if unknown.is_empty() || !checked.insert((read.type_name, unknown.clone())) {
+                return None;
+            }
+            // The names that are read include aliases.
+            let known: Vec<_> = known.iter().map(|name| self.field_id(path, name)).collect();
+            let lost = unknown.iter().find(|name| !known.contains(&self.field_id(path, name)))?;
+            Some(below(path, lost))
+        })
+    }
+
+    /// Identifies the field of the struct at `path` that this name stands for.
+    fn field_id(&self, path: &OwnedKeyPath, name: &str) -> Option<String> {
+        let (mut probe, field) = (self.merged.clone(), below(path, name));
+        probe.put(path, ValueKind::Table(SortedMap::new()));
+        probe.put(&field, ValueKind::None);
+        (self.round_trip)(&probe).trace.field_ids.remove(&field)
+    }
+
+    /// Finds a tuple struct or variant that reads more fields than it has written.
+    fn short_tuple(&self) -> Option<OwnedKeyPath> {
+        self.again.trace.tuples.iter().find_map(|(path, length)| {
+            match self.remaining.get(path)? {
+                (WrittenValue::Array(items), _) if items.len() < *length => Some(path.clone()),
+                _ => None,
+            }
+        })
+    }
+
+    /// The fields that no layer has, and that have a value once they are read. Each comes with
+    /// whether it was written as `None`.
+    fn filled_in(&self) -> Vec<(OwnedKeyPath, bool)> {
+        let mut found = Vec::new();
+        for (path, (written, node)) in &self.remaining {
+            let back = self.again.written.as_ref().and_then(|back| back.at(path));
+            let Some(back @ WrittenValue::Table { entries, .. }) = back else { continue };
+            let ValueKind::Table(nodes) = &node.kind else { continue };
+            if path.iter().any(|step| matches!(step, KeyStep::Index(_))) && !includes(back, written)
+            {
+                // The elements of a set come back in another order.
+                continue;
+            }
+            let may_have_alias = nodes.keys().any(|name| !entries.contains_key(name));
+            for (name, value) in entries.iter().filter(|(name, _)| !nodes.contains_key(*name)) {
+                let field = below(path, name);
+                if value.is_present() && !(may_have_alias && self.is_given_by_alias(&field, value))
+                {
+                    found.push((field, matches!(written.get(name), Some(WrittenValue::None))));
+                }
+            }
+        }
+        found
+    }
+
+    fn is_given_by_alias(&self, field: &OwnedKeyPath, value: &WrittenValue) -> bool {
+        let node = value.to_value().map(|it| ConfigValue::from_value(it, &self.merged.origin));
+        node.and_then(Result::ok).is_some_and(|node| self.try_with(field, node.kind).has_duplicate)
+    }
+
+    /// Whether the field can be `None`, and is left out then.
+    fn is_left_out_as_none(&self, field: &OwnedKeyPath) -> bool {
+        self.try_with(field, ValueKind::None).written.is_some_and(|it| it.at(field).is_none())
+    }
+
+    fn try_with(&self, path: &OwnedKeyPath, value: ValueKind) -> RoundTrip {
+        let mut probe = self.merged.clone();
+        probe.put(path, value);
+        (self.round_trip)(&probe)
+    }
+
+    /// Finds a text that is written also after its type has read another one.
+    fn masked(&self) -> Option<OwnedKeyPath> {
+        let texts = self.remaining.iter().filter_map(|(path, (it, _))| Some((path, it.text()?)));
+        let texts: Vec<_> = texts.filter(|(_, text)| may_be_mask(text)).collect();
+        // All texts are changed at once. If that is refused, each half is tried.
+        let mut groups = VecDeque::from([&texts[..]]);
+        for _ in 0..MAX_READ / self.merged.count() {
+            let group = groups.pop_front().filter(|group| !group.is_empty())?;
+            let mut probe = self.merged.clone();
+            for (path, text) in group {
+                probe.put(path, ValueKind::Scalar(Value::String(other_text(text))));
+            }
+            match (self.round_trip)(&probe).written {
+                Some(back) => {
+                    let is_unchanged = |path: &OwnedKeyPath, text| {
+                        back.at(path).and_then(WrittenValue::text) == Some(text)
+                    };
+                    if let Some((path, _)) = group.iter().find(|it| is_unchanged(it.0, it.1)) {
+                        return Some(OwnedKeyPath::clone(path));
+                    }
+                }
+                None if group.len() > 1 => {
+                    groups.extend(<[_; 2]>::from(group.split_at(group.len() / 2)));
+                }
+                None => {}
+            }
+        }
+        None
+    }
+}
+
+fn below(path: &[KeyStep], name: &str) -> OwnedKeyPath {
+    [path, &[KeyStep::Field(name.to_owned())]].concat()
+}
+
+/// Whether a struct was written by the type that reads it, or by a reference or a box of that.
+fn is_same_type(read: &TracedStruct, written: &WrittenValue) -> bool {
+    let WrittenValue::Table { struct_type: Some(name), .. } = written else { return false };
+    name.trim_end_matches('>').ends_with(read.type_name.trim_end_matches('>'))
+}
+
+/// Whether the table `all` has each scalar of the table `part`.
+fn includes(all: &WrittenValue, part: &WrittenValue) -> bool {
+    let WrittenValue::Table { entries, .. } = part else { return false };
+    entries.iter().all(|(name, value)| match value {
+        WrittenValue::Scalar(_) | WrittenValue::OwnText(_) => {
+            all.get(name).and_then(WrittenValue::to_value) == value.to_value()
+        }
+        _ => true,
+    })
+}
+
+/// Whether a text looks like a mask. Others may also come back unchanged: a constant, the fallback
+/// of a lenient parser, or the neighbour in a set.
+fn may_be_mask(text: &str) -> bool {
+    let lower = text.to_ascii_lowercase();
+    !text.starts_with(|first: char| first.is_alphanumeric() || ['/', '.'].contains(&first))
+        || MASKS.iter().any(|mask| lower.contains(mask))
+        || ["hidden", "masked", "secret"].contains(&lower.as_str())
+}
+
+/// Returns a text with as many characters, in which a mask or else the last one is changed.
+fn other_text(text: &str) -> String {
+    let lower = text.to_ascii_lowercase();
+    let mask = MASKS.iter().find_map(|mask| Some((lower.find(mask)?, mask.len())));
+    let last = text.char_indices().last().map(|(at, last)| (at, last.len_utf8()));
+    let (at, length) = mask.or(last).unwrap_or_default();
+    let old = text.get(at..at + length).unwrap_or_default();
+    let new = if old == "a" { "b" } else { "a" };
+    let mut other = text.to_owned();
+    other.replace_range(at..at + length, &new.repeat(old.chars().count().max(1)));
+    other
+}

@@ -1,0 +1,17 @@
+//! Parses, merges and validates configurations, without files, clocks or tasks.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+mod deserialize_error;
+pub(super) mod error;
+pub(super) mod given;
+mod layers;
+pub(super) mod location;
+mod losses;
+pub(super) mod parse;
+pub(super) mod reader;
+pub(super) mod section;
+mod serialize;
+pub(super) mod snapshot;
+pub(super) mod value;

@@ -1,0 +1,250 @@
+//! Parses TOML texts and environment variables, and records the line or the variable of each value.
+//!
+//! Under the prefix `USERS` the variable `USERS__RATE_LIMIT__PER_SECOND` sets the key
+//! `rate_limit.per_second`: the rest of the name is split at each `__` and converted to lower case.
+//! Keys with capital letters, with `__`, or with characters that a variable cannot have cannot be
+//! set by a variable.
+//!
+//! The value of a variable is parsed as TOML if that is possible (`500`, `true`, `[80, 443]`,
+//! `{ burst = 5 }`, `"5"`), and is a string otherwise. An empty value is the empty string. Where
+//! the configuration expects a string, the text is used unchanged; only the quotes of a quoted
+//! string are removed.
+//!
+//! Limits: 1 MiB for each text or variable, 32 nested keys, 10 000 values in total.
+
+use std::ffi::{OsStr, OsString};
+use std::sync::Arc;
+
+use macula::sorted::SortedMap;
+use toml::Value;
+use toml::de::{DeTable, DeValue};
+
+use super::error::ConfigError;
+use super::location::{KeyPath, Layer, MAX_DEPTH, Origin};
+use super::value::{ConfigValue, ValueBudget, ValueKind};
+
+/// The maximum length of a file, an update or a variable, in bytes.
+pub(crate) const MAX_TEXT: usize = 1 << 20;
+
+/// Parses a text. `origin` converts a line, counted from 1, to the origin of a value.
+pub(crate) fn parse_text(
+    text: &str,
+    origin: &dyn Fn(usize) -> Origin,
+) -> Result<ConfigValue, ConfigError> {
+    if text.len() > MAX_TEXT {
+        return Err(ConfigError::TooLong { origin: Box::new(origin(1)) });
+    }
+    let after_breaks = text.match_indices('\n').map(|(at, _)| at + 1);
+    let line_starts: Vec<usize> = std::iter::once(0).chain(after_breaks).collect();
+    let locate = |offset| {
+        let line = line_starts.partition_point(|start| *start <= offset);
+        let start = line_starts.get(line.saturating_sub(1)).copied().unwrap_or_default();
+        let before = text.get(start..offset).unwrap_or_default();
+        (origin(line), before.chars().count() + 1)
+    };
+    let mut walk = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
+    let document = DeTable::parse(text)
+        .map_err(|error| walk.syntax(error.span().unwrap_or_default().start, error.message()))?;
+    walk.value(&DeValue::Table(document.into_inner()), 0, &KeyPath::Top)
+}
+
+/// Parses the value of a variable. Returns `None` if it is not TOML or if a number is too large.
+pub(crate) fn parse_value(text: &str, origin: &Origin) -> Result<Option<ConfigValue>, ConfigError> {
+    let Ok(value) = DeValue::parse(text) else { return Ok(None) };
+    let locate = |_| (origin.clone(), 1);
+    let mut walk = DocumentConverter { locate: &locate, budget: ValueBudget::new() };
+    match walk.value(value.get_ref(), 0, &KeyPath::Top) {
+        Err(ConfigError::Syntax { .. }) => Ok(None),
+        node => node.map(Some),
+    }
+}
+
+/// Converts what the TOML parser returns to values with origins.
+struct DocumentConverter<'a> {
+    /// Returns the origin of a byte offset, and its column in characters, counted from 1.
+    locate: &'a dyn Fn(usize) -> (Origin, usize),
+    budget: ValueBudget,
+}
+
+impl DocumentConverter<'_> {
+    /// Converts the value that begins at the byte offset `start`.
+    fn value(
+        &mut self,
+        value: &DeValue<'_>,
+        start: usize,
+        key: &KeyPath<'_>,
+    ) -> Result<ConfigValue, ConfigError> {
+        let (origin, _) = (self.locate)(start);
+        let too_large = || self.syntax(start, "the number is too large");
+        let scalar = match value {
+            DeValue::Table(table) => {
+                self.budget.enter(key, &origin)?;
+                let nodes = table.iter().map(|(name, it)| {
+                    let name = name.get_ref().to_string();
+                    let node = self.value(it.get_ref(), it.span().start, &key.field(&name))?;
+                    Ok((name, node))
+                });
+                let kind = ValueKind::Table(nodes.collect::<Result<_, ConfigError>>()?);
+                return Ok(ConfigValue::new(kind, origin));
+            }
+            DeValue::Array(values) => {
+                self.budget.enter(key, &origin)?;
+                let nodes = values.iter().enumerate();
+                let nodes =
+                    nodes.map(|(i, it)| self.value(it.get_ref(), it.span().start, &key.index(i)));
+                let kind = ValueKind::Array(nodes.collect::<Result<_, _>>()?);
+                return Ok(ConfigValue::new(kind, origin));
+            }
+            DeValue::String(text) => Value::String(text.to_string()),
+            DeValue::Integer(integer) => {
+                let parsed = i64::from_str_radix(integer.as_str(), integer.radix());
+                Value::Integer(parsed.map_err(|_| too_large())?)
+            }
+            DeValue::Float(float) => Value::Float(float.as_str().parse().map_err(|_| too_large())?),
+            DeValue::Boolean(yes) => Value::Boolean(*yes),
+            DeValue::Datetime(time) => Value::Datetime(*time),
+        };
+        self.budget.enter(key, &origin)?;
+        Ok(ConfigValue::new(ValueKind::Scalar(scalar), origin))
+    }
+
+    fn syntax(&self, offset: usize, reason: &str) -> ConfigError {
+        let (origin, column) = (self.locate)(offset);
+        ConfigError::Syntax { origin: Box::new(origin), column, reason: reason.to_owned() }
+    }
+}
+
+/// The separator between the prefix and the keys.
+const SEPARATOR: &str = "__";
+
+/// Returns the variables with this prefix as one table.
+pub(crate) fn parse_environment(
+    prefix: &str,
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<ConfigValue, ConfigError> {
+    check_prefix(prefix)?;
+    let begin = format!("{prefix}{SEPARATOR}");
+    // Sorted, so that the error about conflicting variables is deterministic.
+    let has_prefix = |(name, _): &(OsString, _)| name.to_string_lossy().starts_with(&begin);
+    let matching: SortedMap<_, _> = variables.into_iter().filter(has_prefix).collect();
+    let mut all = ConfigValue::empty(Origin::whole(Layer::Environment));
+    for (name, value) in matching {
+        let one = variable(&name, &value, &begin)?;
+        join(&mut all, one, &KeyPath::Top)?;
+    }
+    all.check_limits()?;
+    Ok(all)
+}
+
+fn check_prefix(prefix: &str) -> Result<(), ConfigError> {
+    let word = |part: &str| !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric());
+    match prefix.split('_').all(word) {
+        true => Ok(()),
+        false => Err(ConfigError::Prefix { prefix: prefix.to_owned() }),
+    }
+}
+
+/// Returns the table of one variable.
+fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ConfigValue, ConfigError> {
+    let refuse =
+        |reason| ConfigError::Variable { variable: name.to_string_lossy().into_owned(), reason };
+    let origin = Origin::in_variable(name);
+    let text = name.to_str().ok_or_else(|| refuse("its name is not Unicode"))?;
+    let value = value.to_str().ok_or_else(|| refuse("its value is not Unicode"))?;
+    if value.len() > MAX_TEXT {
+        return Err(ConfigError::TooLong { origin: Box::new(origin) });
+    }
+    let path = text.strip_prefix(begin).unwrap_or_default();
+    let keys: Vec<String> = path.split(SEPARATOR).map(str::to_lowercase).collect();
+    if keys.iter().any(String::is_empty) {
+        return Err(refuse("a key between two `__`, or after the last, is empty"));
+    }
+    if keys.len() > MAX_DEPTH {
+        let key = keys.get(..MAX_DEPTH).unwrap_or_default().join(".");
+        return Err(ConfigError::TooDeep { key, origin: Box::new(origin) });
+    }
+    let leaf = match parse_value(value, &origin)? {
+        Some(node) => {
+            let is_string = matches!(node.kind, ValueKind::Scalar(Value::String(_)));
+            ConfigValue { raw: (!is_string).then(|| Arc::from(value)), ..node }
+        }
+        None => ConfigValue::new(ValueKind::Scalar(value.into()), origin.clone()),
+    };
+    Ok(keys.into_iter().rev().fold(leaf, |inner, key| {
+        ConfigValue::new(ValueKind::Table(SortedMap::from([(key, inner)])), origin.clone())
+    }))
+}
+
+/// Merges the table of a variable into those before it. A repeated key is an error.
+fn join(all: &mut ConfigValue, one: ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
+    match (&mut all.kind, one.kind) {
+        (ValueKind::Table(nodes), ValueKind::Table(others)) => {
+            // The raw text belongs to a single variable.
+            all.raw = None;
+            for (name, other) in others {
+                match nodes.get_mut(&name) {
+                    Some(node) => join(node, other, &key.field(&name))?,
+                    None => drop(nodes.insert(name, other)),
+                }
+            }
+            Ok(())
+        }
+        _ => {
+            let name =
+                |origin: &Origin| origin.variable().unwrap_or_default().display().to_string();
+            let (first, second) = (name(&all.origin), name(&one.origin));
+            Err(ConfigError::Twice { key: key.to_string(), first, second })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::location::Layer;
+    use super::*;
+
+    fn read(text: &str) -> Result<ConfigValue, String> {
+        let origin = |line| Origin::in_text(Layer::Runtime, line);
+        parse_text(text, &origin).map_err(|error| error.to_string())
+    }
+
+    fn line(node: &ConfigValue, path: &str) -> Option<usize> {
+        node.find(path).and_then(|node| node.origin.line())
+    }
+
+    #[test]
+    fn each_value_has_its_line() {
+        let text = "a = 1\n[pool]\nsizes = [\n  0x10,\n  2.5,\n]\n[[rules]]\nname = 'x'\n";
+        let node = read(text).unwrap_or_else(|error| panic!("{error}"));
+        let lines = [("a", 1), ("pool.sizes", 3), ("pool.sizes[0]", 4), ("rules[0].name", 8)];
+        for (path, expected) in lines {
+            assert_eq!(line(&node, path), Some(expected), "{path}");
+        }
+        let table: toml::Table = text.parse().unwrap();
+        assert_eq!(node.to_table(), table);
+    }
+
+    #[test]
+    fn syntax_error_contains_line_and_column() {
+        let told = read("a = 1\n'bé' = [1, many]").err().unwrap();
+        assert!(told.contains("line 2, column 12"), "{told}");
+        let told = read("a = 1\nb = 99999999999999999999").err().unwrap();
+        assert!(told.contains("line 2, column 5") && told.contains("too large"), "{told}");
+        assert!(read("a = 1\na = 2").err().unwrap().contains("line 2"));
+    }
+
+    #[test]
+    fn toml_parser_limits_text_length_nesting_depth_and_value_count() {
+        assert!(read(&format!("a = \"{}\"", "x".repeat(MAX_TEXT))).err().unwrap().contains("MiB"));
+        assert!(read(&format!("a = {}{}", "[".repeat(32), "]".repeat(32))).is_ok());
+        let deep = read(&format!("a = {}{}", "[".repeat(33), "]".repeat(33))).err().unwrap();
+        assert!(deep.contains("`a[0]") && deep.contains("32"), "{deep}");
+        for dots in [100, 100_000] {
+            let told = read(&format!("{}a = 1", "a.".repeat(dots))).err().unwrap();
+            assert!(told.contains("recurs"), "{told}");
+        }
+        let many = read(&format!("a = [{}]", "1,".repeat(10_000))).err().unwrap();
+        assert!(many.contains("10000"), "{many}");
+        assert!(read(&format!("a = [{}]", "1,".repeat(9_998))).is_ok());
+    }
+}

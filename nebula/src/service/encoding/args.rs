@@ -1,0 +1,374 @@
+//! Encodes and decodes the arguments of a method.
+//!
+//! Other releases may know fewer arguments. If the last arguments of a method are `Option`s, the
+//! method can be called with the key of its full signature, and with the keys of the shorter
+//! signatures. The arguments that a shorter signature lacks are `None`.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use bytes::Bytes;
+use macula::text::Safe;
+use serde::de::IgnoredAny;
+
+use super::codec::CallCodec;
+#[cfg(feature = "json")]
+use super::named_args::JsonArgs;
+use super::wire::{Malformed, Unencodable, Wire, decode, encode, expect_end, take};
+use crate::service::info::MethodInfo;
+use crate::service::values::Format;
+use crate::service::values::cbor::{self, put_head, put_text};
+use crate::service::values::read::{self, ReadError, take_map_head};
+#[cfg(feature = "testing")]
+use crate::service::values::shape::samples_of;
+use crate::service::values::shape::{ShapeError, shape_of};
+use crate::util::fnv::{FNV_OFFSET, fnv1a};
+
+/// The arguments of a method: a tuple of up to eight [`Wire`] values.
+///
+/// With names, the arguments are a map, so that they are found even if their order has changed.
+pub trait Args: Sized + Send + 'static {
+    /// Appends the arguments to `out`. `names` are the argument names of the method.
+    fn encode(&self, format: Format, names: &[&str], out: &mut Vec<u8>) -> Result<(), Unencodable>;
+    /// Decodes arguments. They must take up all of `bytes`.
+    fn decode(bytes: &[u8], format: Format, names: &[&str]) -> Result<Self, Malformed>;
+    /// Returns one hash of the shapes of all arguments, or the reason why there is none.
+    fn shape() -> Result<u64, ShapeError>;
+    /// Returns samples of each argument, encoded with names, as far as they can be found.
+    #[cfg(feature = "testing")]
+    fn samples() -> Vec<Vec<Vec<u8>>>;
+    /// Decodes arguments from a JSON array or object that takes up all of `bytes`. The error
+    /// describes the problem.
+    #[cfg(feature = "json")]
+    fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String>;
+}
+
+macro_rules! args {
+    ($count:literal $($name:ident)*) => {
+        impl<$($name: Wire),*> Args for ($($name,)*) {
+            #[allow(non_snake_case)]
+            fn encode(
+                &self,
+                format: Format,
+                names: &[&str],
+                out: &mut Vec<u8>,
+            ) -> Result<(), Unencodable> {
+                let before = out.len();
+                begin_args(format, $count, out);
+                let mut names = names.iter();
+                let ($($name,)*) = self;
+                $(
+                    if format == Format::Cbor {
+                        put_text(names.next().copied().unwrap_or_default(), out);
+                    }
+                    if let Err(error) = encode($name, format, out) {
+                        out.truncate(before);
+                        return Err(error);
+                    }
+                )*
+                let _ = (&mut names, before);
+                Ok(())
+            }
+
+            #[allow(non_snake_case)]
+            fn decode(bytes: &[u8], format: Format, names: &[&str]) -> Result<Self, Malformed> {
+                let given = &mut ArgDecoder::new(bytes, format, $count, names)?;
+                $(let $name = given.next::<$name>()?;)*
+                expect_end(given.rest)?;
+                Ok(($($name,)*))
+            }
+
+            fn shape() -> Result<u64, ShapeError> {
+                let shapes: &[fn() -> Result<u64, ShapeError>] = &[$(shape_of::<$name>),*];
+                shapes.iter().try_fold(FNV_OFFSET, |hash, shape| Ok(fnv1a(hash, &shape()?.to_le_bytes())))
+            }
+
+            #[cfg(feature = "testing")]
+            fn samples() -> Vec<Vec<Vec<u8>>> {
+                vec![$(samples_of::<$name>()),*]
+            }
+
+            #[cfg(feature = "json")]
+            fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String> {
+                let _given = &mut JsonArgs::new(bytes, $count, names)?;
+                Ok(($(_given.next::<$name>()?,)*))
+            }
+        }
+    };
+}
+
+args!(0);
+args!(1 A);
+args!(2 A B);
+args!(3 A B C);
+args!(4 A B C D);
+args!(5 A B C D E);
+args!(6 A B C D E F);
+args!(7 A B C D E F G);
+args!(8 A B C D E F G H);
+
+/// The maximum number of arguments of a method.
+const MAX_ARGS: usize = 8;
+
+#[inline]
+fn begin_args(format: Format, arguments: usize, out: &mut Vec<u8>) {
+    if format == Format::Cbor {
+        put_head(cbor::MAP, arguments as u64, out);
+    }
+}
+
+/// Decodes arguments one after the other.
+struct ArgDecoder<'b> {
+    format: Format,
+    /// The bytes of each argument, in the order of the method, if they are encoded with names.
+    named: Option<std::vec::IntoIter<&'b [u8]>>,
+    /// The remaining bytes, if the arguments are encoded without names.
+    rest: &'b [u8],
+}
+
+impl<'b> ArgDecoder<'b> {
+    #[inline]
+    fn new(
+        bytes: &'b [u8],
+        format: Format,
+        takes: usize,
+        names: &[&str],
+    ) -> Result<Self, Malformed> {
+        match format {
+            Format::Postcard => Ok(Self { format, named: None, rest: bytes }),
+            Format::Cbor => {
+                let named = Some(named_args(bytes, takes, names)?.into_iter());
+                Ok(Self { format, named, rest: &[] })
+            }
+        }
+    }
+
+    #[inline]
+    fn next<T: Wire>(&mut self) -> Result<T, Malformed> {
+        let Some(named) = &mut self.named else {
+            let (value, rest) = take(self.rest, self.format)?;
+            self.rest = rest;
+            return Ok(value);
+        };
+        decode(named.next().unwrap_or_default(), self.format)
+    }
+}
+
+/// Returns the bytes of each argument, in the order of the method. The method has `takes` arguments
+/// with these names.
+fn named_args<'b>(
+    bytes: &'b [u8],
+    takes: usize,
+    names: &[&str],
+) -> Result<Vec<&'b [u8]>, Malformed> {
+    let (given_names, values) = split_args(bytes)?;
+    if given_names.len() > takes {
+        return Err(too_many_args(names, &given_names));
+    }
+    if given_names.len() < takes {
+        return Err(Malformed::of(wrong_count(takes, given_names.len())));
+    }
+    let order = match_names(names, &given_names).ok_or_else(|| {
+        let (takes, given) = (names.join("`, `"), given_names.join("`, `"));
+        ReadError::new(format!("it takes `{takes}` and was given `{given}`"))
+    })?;
+    Ok(order.into_iter().filter_map(|at| values.get(at).copied()).collect())
+}
+
+/// Returns the error of a call with more arguments than the method has.
+#[cold]
+pub(crate) fn too_many_args(own: &[&str], given: &[String]) -> Malformed {
+    let unknown = given.iter().find(|name| !own.contains(&name.as_str()));
+    match unknown.map(|name| &name[..name.floor_char_boundary(MAX_NAME)]) {
+        Some(name) => Malformed::of(format!("it does not know the argument `{}`", Safe(name))),
+        None => Malformed::of(wrong_count(own.len(), given.len())),
+    }
+}
+
+/// The maximum length, in bytes, of an unknown name in an error.
+const MAX_NAME: usize = 64;
+
+/// Splits arguments that are encoded with names into their names and their bytes.
+pub(crate) fn split_args(bytes: &[u8]) -> Result<(Vec<String>, Vec<&[u8]>), Malformed> {
+    let (given, mut rest) = read::take_map_head(bytes)?;
+    if given > MAX_ARGS {
+        return Err(Malformed::of(format!(
+            "they are {given}, and a method has {MAX_ARGS} at most"
+        )));
+    }
+    let (mut names, mut values) = (Vec::new(), Vec::new());
+    for _ in 0..given {
+        let (name, value) = read::take::<String>(rest, Format::Cbor)?;
+        let (IgnoredAny, after) = read::take(value, Format::Cbor)?;
+        names.push(name);
+        values.push(value.strip_suffix(after).unwrap_or_default());
+        rest = after;
+    }
+    expect_end(rest)?;
+    Ok((names, values))
+}
+
+/// The argument `None`, encoded with names.
+pub(crate) const NULL: &[u8] = &[cbor::NULL];
+
+pub(crate) fn wrong_count(takes: usize, given: usize) -> String {
+    let arguments = if takes == 1 { "argument" } else { "arguments" };
+    format!("it takes {takes} {arguments} and was given {given}")
+}
+
+/// Returns, for each argument of the method, the index of the given argument: the one with the same
+/// name, else the one at the same position. Returns `None` if the assignment is ambiguous.
+fn match_names(own: &[&str], given: &[String]) -> Option<Vec<usize>> {
+    let by_name = |name: &str| given.iter().position(|other| !name.is_empty() && other == name);
+    let is_own = |name: &String| !name.is_empty() && own.contains(&name.as_str());
+    let place = |at: usize| match own.get(at).and_then(|name| by_name(name)) {
+        Some(named) => Some(named),
+        // The caller uses another name for it.
+        None => given.get(at).is_some_and(|name| !is_own(name)).then_some(at),
+    };
+    (0..given.len()).map(place).collect()
+}
+
+/// Combines the samples of each argument into samples of all arguments. There are as many as the
+/// argument with the most samples has, and none if an argument has none.
+#[cfg(feature = "testing")]
+pub(crate) fn join_samples(arguments: &[Vec<Vec<u8>>], names: &[&str]) -> Vec<Vec<u8>> {
+    let most = arguments.iter().map(Vec::len).max().unwrap_or(1);
+    let join = |number: usize| {
+        let mut out = Vec::new();
+        begin_args(Format::Cbor, arguments.len(), &mut out);
+        for (at, samples) in arguments.iter().enumerate() {
+            put_text(names.get(at).copied().unwrap_or_default(), &mut out);
+            out.extend(samples.get(number.checked_rem(samples.len())?)?);
+        }
+        Some(out)
+    };
+    (0..most).filter_map(join).collect()
+}
+
+/// `None`, encoded by position.
+const NONE: u8 = 0;
+
+/// Adds the missing arguments to those of a call with this key.
+///
+/// # Errors
+///
+/// The arguments do not match the key.
+pub(crate) fn complete_args(
+    method: &MethodInfo,
+    key: [u8; 8],
+    codec: CallCodec,
+    body: Bytes,
+) -> Result<Bytes, Malformed> {
+    let Some(shorter) = method.shorter_keys().position(|shorter| shorter == key) else {
+        return Ok(body);
+    };
+    let missing = shorter + 1;
+    match codec {
+        CallCodec::Postcard => Ok([&body[..], &vec![NONE; missing]].concat().into()),
+        CallCodec::Cbor => {
+            let (common, own) =
+                (method.arguments().len().saturating_sub(missing), method.arguments());
+            let (given, entries) = take_map_head(&body)?;
+            if given > common {
+                let own = own.get(..common).unwrap_or_default();
+                return Err(too_many_args(own, &split_args(&body)?.0));
+            }
+            let mut out = Vec::with_capacity(body.len() + 32 * missing);
+            put_head(cbor::MAP, (given + missing) as u64, &mut out);
+            out.extend_from_slice(entries);
+            for name in own.iter().skip(common) {
+                put_text(name, &mut out);
+                out.extend_from_slice(NULL);
+            }
+            Ok(out.into())
+        }
+        #[cfg(feature = "json")]
+        CallCodec::Json | CallCodec::PublicJson => Ok(body),
+    }
+}
+
+/// Removes the last arguments, which are encoded with names, for a node that does not know them.
+/// Returns `None` if one of them has a value.
+pub(crate) fn leave_out(missing: usize, args: &Bytes) -> Option<Bytes> {
+    let (given, mut entries) = take_map_head(args).ok()?;
+    let (names, values) = split_args(args).ok()?;
+    let kept = given.checked_sub(missing)?;
+    for (name, value) in names.iter().zip(values).skip(kept).rev() {
+        let mut entry = Vec::new();
+        put_text(name, &mut entry);
+        entry.extend_from_slice(NULL);
+        entries = (value == NULL).then(|| entries.strip_suffix(&entry[..]))??;
+    }
+    let mut out = Vec::with_capacity(args.len());
+    put_head(cbor::MAP, kept as u64, &mut out);
+    out.extend_from_slice(entries);
+    Some(out.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::service::encoding::args::Args;
+    use crate::service::values::Format;
+    use crate::util::fnv::signature_key;
+
+    type OwnArgs = (u64, Option<String>, Option<u8>);
+
+    const METHOD: MethodInfo =
+        MethodInfo::new("Users", "find", "(u64,Option<String>,Option<u8>)->u8")
+            .called_with(&["id", "filter", "limit"])
+            .shorter(&["(u64,Option<String>)->u8", "(u64)->u8"]);
+
+    fn read<A: Args>(
+        key: &str,
+        codec: CallCodec,
+        args: A,
+        names: &[&str],
+    ) -> Result<OwnArgs, String> {
+        let mut out = Vec::new();
+        args.encode(codec.format(), names, &mut out).unwrap();
+        let body = complete_args(&METHOD, signature_key(key, 1), codec, out.into());
+        let args = body.and_then(|body| Args::decode(&body, codec.format(), METHOD.arguments()));
+        args.map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn trailing_arguments_are_none_when_the_caller_has_a_shorter_signature() {
+        for codec in [CallCodec::Postcard, CallCodec::Cbor] {
+            assert_eq!(read("(u64)->u8", codec, (7_u64,), &["id"]), Ok((7, None, None)));
+            assert_eq!(read("(u64)->u8", codec, (7_u64,), &["number"]), Ok((7, None, None)));
+            let two = (7_u64, Some("a".to_owned()));
+            let read = read("(u64,Option<String>)->u8", codec, two, &["id", "filter"]);
+            assert_eq!(read, Ok((7, Some("a".to_owned()), None)));
+        }
+    }
+
+    #[test]
+    fn unknown_argument_is_refused_with_its_shortened_name_in_the_error() {
+        let order = "\u{7}".repeat(1000);
+        let args = (7_u64, Some("up".to_owned()));
+        let refused = read("(u64)->u8", CallCodec::Cbor, args, &["id", &order]).unwrap_err();
+        assert!(refused.contains("does not know the argument `\\u{7}"), "{refused}");
+        assert!(refused.len() < 500, "{}", refused.len());
+    }
+
+    #[test]
+    fn trailing_arguments_are_left_out_only_when_they_are_none() {
+        let written = |args: OwnArgs| {
+            let mut out = Vec::new();
+            args.encode(Format::Cbor, METHOD.arguments(), &mut out).unwrap();
+            Bytes::from(out)
+        };
+        let shorter = |missing, args| {
+            let args = leave_out(missing, &written(args))?;
+            Some(<(u64,)>::decode(&args, Format::Cbor, &["id"]).map_err(|error| error.to_string()))
+        };
+        assert_eq!(shorter(2, (7, None, None)), Some(Ok((7,))));
+        assert_eq!(shorter(2, (7, Some(String::new()), None)), None);
+        assert_eq!(shorter(2, (7, None, Some(0))), None);
+        assert_eq!(shorter(1, (7, None, Some(0))), None);
+        let one = shorter(1, (7, Some("x".to_owned()), None)).unwrap().unwrap_err();
+        assert!(one.contains("does not know the argument `filter`"), "{one}");
+        assert_eq!(leave_out(4, &written((7, None, None))), None);
+    }
+}

@@ -1,0 +1,208 @@
+//! The encodings of the arguments and the reply of a call.
+//!
+//! Protocol: a body without the header `nebula-codec` is encoded in postcard. The header has one of
+//! these values:
+//!
+//! - `json`: the arguments are a JSON array, or an object with their names. The reply is a JSON object: `{"Ok": value}`, or
+//!   `{"Err": error}` if the method returned its own error.
+//! - `cbor`: the body contains values with names (see [`values`](crate::service::values)). The arguments are
+//!   a map.
+//! - `samples`: the method does not run. The reply contains [samples](super::reply_samples) of
+//!   replies.
+//! - `describe`: the method does not run. The reply is the
+//!   [description](crate::service::info::description) of its service.
+//!
+//! A call in JSON whose caller reads a stream has the header `nebula-stream`. With the header `nebula-errors: public`, an
+//! own error that has a [status](crate::Status) is replaced by its public part: `{"Err": {"nebula.status": status}}`.
+//!
+//! A reply has the encoding of its call, unless its own header names another one.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use macula::rpc::{HandlerError, Headers};
+use macula::text::Safe;
+
+use super::shared_body;
+use super::wire::{Unencodable, encode_to_bytes};
+use crate::service::payload::{CallPayload, TypedPayload};
+use crate::service::types::TypesKey;
+use crate::service::values::Format;
+use crate::util::panics::catch_panic;
+
+/// The header that names the encoding.
+pub(crate) const HEADER: &str = "nebula-codec";
+/// The header of a call in JSON whose caller reads a stream.
+pub(crate) const STREAM_HEADER: &str = "nebula-stream";
+/// Asks for the time that the method runs, and has it in the reply, in microseconds.
+pub(crate) const RUN_TIME_HEADER: &str = "nebula-run-time";
+/// The header of a call in JSON whose result leaves the cluster, and its value.
+pub(crate) const ERRORS_HEADER: &str = "nebula-errors";
+#[cfg(feature = "json")]
+pub(crate) const PUBLIC: &str = "public";
+/// The only key of an own error in JSON that stands for a status.
+#[cfg(feature = "json")]
+pub(crate) const STATUS_KEY: &str = "nebula.status";
+/// The header value for JSON.
+pub(crate) const JSON: &str = "json";
+/// The header value for CBOR.
+pub(crate) const CBOR: &str = "cbor";
+
+/// The maximum length, in bytes, of an unknown encoding name in an error.
+const MAX_QUOTED_NAME: usize = 64;
+
+/// The encoding of a call.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub enum CallCodec {
+    /// Used by generated clients if both sides have the same types.
+    #[default]
+    Postcard,
+    /// Used by generated clients if the types differ.
+    Cbor,
+    /// Used by tools, which do not know the types.
+    #[cfg(feature = "json")]
+    Json,
+    /// The same, but an own error of the method is replaced by its public status, if it has one.
+    #[cfg(feature = "json")]
+    PublicJson,
+}
+
+impl CallCodec {
+    /// Returns the encoding that the headers name.
+    ///
+    /// # Errors
+    ///
+    /// This node does not support the encoding. The method has not run.
+    pub(crate) fn from_headers(headers: &Headers) -> Result<Self, HandlerError> {
+        match headers.get(HEADER) {
+            None => Ok(Self::Postcard),
+            Some(CBOR) => Ok(Self::Cbor),
+            #[cfg(feature = "json")]
+            Some(JSON) if headers.get(ERRORS_HEADER) == Some(PUBLIC) => Ok(Self::PublicJson),
+            #[cfg(feature = "json")]
+            Some(JSON) => Ok(Self::Json),
+            Some(name) => Err(HandlerError::Malformed(unsupported(name))),
+        }
+    }
+
+    /// Returns the encoding that the headers name, and removes what belongs to it: it is not for the handler.
+    pub(crate) fn take_from(headers: &mut Headers) -> Result<Self, HandlerError> {
+        let codec = Self::from_headers(headers)?;
+        if codec != Self::Postcard {
+            headers.remove(HEADER);
+            headers.remove(ERRORS_HEADER);
+        }
+        Ok(codec)
+    }
+
+    /// Decodes the arguments into `values`.
+    pub(crate) fn read_args(
+        self,
+        bytes: &Bytes,
+        values: &mut dyn TypedPayload,
+    ) -> Result<(), String> {
+        catch_panic(|| shared_body::read(bytes, |bytes| values.read_args(self, bytes)))
+    }
+
+    /// Returns the encoding that preserves values of these types.
+    pub(crate) fn of_types(types: TypesKey) -> Self {
+        match types {
+            TypesKey::Known(_) => Self::Postcard,
+            _ => Self::Cbor,
+        }
+    }
+
+    /// Whether the caller does not know the types.
+    pub(crate) fn is_json(self) -> bool {
+        match self {
+            #[cfg(feature = "json")]
+            Self::Json | Self::PublicJson => true,
+            _ => false,
+        }
+    }
+
+    /// Returns the format of the values.
+    pub(crate) fn format(self) -> Format {
+        match self {
+            Self::Postcard => Format::Postcard,
+            _ => Format::Cbor,
+        }
+    }
+
+    /// Decodes the reply into `payload`.
+    pub(crate) fn read_reply(
+        self,
+        bytes: &Bytes,
+        payload: &mut dyn CallPayload,
+    ) -> Result<(), String> {
+        catch_panic(|| shared_body::read(bytes, |bytes| payload.read_reply(self, bytes)))
+    }
+
+    /// Encodes the arguments in this encoding if it supports them, else in CBOR.
+    pub(crate) fn write_args(self, values: &dyn CallPayload) -> Result<(Self, Bytes), String> {
+        self.write(|codec, out| values.write_args(codec, out))
+    }
+
+    /// Encodes the reply in this encoding if it supports it, else in CBOR.
+    pub(crate) fn write_reply(self, values: &dyn TypedPayload) -> Result<(Self, Bytes), String> {
+        self.write(|codec, out| values.write_reply(codec, out))
+    }
+
+    fn write(
+        self,
+        write: impl Fn(Self, &mut Vec<u8>) -> Result<(), Unencodable>,
+    ) -> Result<(Self, Bytes), String> {
+        let needs_names = Cell::new(false);
+        let write = |codec| {
+            encode_to_bytes(|out| {
+                catch_panic(|| {
+                    write(codec, out).inspect_err(|error| needs_names.set(error.needs_names()))
+                })
+            })
+        };
+        match write(self) {
+            Err(_) if needs_names.get() => write(Self::Cbor).map(|bytes| (Self::Cbor, bytes)),
+            written => written.map(|bytes| (self, bytes)),
+        }
+    }
+}
+
+/// Returns the reason why arguments in the encoding of this name cannot be decoded. Gateways know
+/// the reason for JSON by its text.
+fn unsupported(name: &str) -> String {
+    match name {
+        JSON => {
+            "they are JSON, and the program of this node is built without the feature `json` of \
+                 nebula: add it there"
+                .to_owned()
+        }
+        name => {
+            let name = name.get(..name.floor_char_boundary(MAX_QUOTED_NAME)).unwrap_or_default();
+            format!("they are in the form `{}`, which this node does not know", Safe(name))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(name: &str) -> Result<CallCodec, HandlerError> {
+        let mut headers = Headers::new();
+        headers.insert(HEADER, name).unwrap();
+        CallCodec::from_headers(&headers)
+    }
+
+    #[test]
+    fn codec_is_chosen_by_its_header_and_refused_when_unknown() {
+        assert_eq!(CallCodec::from_headers(&Headers::new()), Ok(CallCodec::Postcard));
+        #[cfg(feature = "json")]
+        assert_eq!(of("json"), Ok(CallCodec::Json));
+        let error = of(&"x\u{7}".repeat(100)).unwrap_err();
+        let HandlerError::Malformed(text) = error else { panic!("{error:?}") };
+        assert!(text.starts_with("they are in the form `x\\u{7}") && text.len() < 700, "{text}");
+        assert!(unsupported("json").contains("without the feature `json`"));
+    }
+}

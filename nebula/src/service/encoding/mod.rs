@@ -1,0 +1,12 @@
+//! Turns the arguments and the reply of a call into bytes and back, without clocks or tasks.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub(crate) mod args;
+pub(crate) mod codec;
+#[cfg(feature = "json")]
+mod named_args;
+pub(crate) mod reply_samples;
+pub(crate) mod shape;
+pub(super) mod shared_body;
+pub(crate) mod wire;

@@ -1,0 +1,181 @@
+//! Distinguishes methods that return a plain value from methods that return a `Result`.
+//!
+//! The distinction is made by type, not by the text of the signature, so that an alias of `Result`
+//! is recognised: the inherent constant of `Probe<Result<T, E>>` shadows the constant that
+//! [`ProbeFallback`] provides for every other type.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::any::Any;
+use std::convert::Infallible;
+use std::marker::PhantomData;
+
+use super::wire::{self, Malformed, Unencodable, Wire};
+use crate::service::values::Format;
+use crate::service::values::shape::{ShapeError, samples_of, shape_of};
+use crate::util::fnv::fnv1a;
+
+/// Determines whether a type is a `Result`: `Probe::<R>::RESULT`, with [`ProbeFallback`] in scope.
+#[derive(Debug)]
+pub struct Probe<R>(PhantomData<R>);
+
+impl<T, E> Probe<Result<T, E>> {
+    /// The type is a `Result`.
+    pub const RESULT: bool = true;
+}
+
+/// The fallback for every type that is no `Result`.
+pub trait ProbeFallback {
+    /// The type is no `Result`.
+    const RESULT: bool = false;
+}
+
+impl<R> ProbeFallback for Probe<R> {}
+
+/// The shape of a reply that is a `Result` (`true`) or a plain value (`false`).
+#[derive(Debug)]
+pub struct Shape<const RESULT: bool>;
+
+/// Encodes and decodes a reply of type `R`, and splits it into value and error.
+#[diagnostic::on_unimplemented(
+    message = "`{R}` cannot be the reply of a service method",
+    label = "not a wire type, or not the `Result` that its name says",
+    note = "derive `Serialize` and `Deserialize` for the value and for the error, and use owned \
+            types"
+)]
+pub trait ShapeOf<R>: Send + Sync + 'static {
+    /// The value that a successful call returns.
+    type Value: Send + 'static;
+    /// The error type of the method.
+    type Error: Send + 'static;
+
+    /// Appends the reply to `out`.
+    fn encode(reply: &R, format: Format, out: &mut Vec<u8>) -> Result<(), Unencodable>;
+    /// Appends the reply as JSON: `{"Ok": value}` or `{"Err": error}`.
+    #[cfg(feature = "json")]
+    fn encode_json(reply: &R, out: &mut Vec<u8>) -> Result<(), Unencodable>;
+    /// Reads a reply that takes up all of `bytes`.
+    fn decode(bytes: &[u8], format: Format) -> Result<R, Malformed>;
+    /// Returns a hash of the shape of the reply, or the reason why there is none.
+    fn shape() -> Result<u64, ShapeError>;
+    /// Returns samples of the reply, encoded with names, as many as can be found.
+    fn samples() -> Vec<Vec<u8>>;
+    /// Splits the reply into value and error.
+    fn split(reply: R) -> Result<Self::Value, Self::Error>;
+    /// Creates the reply of a successful call.
+    fn whole(value: Self::Value) -> R;
+    /// Returns the value in the reply, if the call was successful.
+    fn value(reply: &mut R) -> Option<&mut Self::Value>;
+    /// Creates a reply that is a stream. `stream` is an `Option`, which is taken; its type belongs to
+    /// the caller.
+    fn open(stream: &mut dyn Any) -> Option<R> {
+        let _ = stream;
+        None
+    }
+}
+
+impl<T: Wire> ShapeOf<T> for Shape<false> {
+    type Value = T;
+    type Error = Infallible;
+
+    fn encode(reply: &T, format: Format, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+        wire::encode(reply, format, out)
+    }
+
+    #[cfg(feature = "json")]
+    fn encode_json(reply: &T, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+        wire::encode_json(&Ok::<_, ()>(reply), out)
+    }
+
+    fn decode(bytes: &[u8], format: Format) -> Result<T, Malformed> {
+        wire::decode(bytes, format)
+    }
+
+    fn shape() -> Result<u64, ShapeError> {
+        shape_of::<T>()
+    }
+
+    fn samples() -> Vec<Vec<u8>> {
+        samples_of::<T>()
+    }
+
+    fn split(reply: T) -> Result<T, Infallible> {
+        Ok(reply)
+    }
+
+    fn whole(value: T) -> T {
+        value
+    }
+
+    fn value(reply: &mut T) -> Option<&mut T> {
+        Some(reply)
+    }
+}
+
+impl<T: Wire, E: Wire> ShapeOf<Result<T, E>> for Shape<true> {
+    type Value = T;
+    type Error = E;
+
+    fn encode(reply: &Result<T, E>, format: Format, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+        wire::encode_result(reply, format, out)
+    }
+
+    #[cfg(feature = "json")]
+    fn encode_json(reply: &Result<T, E>, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+        wire::encode_json(reply, out)
+    }
+
+    fn decode(bytes: &[u8], format: Format) -> Result<Result<T, E>, Malformed> {
+        wire::decode_result(bytes, format)
+    }
+
+    fn shape() -> Result<u64, ShapeError> {
+        Ok(fnv1a(shape_of::<T>()?, &shape_of::<E>()?.to_le_bytes()))
+    }
+
+    fn samples() -> Vec<Vec<u8>> {
+        wire::result_samples(samples_of::<T>(), samples_of::<E>())
+    }
+
+    fn split(reply: Result<T, E>) -> Result<T, E> {
+        reply
+    }
+
+    fn whole(value: T) -> Result<T, E> {
+        Ok(value)
+    }
+
+    fn value(reply: &mut Result<T, E>) -> Option<&mut T> {
+        reply.as_mut().ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Alias<T> = Result<T, String>;
+    type AliasOfAlias = Alias<u8>;
+
+    #[test]
+    fn probe_recognises_a_result_behind_aliases() {
+        const { assert!(Probe::<Result<(), u8>>::RESULT) };
+        const { assert!(Probe::<AliasOfAlias>::RESULT) };
+        const { assert!(!Probe::<Option<u8>>::RESULT) };
+        const { assert!(!Probe::<()>::RESULT) };
+    }
+
+    #[test]
+    fn result_replies_round_trip_in_postcard_and_cbor() {
+        type Kind = Shape<{ Probe::<AliasOfAlias>::RESULT }>;
+        for reply in [Ok(7), Err("no".to_owned())] {
+            let mut out = Vec::new();
+            for format in [Format::Postcard, Format::Cbor] {
+                out.clear();
+                <Kind as ShapeOf<AliasOfAlias>>::encode(&reply, format, &mut out).unwrap();
+                assert_eq!(<Kind as ShapeOf<AliasOfAlias>>::decode(&out, format).unwrap(), reply);
+            }
+        }
+        assert!(<Shape<false> as ShapeOf<u8>>::decode(&[1, 2], Format::Postcard).is_err());
+    }
+}

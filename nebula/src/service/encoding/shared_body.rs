@@ -1,0 +1,90 @@
+//! Passes long byte strings to the application without copying them.
+//!
+//! A value is decoded from a slice, which does not reveal the owner of its memory. Therefore a
+//! thread-local variable holds a long body while it is decoded. A byte string that makes up at
+//! least half of the body shares its memory. Others are copied, so that a short value does not keep
+//! a long body in memory. Short bodies are copied as well, since they share a receive buffer with
+//! other messages.
+
+use std::cell::RefCell;
+
+use bytes::Bytes;
+
+/// The minimum length of a shared byte string. A body of more than 32 KiB is received into a buffer
+/// of its own.
+const MIN_SHARED: usize = 33 << 10;
+
+thread_local! {
+    static CURRENT_BODY: RefCell<Option<Bytes>> = const { RefCell::new(None) };
+}
+
+/// Runs `read` with the bytes of `body`, so that long parts of it can be shared.
+pub(crate) fn read<T>(body: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
+    if body.len() < MIN_SHARED {
+        return read(body);
+    }
+    let _previous = PreviousBodyGuard(replace_body(Some(body.clone())));
+    read(body)
+}
+
+/// Returns the bytes. They share the memory of the current body if they are at least half of it;
+/// otherwise they are copied.
+pub(crate) fn share_or_copy(bytes: &[u8]) -> Bytes {
+    let shared = |body: &Bytes| {
+        let (from, to) = (body.as_ptr_range(), bytes.as_ptr_range());
+        let within = from.start <= to.start && to.end <= from.end;
+        (within && bytes.len() >= body.len() / 2).then(|| body.slice_ref(bytes))
+    };
+    let long = bytes.len() >= MIN_SHARED;
+    let shared =
+        long.then(|| CURRENT_BODY.try_with(|body| body.borrow().as_ref().and_then(shared)));
+    shared.and_then(Result::ok).flatten().unwrap_or_else(|| Bytes::copy_from_slice(bytes))
+}
+
+/// The previous body, which is restored on drop. Decoding a value can decode another body.
+struct PreviousBodyGuard(Option<Bytes>);
+
+impl Drop for PreviousBodyGuard {
+    fn drop(&mut self) {
+        replace_body(self.0.take());
+    }
+}
+
+fn replace_body(body: Option<Bytes>) -> Option<Bytes> {
+    CURRENT_BODY.try_with(|kept| kept.replace(body)).ok().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shares(body: &Bytes, part: &Bytes) -> bool {
+        body.as_ptr_range().contains(&part.as_ptr())
+    }
+
+    #[test]
+    fn share_or_copy_shares_only_long_parts_of_the_current_body() {
+        let body = Bytes::from(vec![7; 3 * MIN_SHARED]);
+        let long = read(&body, |bytes| share_or_copy(&bytes[3..]));
+        assert!(shares(&body, &long) && long == body[3..]);
+        assert!(
+            !shares(&body, &read(&body, |bytes| share_or_copy(&bytes[..MIN_SHARED]))),
+            "a third"
+        );
+        assert!(!shares(&body, &share_or_copy(&body)), "it is not being read any more");
+        let other = Bytes::from(vec![9; MIN_SHARED]);
+        assert!(!shares(&other, &read(&body, |_| share_or_copy(&other))), "of another one");
+        let short = Bytes::from(vec![1; MIN_SHARED - 1]);
+        assert!(!shares(&short, &read(&short, share_or_copy)));
+    }
+
+    #[test]
+    fn read_restores_the_previous_body_after_nesting_and_panics() {
+        let (outer, inner) = (Bytes::from(vec![1; MIN_SHARED]), Bytes::from(vec![2; MIN_SHARED]));
+        let (within, after) =
+            read(&outer, |bytes| (read(&inner, share_or_copy), share_or_copy(bytes)));
+        assert!(shares(&inner, &within) && shares(&outer, &after));
+        let panics = std::panic::catch_unwind(|| read(&outer, |_| panic!("no")));
+        assert!(panics.is_err() && !shares(&outer, &share_or_copy(&outer)));
+    }
+}

@@ -1,0 +1,251 @@
+//! Contracts by name: those that a node serves or calls, and those under another name than their
+//! own.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::any::TypeId;
+
+use macula::directory::MAX_NAME_BYTES;
+use macula::sorted::{SortedMap, SortedSet};
+use macula::sync::Mutex;
+use macula::text::{Safe, is_hidden};
+
+use super::{MethodInfo, ServiceInfo};
+use crate::error::Error;
+use crate::util::fnv::method_id;
+
+/// Contracts by the wire name of the service. The contract of a service that the node serves takes
+/// precedence over the contract of the first client. The number of entries is bounded by the number
+/// of service names in the program.
+#[derive(Debug)]
+pub(crate) struct ContractRegistry(Mutex<KnownContracts>);
+
+#[derive(Debug, Default)]
+struct KnownContracts {
+    served: SortedMap<&'static str, &'static ServiceInfo>,
+    called: SortedMap<&'static str, &'static ServiceInfo>,
+}
+
+impl ContractRegistry {
+    /// Creates the registry with the contracts of the services of a node.
+    pub(crate) fn new(served: impl Iterator<Item = &'static ServiceInfo>) -> Self {
+        let served = served.map(|info| (info.service_name(), info)).collect();
+        Self(Mutex::new(KnownContracts { served, called: SortedMap::new() }))
+    }
+
+    /// Adds the contract of a client.
+    pub(crate) fn add_client_contract(&self, info: &'static ServiceInfo) {
+        self.0.lock().called.entry(info.service_name()).or_insert(info);
+    }
+
+    /// Adds the contract of a service that the node serves.
+    pub(crate) fn serve(&self, info: &'static ServiceInfo) {
+        self.0.lock().served.insert(info.service_name(), info);
+    }
+
+    /// Removes the contract of a service that the node no longer serves.
+    pub(crate) fn withdraw(&self, service: &str) {
+        self.0.lock().served.remove(service);
+    }
+
+    /// Finds a contract and its method by their wire names.
+    pub(crate) fn find(
+        &self,
+        service: &str,
+        method: &str,
+    ) -> Option<(&'static ServiceInfo, &'static MethodInfo)> {
+        let known = self.0.lock();
+        let info = known.served.get(service).or_else(|| known.called.get(service)).copied()?;
+        let mut methods = info.methods().iter();
+        Some((info, methods.find(|known| known.method_name() == method)?))
+    }
+
+    /// Returns the contracts of [`all`](Self::all), each with whether the node serves it.
+    pub(crate) fn with_roles(&self) -> Vec<(&'static ServiceInfo, bool)> {
+        let known = self.0.lock();
+        let called = known.called.iter().filter(|(name, _)| !known.served.contains_key(*name));
+        let served = known.served.values().map(|info| (*info, true));
+        served.chain(called.map(|(_, info)| (*info, false))).collect()
+    }
+
+    /// Returns all contracts, sorted by name.
+    pub(crate) fn all(&self) -> Vec<&'static ServiceInfo> {
+        let known = self.0.lock();
+        let mut all = known.called.clone();
+        all.extend(known.served.clone());
+        all.into_values().collect()
+    }
+}
+
+/// The maximum length, in bytes, of an invalid name in an error.
+const MAX_QUOTED_NAME: usize = 64;
+
+/// The error of an invalid service name.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("`{}` is no name of a service: {fault}", Safe(.name))]
+pub struct BadServiceName {
+    name: String,
+    fault: BadServiceNameReason,
+}
+
+impl From<BadServiceName> for Error {
+    fn from(error: BadServiceName) -> Self {
+        Self::of(&error)
+    }
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+enum BadServiceNameReason {
+    #[error("it is empty")]
+    Empty,
+    #[error("it has {0} bytes, and {MAX_NAME_BYTES} are the most")]
+    Long(usize),
+    #[error("it may hold no white space")]
+    Blank,
+    #[error("it has the character {}, which is not seen: leave it out", .0.escape_default())]
+    Hidden(char),
+    #[error("it may not hold `/`, which parts service and method on the wire")]
+    Slash,
+    #[error("two of its methods would have one wire id: choose another name")]
+    Ids,
+}
+
+/// The renamed contracts, by the type of their client and the new name. Entries are never removed,
+/// like the contracts themselves. There are few, since the names are part of the program.
+static NAMED: Mutex<SortedMap<(TypeId, &str), &ServiceInfo>> = Mutex::new(SortedMap::new());
+
+impl ServiceInfo {
+    /// Returns this contract under another wire name. `client` is the type of its client.
+    ///
+    /// # Errors
+    ///
+    /// The name is invalid, by the same rules as in `#[service(name = "..")]`.
+    pub(crate) fn named(
+        &'static self,
+        client: TypeId,
+        name: &str,
+    ) -> Result<&'static Self, BadServiceName> {
+        if name == self.service_name() {
+            return Ok(self);
+        }
+        let bad = |fault| {
+            let shown = name.get(..name.floor_char_boundary(MAX_QUOTED_NAME)).unwrap_or_default();
+            BadServiceName { name: shown.to_owned(), fault }
+        };
+        check(name).map_err(bad)?;
+        let mut known = NAMED.lock();
+        if let Some(known) = known.get(&(client, name)) {
+            return Ok(known);
+        }
+        let mut methods: Vec<MethodInfo> = self.methods().iter().copied().cloned().collect();
+        let id = |method: &MethodInfo| method_id(name, method.method_name());
+        if methods.iter().map(id).collect::<SortedSet<_>>().len() < methods.len() {
+            return Err(bad(BadServiceNameReason::Ids));
+        }
+        let name: &'static str = Box::leak(name.into());
+        methods.iter_mut().for_each(|method| method.belongs_to(name));
+        let methods: Vec<&'static MethodInfo> = Vec::leak(methods).iter().collect();
+        let named: &'static Self = Box::leak(Box::new(self.renamed(name, Vec::leak(methods))));
+        known.insert((client, name), named);
+        Ok(named)
+    }
+}
+
+impl MethodInfo {
+    /// Returns this method as described by the renamed contract, if there is one.
+    #[inline]
+    pub(crate) fn under(&'static self, renamed: Option<&'static ServiceInfo>) -> &'static Self {
+        renamed.and_then(|info| info.at(self.position())).unwrap_or(self)
+    }
+}
+
+fn check(name: &str) -> Result<(), BadServiceNameReason> {
+    if name.is_empty() {
+        return Err(BadServiceNameReason::Empty);
+    }
+    if name.len() > MAX_NAME_BYTES {
+        return Err(BadServiceNameReason::Long(name.len()));
+    }
+    if let Some(hidden) = name.chars().find(|letter| is_hidden(*letter)) {
+        return Err(BadServiceNameReason::Hidden(hidden));
+    }
+    if name.contains(char::is_whitespace) {
+        return Err(BadServiceNameReason::Blank);
+    }
+    if name.contains('/') {
+        return Err(BadServiceNameReason::Slash);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn served_contract_precedes_the_contract_of_a_client() {
+        const FIND: MethodInfo = MethodInfo::new("Users", "find", "(u64)->u64");
+        const SERVED: ServiceInfo = ServiceInfo::new("Users", &[&FIND]).on("&db");
+        const CALLED: ServiceInfo = ServiceInfo::new("Users", &[]);
+        const OTHER: ServiceInfo = ServiceInfo::new("Jobs", &[]);
+        let contracts = ContractRegistry::new([&SERVED].into_iter());
+        contracts.add_client_contract(&CALLED);
+        contracts.add_client_contract(&OTHER);
+        const LATER: ServiceInfo = ServiceInfo::new("Users", &[&FIND]);
+        assert_eq!(contracts.find("Users", "find").unwrap().0.selector(), Some("&db"));
+        assert!(contracts.find("Users", "put").is_none() && contracts.find("X", "find").is_none());
+        contracts.serve(&LATER);
+        assert_eq!(contracts.find("Users", "find").unwrap().0.selector(), None);
+        // Without the served contract, that of the client is used.
+        contracts.withdraw("Users");
+        assert!(contracts.find("Users", "find").is_none());
+        contracts.serve(&LATER);
+        let names: Vec<_> = contracts.all().iter().map(|info| info.service_name()).collect();
+        assert_eq!(names, ["Jobs", "Users"]);
+    }
+
+    const FIND: MethodInfo = MethodInfo::new("Users", "find", "(u64)->u64").index(3).idempotent();
+    const USERS: ServiceInfo = ServiceInfo::new("Users", &[&FIND]).global().timeout_ms(70);
+    static SERVICE: ServiceInfo = USERS;
+
+    struct Client;
+    struct Other;
+
+    #[test]
+    fn renamed_contract_changes_only_the_service_name_and_the_wire_ids() {
+        let eu = SERVICE.named(TypeId::of::<Client>(), "users-eu").unwrap();
+        assert_eq!((eu.service_name(), eu.is_global()), ("users-eu", true));
+        assert_eq!(eu.default_timeout(), SERVICE.default_timeout());
+        let find = eu.at(3).unwrap();
+        assert_eq!((find.service_name(), find.method_name()), ("users-eu", "find"));
+        assert_eq!(find.wire_id(), method_id("users-eu", "find"));
+        assert_eq!((find.key(), find.is_idempotent()), (FIND.key(), true));
+        assert_ne!(find.wire_id(), FIND.wire_id());
+        let contract = SERVICE.at(3).unwrap();
+        assert_eq!(contract.under(Some(eu)).service_name(), "users-eu");
+        assert_eq!(contract.under(None).service_name(), "Users");
+    }
+
+    #[test]
+    fn renamed_contract_is_cached_per_client_and_name() {
+        let of = |client, name| SERVICE.named(client, name).unwrap();
+        let (one, other) = (TypeId::of::<Client>(), TypeId::of::<Other>());
+        assert!(std::ptr::eq(of(one, "users-us"), of(one, "users-us")));
+        assert!(!std::ptr::eq(of(one, "users-us"), of(other, "users-us")));
+        assert!(std::ptr::eq(of(one, "Users"), &raw const SERVICE));
+    }
+
+    #[test]
+    fn invalid_service_name_is_refused_with_a_reason() {
+        let fault =
+            |name: &str| SERVICE.named(TypeId::of::<Client>(), name).unwrap_err().to_string();
+        assert_eq!(fault(""), "`` is no name of a service: it is empty");
+        let long = "x".repeat(MAX_NAME_BYTES + 1);
+        assert!(fault(&long).ends_with("it has 129 bytes, and 128 are the most"));
+        assert!(SERVICE.named(TypeId::of::<Client>(), &long[1..]).is_ok());
+        assert!(fault("a b").ends_with("it may hold no white space"));
+        assert!(fault("a\n").contains("has the character \\n,"));
+        assert!(fault("a\u{200b}").contains("has the character \\u{200b},"));
+        assert!(fault("a/b").contains("`/`"));
+    }
+}

@@ -1,0 +1,140 @@
+//! Descriptions of services for people and tools: what each method takes and returns, as written.
+//!
+//! Protocol: a call of any method with the header `nebula-codec: describe` does not run the method.
+//! Its reply is the [`ServiceDescription`] in CBOR.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::fmt;
+use std::time::Duration;
+
+use macula::text::Safe;
+use serde::{Deserialize, Serialize};
+
+use super::{MethodInfo, ServiceInfo};
+use crate::context::limits::TIMEOUT_DEFAULT;
+
+/// The header value that requests a description.
+pub(crate) const DESCRIBE: &str = "describe";
+
+/// A service as its author wrote it. `Display` shows it like a Rust trait.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ServiceDescription {
+    /// Its wire name.
+    pub name: String,
+    /// The version of the instance that was asked; empty if it has none.
+    pub version: String,
+    /// The documentation of the trait; may be empty.
+    pub docs: String,
+    /// Its methods, in the order of the trait.
+    pub methods: Vec<MethodDescription>,
+}
+
+/// A method as its author wrote it. Types are Rust types, which say nothing about their fields.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct MethodDescription {
+    /// Its wire name.
+    pub name: String,
+    /// Its documentation; may be empty.
+    pub docs: String,
+    /// Its arguments, in order.
+    pub arguments: Vec<ArgumentDescription>,
+    /// The type that it returns.
+    pub returns: String,
+    /// The type of its own error, if it has one.
+    pub error: Option<String>,
+    /// Whether it can safely run twice.
+    pub idempotent: bool,
+    /// The timeout of a call that sets none.
+    pub timeout: Duration,
+    /// The longest silence of its stream, if it sets one. Nodes of `88b674cd` do not say it.
+    #[serde(default)]
+    pub idle: Option<Duration>,
+    /// Whether it takes a stream.
+    pub takes_stream: bool,
+    /// Whether it returns a stream.
+    pub returns_stream: bool,
+}
+
+/// An argument of a method.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ArgumentDescription {
+    /// Its name, which a call by name can use.
+    pub name: String,
+    /// Its type.
+    pub ty: String,
+}
+
+impl ServiceDescription {
+    pub(crate) fn of(info: &ServiceInfo, version: &str) -> Self {
+        Self {
+            name: info.service_name().to_owned(),
+            version: version.to_owned(),
+            docs: info.docs().to_owned(),
+            methods: info.methods().iter().map(|method| describe(info, method)).collect(),
+        }
+    }
+}
+
+fn describe(service: &ServiceInfo, method: &MethodInfo) -> MethodDescription {
+    let argument = |(name, ty): &(&str, &str)| ArgumentDescription {
+        name: (*name).to_owned(),
+        ty: (*ty).to_owned(),
+    };
+    let source = method.source();
+    let timeout = method.default_timeout().or(service.default_timeout());
+    MethodDescription {
+        name: method.method_name().to_owned(),
+        docs: source.docs.to_owned(),
+        arguments: source.arguments.iter().map(argument).collect(),
+        returns: source.returns.to_owned(),
+        error: source.error.map(str::to_owned),
+        idempotent: method.is_idempotent(),
+        timeout: timeout.unwrap_or(TIMEOUT_DEFAULT),
+        idle: method.idle_timeout(),
+        takes_stream: method.takes_a_stream(),
+        returns_stream: method.returns_a_stream(),
+    }
+}
+
+impl fmt::Display for ServiceDescription {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_docs(f, "", &self.docs)?;
+        write!(f, "{}", Safe(&self.name))?;
+        if !self.version.is_empty() {
+            write!(f, " {}", Safe(&self.version))?;
+        }
+        self.methods.iter().try_for_each(|method| {
+            f.write_str("\n")?;
+            write_docs(f, "  ", &method.docs)?;
+            write!(f, "  {method}")
+        })
+    }
+}
+
+impl fmt::Display for MethodDescription {
+    /// Writes the signature, such as `find(id: u64) -> Option<User>`.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}(", Safe(&self.name))?;
+        for (at, argument) in self.arguments.iter().enumerate() {
+            let comma = if at > 0 { ", " } else { "" };
+            write!(f, "{comma}{}: {}", Safe(&argument.name), Safe(&argument.ty))?;
+        }
+        f.write_str(")")?;
+        match self.returns.as_str() {
+            "()" | "" => Ok(()),
+            returns => write!(f, " -> {}", Safe(returns)),
+        }
+    }
+}
+
+/// Writes documentation as comments, so that it cannot be taken for anything else.
+fn write_docs(f: &mut fmt::Formatter<'_>, indent: &str, docs: &str) -> fmt::Result {
+    docs.lines().try_for_each(|line| match line.trim_end() {
+        "" => writeln!(f, "{indent}//"),
+        line => writeln!(f, "{indent}// {}", Safe(line)),
+    })
+}

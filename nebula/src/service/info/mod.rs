@@ -1,0 +1,375 @@
+//! Static descriptions of services: names, wire ids, and the defaults from their attributes. They
+//! are built in `const` context, so that generated code has no cost at startup.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub(crate) mod by_name;
+pub(crate) mod description;
+pub(crate) mod method;
+
+use std::time::Duration;
+
+use crate::cluster::{Policy, Selector};
+pub use by_name::BadServiceName;
+pub use method::MethodInfo;
+
+/// The setters and getters of the attributes that both a service and a method can have. A default
+/// for calls that a method sets takes precedence over that of its service.
+macro_rules! shared_attributes {
+    () => {
+        /// Sets the default timeout of calls, in milliseconds.
+        pub const fn timeout_ms(mut self, milliseconds: u64) -> Self {
+            self.timeout_ms = Some(milliseconds);
+            self
+        }
+
+        /// Limits how many handlers run at once on a node: for a service, of all methods together.
+        pub const fn max_concurrent(mut self, bodies: u32) -> Self {
+            self.max_concurrent = Some(bodies);
+            self
+        }
+
+        /// Limits how many calls wait in the queue of a node.
+        pub const fn queue(mut self, calls: u32) -> Self {
+            self.queue = Some(calls);
+            self
+        }
+
+        /// Limits how often a handler may extend the deadline of its call, unless the call or its
+        /// client sets another limit.
+        pub const fn max_extensions(mut self, extensions: u32) -> Self {
+            self.max_extensions = Some(extensions);
+            self
+        }
+
+        /// Sets the default selector of calls, in the short form (`"&db !@backup"`).
+        pub const fn on(mut self, selector: &'static str) -> Self {
+            self.on = Some(selector);
+            self
+        }
+
+        /// Sets the policy by which a call to one node chooses the node.
+        pub const fn policy(mut self, policy: Policy) -> Self {
+            self.policy = Some(policy);
+            self
+        }
+
+        /// Lets calls wait until their deadline while no provider is known.
+        pub const fn wait_for_provider(mut self) -> Self {
+            self.wait = Some(ProviderWaitLimit::ToDeadline);
+            self
+        }
+
+        /// Lets calls fail at once while no provider is known.
+        pub const fn no_wait(mut self) -> Self {
+            self.wait = Some(ProviderWaitLimit::No);
+            self
+        }
+
+        /// Cancels calls that are still running after a decision.
+        pub const fn stragglers_cancel(mut self) -> Self {
+            self.stragglers = Some(Stragglers::Cancel);
+            self
+        }
+
+        /// Lets calls that are still running after a decision finish.
+        pub const fn stragglers_finish(mut self) -> Self {
+            self.stragglers = Some(Stragglers::Finish);
+            self
+        }
+
+        /// The default timeout of its calls.
+        pub const fn default_timeout(&self) -> Option<Duration> {
+            match self.timeout_ms {
+                Some(milliseconds) => Some(Duration::from_millis(milliseconds)),
+                None => None,
+            }
+        }
+
+        /// The number of its handlers that may run at once on a node, if it is set.
+        pub const fn concurrency(&self) -> Option<u32> {
+            self.max_concurrent
+        }
+
+        /// The number of its calls that may wait in the queue of a node, if it is set.
+        pub const fn queue_len(&self) -> Option<u32> {
+            self.queue
+        }
+
+        /// Its default selector in the short form.
+        pub const fn selector(&self) -> Option<&'static str> {
+            self.on
+        }
+
+        /// The policy by which its calls choose a node, if it is set.
+        pub const fn chosen_by(&self) -> Option<Policy> {
+            self.policy
+        }
+
+        pub(crate) const fn provider_wait(&self) -> Option<ProviderWaitLimit> {
+            self.wait
+        }
+
+        /// The handling of calls that are still running after a decision, if it is set.
+        pub const fn stragglers(&self) -> Option<Stragglers> {
+            self.stragglers
+        }
+
+        /// The number of times a handler may extend the deadline of its call, if it is set.
+        pub const fn extensions(&self) -> Option<u32> {
+            self.max_extensions
+        }
+    };
+}
+use shared_attributes;
+
+/// The handling of calls that are still running when a `first` or a `quorum` call is decided.
+///
+/// The call, its client, the method or its service can set it. By default, the calls of an
+/// idempotent method are cancelled, and all others finish: a write that a quorum has accepted is
+/// not interrupted on slower nodes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Stragglers {
+    /// The calls are cancelled. Running handlers are dropped at their next await, and requests that
+    /// were not sent yet are not sent.
+    Cancel,
+    /// The calls run in the background until they end, or until the deadline of the call. Their
+    /// replies are dropped. Requests that were not sent yet are sent.
+    Finish,
+}
+
+/// The time that a call waits while no provider of its method is known.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum ProviderWaitLimit {
+    /// As long as a provider is likely to appear.
+    #[default]
+    Briefly,
+    /// Until the deadline of the call.
+    ToDeadline,
+    /// The call does not wait.
+    No,
+}
+
+/// Parses a selector in the short form that the macro has already validated.
+///
+/// # Panics
+///
+/// If the text is not a valid selector. This means that the macro and this crate are of different
+/// releases.
+pub fn parse_selector(text: &'static str) -> Selector {
+    match text.parse() {
+        Ok(selector) => selector,
+        Err(error) => panic!("`{text}` was a selector when it was compiled: {error}"),
+    }
+}
+
+/// The static description of a service.
+#[derive(Clone, Debug)]
+pub struct ServiceInfo {
+    name: &'static str,
+    docs: &'static str,
+    module: &'static str,
+    methods: &'static [&'static MethodInfo],
+    global: bool,
+    singleton: bool,
+    transparent: bool,
+    version: Option<&'static str>,
+    on: Option<&'static str>,
+    timeout_ms: Option<u64>,
+    max_concurrent: Option<u32>,
+    queue: Option<u32>,
+    policy: Option<Policy>,
+    wait: Option<ProviderWaitLimit>,
+    stragglers: Option<Stragglers>,
+    max_extensions: Option<u32>,
+}
+
+impl ServiceInfo {
+    /// Describes a service with the wire name `name`, whose methods are identified by their
+    /// [`index`](MethodInfo::index). Indexes may be missing if `cfg` removed methods.
+    ///
+    /// # Panics
+    ///
+    /// At compile time, if the indexes are not in ascending order.
+    pub const fn new(name: &'static str, methods: &'static [&'static MethodInfo]) -> Self {
+        let mut at = 1;
+        while at < methods.len() {
+            assert!(methods[at - 1].index < methods[at].index, "the indexes of methods rise");
+            at += 1;
+        }
+        Self {
+            name,
+            docs: "",
+            module: "",
+            methods,
+            global: false,
+            singleton: false,
+            transparent: false,
+            version: None,
+            on: None,
+            timeout_ms: None,
+            max_concurrent: None,
+            queue: None,
+            policy: None,
+            wait: None,
+            stragglers: None,
+            max_extensions: None,
+        }
+    }
+
+    shared_attributes!();
+
+    /// Sets the documentation.
+    pub const fn documented(mut self, docs: &'static str) -> Self {
+        self.docs = docs;
+        self
+    }
+
+    /// Advertises the service to the cluster.
+    pub const fn global(mut self) -> Self {
+        self.global = true;
+        self
+    }
+
+    /// Like [`global`](Self::global), with the path of the module that has the trait.
+    pub const fn global_in(mut self, module: &'static str) -> Self {
+        self.module = module;
+        self.global()
+    }
+
+    /// Runs the service on one node of the cluster at a time.
+    pub const fn singleton(mut self) -> Self {
+        self.singleton = true;
+        self
+    }
+
+    /// Declares that the client implements the service trait itself.
+    pub const fn transparent(mut self) -> Self {
+        self.transparent = true;
+        self
+    }
+
+    /// Sets the version that is shown to operators.
+    pub const fn version(mut self, version: &'static str) -> Self {
+        self.version = Some(version);
+        self
+    }
+
+    /// Its documentation.
+    pub const fn docs(&self) -> &'static str {
+        self.docs
+    }
+
+    /// The path of the module that has the trait; empty if it is unknown.
+    pub(crate) const fn module(&self) -> &'static str {
+        self.module
+    }
+
+    /// Its wire name.
+    pub const fn service_name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Its methods, in the order of their indexes.
+    pub const fn methods(&self) -> &'static [&'static MethodInfo] {
+        self.methods
+    }
+
+    /// Whether it is advertised to the cluster.
+    pub const fn is_global(&self) -> bool {
+        self.global
+    }
+
+    /// Whether it runs on one node of the cluster at a time.
+    pub const fn is_singleton(&self) -> bool {
+        self.singleton
+    }
+
+    /// Whether its client implements the trait itself.
+    pub const fn is_transparent(&self) -> bool {
+        self.transparent
+    }
+
+    /// The version that is shown to operators.
+    pub const fn version_text(&self) -> Option<&'static str> {
+        self.version
+    }
+
+    /// Returns this description with another name and with the renamed methods.
+    fn renamed(&self, name: &'static str, methods: &'static [&'static MethodInfo]) -> Self {
+        Self { name, methods, ..self.clone() }
+    }
+
+    /// The selector of calls of this method that do not set one.
+    pub(crate) fn default_selector(&self, method: &MethodInfo) -> Option<Selector> {
+        method.selector().or(self.selector()).map(parse_selector)
+    }
+
+    /// The method with this wire id.
+    pub fn find(&self, wire_id: u64) -> Option<&'static MethodInfo> {
+        self.methods.iter().find(|method| method.wire_id() == wire_id).copied()
+    }
+
+    /// The method with this index.
+    pub fn at(&self, index: u16) -> Option<&'static MethodInfo> {
+        self.methods.iter().find(|method| method.index == index).copied()
+    }
+
+    /// Returns a property of the methods as a list, by method index.
+    pub(crate) fn by_index<T: Clone>(
+        &self,
+        of: impl Fn(&'static MethodInfo) -> Option<T>,
+    ) -> Vec<Option<T>> {
+        let mut found = Vec::new();
+        for method in self.methods {
+            found.resize(usize::from(method.index), None);
+            found.push(of(method));
+        }
+        found
+    }
+}
+
+/// Whether a service belongs to nebula itself, such as those that carry events and locks. Its calls
+/// are not counted in the [figures](crate::nodes::Runtime) of a node.
+///
+/// ```
+/// # use nebula::diagnostics::is_internal_service;
+/// assert!(is_internal_service("nebula.locks") && !is_internal_service("Users"));
+/// ```
+pub fn is_internal_service(name: &str) -> bool {
+    name.starts_with("nebula.") || name.starts_with("event:")
+}
+
+/// The name of the service. Nodes of `ec25fa9`, the first release, do not serve it.
+pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::util::fnv::signature_key;
+
+    #[test]
+    fn method_version_changes_the_signature_key_but_not_the_wire_id() {
+        const ONE: MethodInfo = MethodInfo::new("Users", "find", "(u64)->Option<User>");
+        const TWO: MethodInfo = MethodInfo::new("Users", "find", "(u64)->Option<User>").version(2);
+        assert_eq!(ONE.wire_id(), TWO.wire_id());
+        assert_ne!(ONE.key(), TWO.key());
+        assert_ne!(ONE.key(), signature_key("(u32)->Option<User>", 1));
+    }
+
+    #[test]
+    fn service_info_finds_a_method_by_its_wire_id_and_by_its_index() {
+        const PUT: MethodInfo =
+            MethodInfo::new("Users", "put", "(User)->()").index(2).timeout_ms(2000);
+        const USERS: ServiceInfo =
+            ServiceInfo::new("Users", &[&MethodInfo::new("Users", "find", "(u64)->u64"), &PUT]);
+        let found = USERS.find(PUT.wire_id()).unwrap();
+        assert_eq!((found.position(), found.default_timeout()), (2, Some(Duration::from_secs(2))));
+        assert_eq!(USERS.at(2).unwrap().wire_id(), PUT.wire_id());
+        assert!(USERS.at(1).is_none());
+        assert_eq!(USERS.by_index(|method| method.default_timeout())[..2], [None, None]);
+        assert!(USERS.find(0).is_none());
+    }
+}

@@ -1,0 +1,253 @@
+//! Adds, removes, replaces and restarts plugins of a running service. Each operation is planned,
+//! checked and applied in one step, or changes nothing.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use futures_util::future::join;
+use tokio::sync::MutexGuard;
+
+use super::installed_plugin::InstalledPlugin;
+use super::{Instance, PluginSet, ServiceError};
+use crate::service::config::{
+    ConfigChange, LayerValues, Patch, SectionDefinition, SectionDefinitions, SectionId,
+};
+use crate::service::lifecycle::LifecycleError;
+use crate::service::lifecycle::managed::FailureReporter;
+use crate::service::plugin::erased::{ErasedPlugin, HostedPlugin};
+use crate::service::plugin::order::resolve;
+
+/// The timeout of each hook in an operation, except start hooks.
+pub(super) const HOOK: Duration = Duration::from_secs(60);
+
+impl Instance {
+    /// Returns the configuration sections of these plugins. The sections of known plugins are
+    /// copied from `known`.
+    pub(super) fn sections(
+        plugins: &[Arc<dyn ErasedPlugin>],
+        known: &SectionDefinitions,
+        is_known: impl Fn(&Arc<dyn ErasedPlugin>) -> bool,
+    ) -> Result<SectionDefinitions, ServiceError> {
+        let mut sections = SectionDefinitions::new();
+        if let Some(section) = known.get(&SectionId::Service) {
+            sections.insert(SectionId::Service, section.clone());
+        }
+        for plugin in plugins {
+            let part = SectionId::Plugin(plugin.name().into());
+            let section: Option<SectionDefinition> = match known.get(&part) {
+                Some(section) if is_known(plugin) => Some(section.clone()),
+                _ => plugin.config().map(|schema| schema.section(&part)).transpose()?,
+            };
+            sections.extend(section.map(|section| (part, section)));
+        }
+        Ok(sections)
+    }
+
+    /// Adds a plugin. Returns false if a plugin of this name exists.
+    pub(super) async fn add(
+        self: Arc<Self>,
+        plugin: Arc<dyn ErasedPlugin>,
+        config: Option<Patch>,
+    ) -> Result<bool, ServiceError> {
+        let name: Arc<str> = plugin.name().into();
+        let change_guard = self.lock_changes().await?;
+        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
+        if entries.iter().any(|entry| *entry.name() == name) {
+            return Ok(false);
+        }
+        requested.push(plugin);
+        self.rearrange(change_guard, requested, config.map(|config| (name, config))).await?;
+        Ok(true)
+    }
+
+    /// Removes a plugin that no other plugin needs.
+    pub(super) async fn remove(self: Arc<Self>, name: String) -> Result<(), ServiceError> {
+        let change_guard = self.lock_changes().await?;
+        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
+        let gone = &find_entry(&entries, &name)?.link.plugin;
+        check_not_needed(&entries, gone, None)?;
+        requested.retain(|kept| !Arc::ptr_eq(kept, gone));
+        self.rearrange(change_guard, requested, None).await
+    }
+
+    /// Replaces the plugin of the same name.
+    pub(super) async fn replace(
+        self: Arc<Self>,
+        plugin: Arc<dyn ErasedPlugin>,
+    ) -> Result<(), ServiceError> {
+        let change_guard = self.lock_changes().await?;
+        let PluginSet { mut requested, entries, .. } = self.plugin_set.lock().clone();
+        let gone = &find_entry(&entries, &plugin.name())?.link.plugin;
+        check_not_needed(&entries, gone, Some(&plugin))?;
+        match requested.iter_mut().find(|requested| Arc::ptr_eq(requested, gone)) {
+            Some(place) => *place = plugin,
+            // The old plugin was only a dependency; the new one is requested explicitly.
+            None => requested.push(plugin),
+        }
+        self.rearrange(change_guard, requested, None).await
+    }
+
+    /// Replaces the plugins of the service by the `requested` ones and their dependencies.
+    /// Plugins that it already has are kept. New plugins are started before calls pass through
+    /// them; removed plugins are stopped once no new call passes through them.
+    async fn rearrange(
+        self: &Arc<Self>,
+        change_guard: MutexGuard<'_, ()>,
+        requested: Vec<Arc<dyn ErasedPlugin>>,
+        patch: Option<(Arc<str>, Patch)>,
+    ) -> Result<(), ServiceError> {
+        let PluginSet { entries: before, reporter, .. } = self.plugin_set.lock().clone();
+        let installed: Vec<_> = before.iter().map(|entry| Arc::clone(&entry.link.plugin)).collect();
+        let plugins = resolve(&requested, &installed)?;
+        let entry_of = |plugin: &Arc<dyn ErasedPlugin>| {
+            before.iter().find(|entry| Arc::ptr_eq(&entry.link.plugin, plugin)).cloned()
+        };
+        let known = self.config.sections();
+        let sections = Self::sections(&plugins, &known, |plugin| entry_of(plugin).is_some())?;
+        let mut changes = vec![ConfigChange::Sections(sections)];
+        if let Some((plugin, patch)) = patch {
+            changes.push(ConfigChange::Layer(LayerValues::plugin(&plugin, patch)?));
+        }
+        let planned = self.config.plan(changes)?;
+        let entries: Vec<Arc<InstalledPlugin>> = plugins
+            .iter()
+            .map(|plugin| entry_of(plugin).unwrap_or_else(|| self.new_entry(plugin)))
+            .collect();
+        let leaving: Vec<_> = before
+            .iter()
+            .filter(|entry| !entries.iter().any(|kept| Arc::ptr_eq(kept, entry)))
+            .collect();
+        let cancel_removal = || leaving.iter().for_each(|entry| entry.link.host.release_config());
+        leaving.iter().for_each(|entry| entry.link.host.keep());
+        let committed = self.config.commit(planned).inspect_err(|_| cancel_removal())?;
+        // An existing plugin that is down has failed, and is restarted with the service.
+        let is_new =
+            |entry: &&Arc<InstalledPlugin>| !before.iter().any(|known| Arc::ptr_eq(known, entry));
+        let new: Vec<_> = entries.iter().filter(is_new).cloned().collect();
+        if let Some(reporter) = reporter {
+            for entry in new.iter().rev() {
+                if let Err(message) = self.start_plugin(entry, &reporter).await {
+                    for entry in new.iter().filter(|_| !cfg!(mutant = "refused_plugins_stay_up")) {
+                        entry.stop(self.hook_scope(), HOOK).await;
+                    }
+                    if !cfg!(mutant = "refused_plugin_is_configured") {
+                        self.config.roll_back(committed)?;
+                    }
+                    cancel_removal();
+                    return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
+                }
+            }
+        }
+        {
+            let mut plugin_set = self.plugin_set.lock();
+            (plugin_set.requested, plugin_set.entries) = (requested, entries.clone());
+        }
+        self.close_until_ready(&new);
+        self.set_chain(&entries);
+        if self.is_removed() {
+            // The node was dropped while the plugins were being started.
+            entries.iter().for_each(|entry| entry.abandon());
+        }
+        let stopped = async {
+            for gone in leaving {
+                gone.stop(self.hook_scope(), HOOK).await;
+            }
+            drop(change_guard);
+        };
+        join(stopped, self.refresh()).await;
+        Ok(())
+    }
+
+    /// Restarts one plugin, and nothing else. Does nothing if the plugin is not started. If it does
+    /// not start again, no call is admitted until the whole service has restarted.
+    pub(super) async fn restart_plugin(self: Arc<Self>, name: String) -> Result<(), ServiceError> {
+        let change_guard = self.lock_changes().await?;
+        let PluginSet { entries, reporter, .. } = self.plugin_set.lock().clone();
+        let entry = find_entry(&entries, &name)?;
+        let Some(reporter) = reporter.filter(|_| entry.is_up()) else { return Ok(()) };
+        let restart_guard = self.begin_restart(std::slice::from_ref(entry), &reporter);
+        restart_guard.start_again(entry).await?;
+        restart_guard.resume();
+        drop(change_guard);
+        self.refresh_unchecked().await;
+        Ok(())
+    }
+
+    /// Starts one plugin.
+    pub(super) async fn start_plugin(
+        &self,
+        entry: &InstalledPlugin,
+        reporter: &FailureReporter,
+    ) -> Result<(), String> {
+        let started = entry.start(self.hook_scope(), self.start_limit, reporter).await;
+        if self.is_removed() {
+            entry.abandon();
+            return Err("its node is gone".to_owned());
+        }
+        started
+    }
+
+    pub(super) fn new_entry(
+        self: &Arc<Self>,
+        plugin: &Arc<dyn ErasedPlugin>,
+    ) -> Arc<InstalledPlugin> {
+        let part = SectionId::Plugin(plugin.name().into());
+        InstalledPlugin::new(HostedPlugin { plugin: Arc::clone(plugin), host: self.host(part) })
+    }
+
+    /// Checks readiness again, because the hooks have changed. Do not hold the change lock
+    /// meanwhile: the lifecycle may need it first.
+    async fn refresh(&self) {
+        let unchecked = self.unchecked.swap(false, SeqCst);
+        // A lifecycle that has ended calls no hooks.
+        let _ = self.lifecycle().refresh(unchecked).await;
+    }
+
+    /// Checks readiness again if there are plugins whose readiness is unknown.
+    pub(super) async fn refresh_unchecked(&self) {
+        if self.unchecked.load(SeqCst) {
+            self.refresh().await;
+        }
+    }
+
+    /// Waits for the lock that allows to change the service, so that one operation runs at a time.
+    pub(super) async fn lock_changes(&self) -> Result<MutexGuard<'_, ()>, ServiceError> {
+        let change_guard = self.change_lock.lock().await;
+        match self.is_removed() {
+            true => Err(LifecycleError::Stopped.into()),
+            false => Ok(change_guard),
+        }
+    }
+}
+
+/// Returns the plugin of this name.
+fn find_entry<'c>(
+    entries: &'c [Arc<InstalledPlugin>],
+    name: &str,
+) -> Result<&'c Arc<InstalledPlugin>, ServiceError> {
+    entries.iter().find(|entry| &**entry.name() == name).ok_or_else(|| {
+        let known = entries.iter().map(|entry| entry.name().to_string()).collect();
+        ServiceError::UnknownPlugin { name: name.to_owned(), known }
+    })
+}
+
+/// Returns an error if another plugin needs `gone` and `instead` does not replace it.
+fn check_not_needed(
+    entries: &[Arc<InstalledPlugin>],
+    gone: &Arc<dyn ErasedPlugin>,
+    instead: Option<&Arc<dyn ErasedPlugin>>,
+) -> Result<(), ServiceError> {
+    let others = entries.iter().map(|entry| &entry.link.plugin);
+    let mut others = others.filter(|other| !Arc::ptr_eq(other, gone));
+    if others.clone().chain(instead).any(|other| other.kind() == gone.kind()) {
+        return Ok(());
+    }
+    match others.find(|other| other.order().needs(gone.kind())) {
+        None => Ok(()),
+        Some(other) => {
+            let (name, by) = (gone.name().into_owned(), other.name().into_owned());
+            Err(ServiceError::Needed { name, by })
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! A plugin of a service, with its state and its children.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+
+use crate::service::children::ChildrenHandle;
+use crate::service::lifecycle::managed::{FailureReporter, HookScope};
+use crate::service::plugin::Hooks;
+use crate::service::plugin::erased::HostedPlugin;
+
+/// A plugin of one service, which can be started and stopped.
+pub(super) struct InstalledPlugin {
+    pub(super) link: HostedPlugin,
+    state: Mutex<PluginState>,
+}
+
+enum PluginState {
+    Down,
+    /// The flag tells whether a failure of the children makes the service fail.
+    Up(ChildrenHandle, Arc<AtomicBool>),
+    /// The node is gone: the plugin cannot be started again.
+    Gone,
+}
+
+impl InstalledPlugin {
+    pub(super) fn new(link: HostedPlugin) -> Arc<Self> {
+        Arc::new(Self { link, state: Mutex::new(PluginState::Down) })
+    }
+
+    pub(super) fn name(&self) -> &Arc<str> {
+        self.link.host.name()
+    }
+
+    pub(super) fn has(&self, hook: Hooks) -> bool {
+        self.link.plugin.hooks().has(hook)
+    }
+
+    /// Starts the plugin within `limit`, and then its children, whose failure `reporter` receives.
+    /// There is no await between the end of the hook and the update of the state.
+    pub(super) async fn start(
+        &self,
+        hook_scope: HookScope,
+        limit: Duration,
+        reporter: &FailureReporter,
+    ) -> Result<(), String> {
+        let HostedPlugin { plugin, host } = &self.link;
+        let children = match self.has(Hooks::START) {
+            true => {
+                let started = hook_scope.call(limit, async { plugin.start(host).await }).await?;
+                started.map_err(|error| format!("{error:#}"))?
+            }
+            false => Default::default(),
+        };
+        let (name, reporter) = (Arc::clone(self.name()), reporter.clone());
+        let reports_failures = Arc::new(AtomicBool::new(true));
+        let is_reporting = Arc::clone(&reports_failures);
+        let gave_up = move |why: String| {
+            if is_reporting.load(SeqCst) {
+                reporter.failed(format!("the plugin `{name}`"), why);
+            }
+        };
+        match children.start(Arc::clone(self.name()), gave_up) {
+            Ok(children) => {
+                let mut state = self.state.lock();
+                if let PluginState::Gone = *state {
+                    return Err("its node is gone".into());
+                }
+                *state = PluginState::Up(children, reports_failures);
+                Ok(())
+            }
+            Err(error) => {
+                self.stop_plugin(hook_scope, limit).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Stops the plugin and then its children, if it is started. The hook has a timeout of `limit`;
+    /// each child then has its own grace period.
+    pub(super) async fn stop(&self, hook_scope: HookScope, limit: Duration) {
+        // Taken before the first await, so that it is stopped only once.
+        let Some(children) = self.take() else { return };
+        self.stop_plugin(hook_scope, limit).await;
+        children.stop(limit).await;
+    }
+
+    async fn stop_plugin(&self, hook_scope: HookScope, limit: Duration) {
+        let HostedPlugin { plugin, host } = &self.link;
+        if !self.has(Hooks::STOP) {
+            return;
+        }
+        // An error is only logged, so that the other plugins are stopped as well.
+        let reason = match hook_scope.call(limit, async { plugin.stop(host).await }).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => format!("{error:#}"),
+            Err(why) => why,
+        };
+        tracing::warn!(service = host.service(), plugin = %self.name(), %reason, "a plugin did not stop well");
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        matches!(*self.state.lock(), PluginState::Up(..))
+    }
+
+    /// Aborts the children without calling the stop hook.
+    pub(super) fn abandon(&self) {
+        let before = std::mem::replace(&mut *self.state.lock(), PluginState::Gone);
+        // Dropped after the lock is released, because destructors may access this entry.
+        drop(before);
+    }
+
+    fn take(&self) -> Option<ChildrenHandle> {
+        let mut state = self.state.lock();
+        match std::mem::replace(&mut *state, PluginState::Down) {
+            PluginState::Up(children, reports_failures) => {
+                // The stop hook may end the children, which is not a failure.
+                reports_failures.store(false, SeqCst);
+                Some(children)
+            }
+            other => {
+                *state = other;
+                None
+            }
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! Starts a service on a node.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use macula::sync::Mutex;
+use macula::text::Safe;
+use tokio::runtime::Handle;
+
+use super::builder::{ImplementationSource, Service};
+use super::{Instance, PluginSet, ServiceError, ServiceHandle};
+use crate::cluster::is_version;
+use crate::service::config::{ConfigCell, ConfigChange, LayerValues, SectionId, read_layers};
+use crate::service::exported::{ExportOptions, export};
+use crate::service::instances::ServiceInstance;
+use crate::service::lifecycle::managed::StatusCell;
+use crate::service::lifecycle::{
+    DesiredState, HookRunner, LifecycleError, LifecycleHandle, ServiceStatus,
+};
+use crate::service::plugin::order::resolve;
+use crate::service::served::ServedService;
+use crate::service::serving_node::ServingNode;
+use crate::util::panics::panic_message;
+
+impl Service {
+    /// See `Node::serve`.
+    pub(crate) fn start(
+        self,
+        node: &Arc<ServingNode>,
+    ) -> BoxFuture<'_, Result<ServiceHandle, ServiceError>> {
+        Box::pin(async move {
+            let handle = self.launch(node)?;
+            // A task, so that a failed service is removed even if the caller drops this future.
+            let starting = tokio::spawn(
+                async move {
+                    match handle.started().await {
+                        Ok(()) => Ok(handle),
+                        Err(error) => {
+                            // The caller receives the start error; an error of the stop adds nothing.
+                            let _ = handle.stop().await;
+                            Err(error.without_retry())
+                        }
+                    }
+                }
+                .boxed(),
+            );
+            starting.await.unwrap_or_else(|_| Err(LifecycleError::Stopped.into()))
+        })
+    }
+
+    /// Creates the lifecycle of a service that the node already serves.
+    pub(crate) async fn adopt(
+        served: Arc<ServedService>,
+        node: &Arc<ServingNode>,
+    ) -> Result<(), ServiceError> {
+        let (info, contract) = (served.info(), served.contract());
+        let service = Self::with_defaults(info, contract, ImplementationSource::Served(served));
+        service.launch(node)?.started().await
+    }
+
+    /// See `launch_on`.
+    pub(crate) fn launch(self, node: &Arc<ServingNode>) -> Result<ServiceHandle, ServiceError> {
+        if Handle::try_current().is_err() {
+            return Err(ServiceError::NoRuntime);
+        }
+        let launched = catch_unwind(AssertUnwindSafe(|| self.install(node)));
+        launched.unwrap_or_else(|panic| Err(ServiceError::Panicked(panic_message(panic))))
+    }
+
+    fn install(self, node: &Arc<ServingNode>) -> Result<ServiceHandle, ServiceError> {
+        let info = self.info()?;
+        let Self { make, version, class, metadata, plugins: requested, .. } = self;
+        let name: Arc<str> = info.service_name().into();
+        let plugins = resolve(&requested, &[])?;
+        let mut sections = Instance::sections(&plugins, &Default::default(), |_| false)?;
+        if let Some(schema) = self.config {
+            sections.insert(SectionId::Service, schema.section(&SectionId::Service)?);
+        }
+        let mut changes = vec![ConfigChange::Sections(sections)];
+        let (file, prefix) = (self.file.as_deref(), self.environment.as_deref());
+        changes.extend(read_layers(file, prefix, std::env::vars_os())?);
+        if let Some(patch) = self.patch {
+            changes.push(ConfigChange::Layer(LayerValues::start(patch)?));
+        }
+        let config = ConfigCell::new(changes)?;
+        let now = SystemTime::now();
+        let (service, changes, events) =
+            (Arc::clone(&name), node.changes.clone(), Arc::clone(&node.events));
+        let cell = Arc::new(StatusCell::new(ServiceStatus::fresh(now), move |old, new| {
+            changes.send_replace(());
+            events.send(&service, old, new);
+        }));
+        let place = node.reserve(&name)?;
+        let started = recorded_start(node, &name).unwrap_or_else(|| milliseconds(now));
+        let version = version.as_deref().or(info.version_text()).unwrap_or_default().to_owned();
+        let bare = ServiceInstance::bare(info, node.mesh.id(), node.mesh.name(), started);
+        let instance = Arc::new(Instance {
+            name: Arc::clone(&name),
+            profile: ServiceInstance { version, class, metadata, ..bare },
+            node: Arc::downgrade(node),
+            global: info.is_global(),
+            slot: node.slots.slot(&name),
+            config,
+            extensions: Arc::default(),
+            cell: Arc::clone(&cell),
+            lifecycle: OnceLock::new(),
+            core: OnceLock::new(),
+            plugin_set: Mutex::new(PluginSet::default()),
+            start_limit: self.start_limit,
+            change_lock: tokio::sync::Mutex::new(()),
+            removed: AtomicBool::new(false),
+            unchecked: AtomicBool::new(false),
+        });
+        let already_served = matches!(make, ImplementationSource::Served(_));
+        let core = match make {
+            ImplementationSource::Value(service) => ServedService::named(service, info),
+            ImplementationSource::Served(served) => served,
+            ImplementationSource::Factory(make) => {
+                let make = make.into_inner();
+                ServedService::named(make(&instance.host(SectionId::Service)), info)
+            }
+        };
+        let ServiceInstance { version, class, metadata, .. } = &instance.profile;
+        if !version.is_empty() && !is_version(version) {
+            tracing::warn!(
+                service = %name, version = %Safe(version),
+                "this version has not three numbers, as `1.4.0` has: clients that require a version \
+                 do not ask this service"
+            );
+        }
+        core.set_version(version);
+        let entries: Vec<_> = plugins.iter().map(|plugin| instance.new_entry(plugin)).collect();
+        *instance.plugin_set.lock() =
+            PluginSet { requested, entries: entries.clone(), reporter: None };
+        // This is the only place that sets it.
+        let _ = instance.core.set(Arc::clone(&core));
+        if !already_served {
+            core.close();
+            if info.is_global() {
+                let offer = ExportOptions { version, class, metadata, started, advertised: false };
+                let exported = export(&instance.slot, &core, &node.callers, offer);
+                let served = node.mesh.serve(exported);
+                served.map_err(|error| ServiceError::Record(error.to_string()))?;
+            }
+            instance.set_chain(&entries);
+        }
+        node.contracts.serve(info);
+        let grace = self.grace.unwrap_or(node.grace);
+        core.set_grace(grace);
+        let initial = if self.paused { DesiredState::Paused } else { DesiredState::Active };
+        let hooks = HookRunner { name, cell, managed: instance.clone(), grace };
+        let lifecycle = instance.lifecycle.get_or_init(|| LifecycleHandle::new(hooks, initial));
+        let handle = ServiceHandle { instance: Arc::clone(&instance) };
+        if let Err(error) = place.fill(handle.clone()) {
+            handle.abandon();
+            instance.unregister();
+            return Err(error);
+        }
+        lifecycle.begin();
+        Ok(handle)
+    }
+}
+
+/// Returns the start time of a service that is already in the node's record.
+fn recorded_start(node: &ServingNode, service: &str) -> Option<u64> {
+    let record = node.mesh.record(&node.mesh.id())?;
+    record.services.iter().find(|known| known.name == service).map(|known| known.started)
+}
+
+/// Returns the milliseconds since the Unix epoch.
+fn milliseconds(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,174 @@
+//! Changes the configuration of a running service, completely or not at all, and restarts plugins
+//! while the service receives calls.
+
+use std::sync::Arc;
+
+use super::change_plugins::HOOK;
+use super::installed_plugin::InstalledPlugin;
+use super::{Instance, ServiceError, any_has};
+use crate::service::config::{ConfigChange, LayerValues, Patch, SectionId};
+use crate::service::lifecycle::managed::{FailureReporter, SERVICE};
+use crate::service::plugin::erased::HostedPlugin;
+use crate::service::plugin::{Hooks, Updated};
+
+impl Instance {
+    /// Overrides values of the configuration. Each plugin whose section changes is notified, and
+    /// restarted if it requests that. If a plugin refuses the change, the change is rolled back and
+    /// the plugins that accepted it are notified again.
+    ///
+    /// Without a patch, this removes all values that were overridden at run time.
+    pub(super) async fn reconfigure(
+        self: Arc<Self>,
+        patch: Option<Patch>,
+    ) -> Result<(), ServiceError> {
+        let change_guard = self.lock_changes().await?;
+        let change = match patch {
+            Some(patch) => ConfigChange::Layer(LayerValues::runtime(patch)?),
+            None => ConfigChange::Reset,
+        };
+        let changed = self.apply_config(change).await;
+        drop(change_guard);
+        self.refresh_unchecked().await;
+        changed
+    }
+
+    async fn apply_config(&self, change: ConfigChange) -> Result<(), ServiceError> {
+        let planned = self.config.plan(vec![change])?;
+        let changed = planned.changed().to_vec();
+        let committed = self.config.commit(planned)?;
+        let Some(reporter) = self.plugin_set.lock().reporter.clone() else { return Ok(()) };
+        // The lowest plugin is notified first.
+        let mut notified = self.entries();
+        notified.reverse();
+        notified.retain(|entry| {
+            let part = SectionId::Plugin(Arc::clone(entry.name()));
+            entry.is_up() && entry.has(Hooks::UPDATED) && changed.contains(&part)
+        });
+        let mut restart = Vec::new();
+        for (at, entry) in notified.iter().enumerate() {
+            match self.updated(entry).await {
+                Ok(Updated::Kept) => {}
+                Ok(Updated::Restart) => restart.push(Arc::clone(entry)),
+                Err(message) => {
+                    self.config.roll_back(committed)?;
+                    let notified = notified.get(..at).unwrap_or_default();
+                    self.revert(notified, &restart, 0, &reporter).await?;
+                    return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
+                }
+            }
+        }
+        let restart_guard = self.begin_restart(&restart, &reporter);
+        for (at, entry) in restart.iter().enumerate() {
+            entry.stop(self.hook_scope(), HOOK).await;
+            if let Err(message) = self.start_plugin(entry, &reporter).await {
+                self.config.roll_back(committed)?;
+                self.revert(&notified, &restart, at + 1, &reporter).await?;
+                restart_guard.resume();
+                return Err(ServiceError::Plugin { name: entry.name().to_string(), message });
+            }
+        }
+        restart_guard.resume();
+        Ok(())
+    }
+
+    /// Returns plugins to their previous configuration, which is in force again. The first
+    /// `started` plugins of `asked` were restarted, or failed to start: they are started again. The
+    /// others are notified, and restarted if they request it now and did not before.
+    async fn revert(
+        &self,
+        notified: &[Arc<InstalledPlugin>],
+        asked: &[Arc<InstalledPlugin>],
+        started: usize,
+        reporter: &FailureReporter,
+    ) -> Result<(), ServiceError> {
+        let mut again = Vec::new();
+        for entry in notified {
+            let asked = asked.iter().position(|other| Arc::ptr_eq(other, entry));
+            if asked.is_some_and(|at| at < started) {
+                again.push(Arc::clone(entry));
+                continue;
+            }
+            match self.updated(entry).await {
+                Ok(Updated::Restart) if asked.is_none() => again.push(Arc::clone(entry)),
+                Ok(_) => {}
+                Err(message) => {
+                    tracing::error!(service = %self.name, plugin = %entry.name(), %message,
+                        "a plugin does not take its former configuration");
+                }
+            }
+        }
+        let restart_guard = self.begin_restart(&again, reporter);
+        for entry in &again {
+            restart_guard.start_again(entry).await?;
+        }
+        restart_guard.resume();
+        Ok(())
+    }
+
+    async fn updated(&self, entry: &InstalledPlugin) -> Result<Updated, String> {
+        let HostedPlugin { plugin, host } = &entry.link;
+        let updated = self.hook_scope().call(HOOK, async { plugin.updated(host).await }).await?;
+        updated.map_err(|error| format!("{error:#}"))
+    }
+}
+
+/// A guard for the restart of some plugins. While it exists, no call is admitted if calls pass
+/// through one of them. If it is dropped before all plugins have started again, the service fails.
+pub(super) struct PluginRestartGuard<'h> {
+    instance: &'h Instance,
+    entries: &'h [Arc<InstalledPlugin>],
+    reporter: &'h FailureReporter,
+    is_complete: bool,
+}
+
+impl Instance {
+    /// Begins to restart these plugins. The caller must hold the change lock.
+    pub(super) fn begin_restart<'h>(
+        &'h self,
+        entries: &'h [Arc<InstalledPlugin>],
+        reporter: &'h FailureReporter,
+    ) -> PluginRestartGuard<'h> {
+        if any_has(entries, &[Hooks::BEFORE, Hooks::AROUND, Hooks::AFTER]) {
+            self.core().hold();
+        }
+        PluginRestartGuard { instance: self, entries, reporter, is_complete: false }
+    }
+
+    /// Makes the service fail, because a stopped plugin did not start again.
+    fn fail_service(&self, reporter: &FailureReporter, who: &str, message: &str) {
+        // Plugins that are added from now on are started with the others, before calls pass through
+        // them.
+        self.plugin_set.lock().reporter = None;
+        self.core().hold();
+        reporter.failed(who, message);
+    }
+}
+
+impl PluginRestartGuard<'_> {
+    /// Restarts one of the plugins, which may already be stopped.
+    pub(super) async fn start_again(&self, entry: &InstalledPlugin) -> Result<(), ServiceError> {
+        let Self { instance, reporter, .. } = self;
+        entry.stop(instance.hook_scope(), HOOK).await;
+        instance.start_plugin(entry, reporter).await.map_err(|message| {
+            instance.fail_service(reporter, &format!("the plugin `{}`", entry.name()), &message);
+            ServiceError::NotRestarted { name: entry.name().to_string(), message }
+        })
+    }
+
+    /// Ends the restart after all plugins have started.
+    pub(super) fn resume(mut self) {
+        self.is_complete = true;
+        self.instance.close_until_ready(self.entries);
+        self.instance.resume();
+    }
+}
+
+impl Drop for PluginRestartGuard<'_> {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            // This has no effect after an earlier report.
+            let message = "plugins were stopped, and not all of them started again";
+            self.instance.fail_service(self.reporter, SERVICE, message);
+        }
+    }
+}

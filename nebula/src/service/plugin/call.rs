@@ -1,0 +1,312 @@
+//! A call as plugins see it: before its method has run, and after its end.
+
+use std::any::type_name;
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::host::Host;
+use super::refusal::Refusal;
+use crate::context::{Caller, Context};
+use crate::service::encoding::codec::CallCodec;
+use crate::service::info::MethodInfo;
+use crate::service::payload::TypedPayload;
+use crate::service::streams::output::HandlerOutput;
+
+/// A call on its way to the method. Plugins can inspect and change it.
+///
+/// The arguments are a tuple of the method's parameters after `&self` and `cx`: those of
+/// `put(&self, user: User)` are a `(User,)`.
+pub struct Inbound<'c> {
+    pub(super) method: &'static MethodInfo,
+    pub(super) cx: &'c mut Context,
+    pub(super) host: &'c Host,
+    pub(super) values: &'c mut dyn TypedPayload,
+    pub(super) progress: &'c mut HookProgress,
+}
+
+impl Inbound<'_> {
+    /// The description of the method.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn info(&self) -> &'static MethodInfo {
+        self.method
+    }
+
+    /// The wire name of the service.
+    pub fn service(&self) -> &'static str {
+        self.method.service_name()
+    }
+
+    /// The wire name of the method.
+    pub fn method(&self) -> &'static str {
+        self.method.method_name()
+    }
+
+    /// Whether the method takes or returns a stream. An `around` hook of such a call ends with the last
+    /// item.
+    pub fn has_streams(&self) -> bool {
+        self.method.has_streams()
+    }
+
+    /// Whether the method can safely run twice.
+    pub fn is_idempotent(&self) -> bool {
+        self.method.is_idempotent()
+    }
+
+    /// The node of the caller, as authenticated; `None` if the client has no node.
+    pub fn caller(&self) -> Option<&Caller> {
+        self.cx.caller()
+    }
+
+    /// The header with this key, which must be in lower case. Headers are set by the caller, and
+    /// are not verified.
+    pub fn header(&self, key: &str) -> Option<&str> {
+        self.cx.header(key)
+    }
+
+    /// The context of the call.
+    pub fn context(&self) -> &Context {
+        self.cx
+    }
+
+    /// Adds a value to the context, and replaces the previous value of its type. Inner plugins, the
+    /// method and the `after` hooks find it with [`Context::extension`]. A caller cannot forge such
+    /// values, and they are not forwarded with calls to other nodes.
+    pub fn leave<T: Send + Sync + 'static>(&mut self, value: T) {
+        self.cx.leave(value);
+    }
+
+    /// The service, from the view of this plugin.
+    pub fn host(&self) -> &Host {
+        self.host
+    }
+
+    /// The arguments, if they have the type `T` and the method has not taken them yet.
+    pub fn args<T: 'static>(&mut self) -> Option<&mut T> {
+        self.progress.save_args(self.values);
+        self.values.args()?.downcast_mut()
+    }
+
+    /// The arguments as they would be sent, for example for cache keys and logs. `None` if the
+    /// method has taken them, or if they cannot be encoded.
+    pub fn encoded_args(&self) -> Option<Bytes> {
+        CallCodec::of_types(self.values.types()).write_args(self.values).ok().map(|(_, args)| args)
+    }
+
+    /// Whether there is a reply, from the method or from a plugin.
+    pub fn is_answered(&mut self) -> bool {
+        self.values.reply().is_some()
+    }
+
+    /// The reply, if it has the type `T`: either the whole return value of the method, or the
+    /// content of its `Ok`.
+    pub fn reply<T: 'static>(&mut self) -> Option<&mut T> {
+        reply(&mut *self.values)
+    }
+
+    /// The reply as it would be sent. `None` if there is no reply yet, or if it cannot be encoded.
+    pub fn encoded_reply(&self) -> Option<Bytes> {
+        encoded_reply(&*self.values)
+    }
+
+    /// Whether the method returned `Err`.
+    pub fn is_error(&mut self) -> bool {
+        self.values.is_error()
+    }
+
+    /// Answers the call, either with the whole return value of the method, or with the content of
+    /// its `Ok`. If the method has not run yet, it will not run. If it has run, its reply is
+    /// replaced.
+    ///
+    /// # Errors
+    ///
+    /// Returns the value if the method has another return type.
+    pub fn answer<T: 'static>(&mut self, value: T) -> Result<(), WrongType<T>> {
+        let mut value = Some(value);
+        self.values.answer(&mut value);
+        value.map_or(Ok(()), |value| Err(WrongType(value)))
+    }
+
+    /// Like [`answer`](Self::answer), with an encoded reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the bytes are not a reply of this method.
+    pub fn answer_encoded(&mut self, reply: &[u8]) -> Result<(), WrongType<String>> {
+        let values = &mut *self.values;
+        let bytes = Bytes::copy_from_slice(reply);
+        if let Some(named) = reply.strip_prefix(NAMED)
+            && CallCodec::Cbor.read_reply(&bytes.slice_ref(named), values).is_ok()
+        {
+            return Ok(());
+        }
+        CallCodec::Postcard.read_reply(&bytes, values).map_err(WrongType)
+    }
+}
+
+/// The prefix of a reply that is encoded with names: the tag that marks data as CBOR.
+const NAMED: &[u8] = &[0xd9, 0xd9, 0xf7];
+
+/// Encodes the reply in the form that [`Inbound::answer_encoded`] accepts. Returns `None` if there
+/// is no reply, or if it cannot be encoded.
+pub(super) fn encoded_reply(values: &dyn TypedPayload) -> Option<Bytes> {
+    match CallCodec::of_types(values.types()).write_reply(values).ok()? {
+        (CallCodec::Cbor, reply) => Some([NAMED, &reply].concat().into()),
+        (_, reply) => Some(reply),
+    }
+}
+
+/// Returns the reply, or the content of its `Ok`.
+pub(super) fn reply<T: 'static>(values: &mut dyn TypedPayload) -> Option<&mut T> {
+    if values.reply()?.is::<T>() {
+        return values.reply()?.downcast_mut();
+    }
+    values.value()?.downcast_mut()
+}
+
+impl fmt::Debug for Inbound<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The arguments belong to the application, and are never printed.
+        f.debug_struct("Inbound")
+            .field("service", &self.service())
+            .field("method", &self.method())
+            .field("context", &self.cx)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The error of a value that is not a reply of the method.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("a {} is no reply of this method", type_name::<T>())]
+pub struct WrongType<T>(pub T);
+
+/// How a call ended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Ended<'c> {
+    /// The method or a plugin replied.
+    Replied,
+    /// The method returned its own `Err`.
+    Failed,
+    /// A plugin refused the call.
+    Refused(&'c Refusal),
+    /// The method or a plugin panicked, with this message.
+    Panicked(&'c str),
+    /// The caller no longer waits for the call, or its deadline has passed.
+    Cancelled,
+}
+
+/// A completed call, as passed to [`Plugin::after`](super::Plugin::after).
+pub struct Finished<'c> {
+    pub(super) method: &'static MethodInfo,
+    pub(super) cx: &'c Context,
+    pub(super) host: &'c Host,
+    pub(super) elapsed: Duration,
+    pub(super) ended: Ended<'c>,
+    pub(super) values: Option<&'c mut dyn TypedPayload>,
+}
+
+impl<'c> Finished<'c> {
+    /// The description of the method.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn info(&self) -> &'static MethodInfo {
+        self.method
+    }
+
+    /// The wire name of the service.
+    pub fn service(&self) -> &'static str {
+        self.method.service_name()
+    }
+
+    /// The wire name of the method.
+    pub fn method(&self) -> &'static str {
+        self.method.method_name()
+    }
+
+    /// The node of the caller, as authenticated; `None` if the client has no node.
+    pub fn caller(&self) -> Option<&Caller> {
+        self.cx.caller()
+    }
+
+    /// The context of the call.
+    pub fn context(&self) -> &Context {
+        self.cx
+    }
+
+    /// The service, from the view of this plugin.
+    pub fn host(&self) -> &Host {
+        self.host
+    }
+
+    /// How the call ended.
+    pub fn ended(&self) -> Ended<'c> {
+        self.ended
+    }
+
+    /// The time since the first hook of the call.
+    pub fn elapsed(&self) -> Duration {
+        self.elapsed
+    }
+
+    /// The number of items that the method has sent, if it returns a stream.
+    pub fn items(&self) -> Option<u64> {
+        let output = self.cx.extension::<HandlerOutput>();
+        output.filter(|_| self.method.returns_a_stream()).map(HandlerOutput::sent)
+    }
+
+    /// The reply, if it has the type `T`: either the whole return value of the method, or the
+    /// content of its `Ok`.
+    pub fn reply<T: 'static>(&mut self) -> Option<&mut T> {
+        reply(&mut **self.values.as_mut()?)
+    }
+
+    /// The reply as it would be sent. `None` if there is no reply.
+    pub fn encoded_reply(&self) -> Option<Bytes> {
+        encoded_reply(&**self.values.as_ref()?)
+    }
+}
+
+impl fmt::Debug for Finished<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Finished")
+            .field("service", &self.service())
+            .field("method", &self.method())
+            .field("ended", &self.ended)
+            .field("elapsed", &self.elapsed)
+            .finish_non_exhaustive()
+    }
+}
+
+/// What has happened to a call on its way through the plugins.
+pub(super) struct HookProgress {
+    /// Whether the arguments are unchanged, and may be needed to retry the call on another node.
+    must_save_args: bool,
+    /// The arguments from before a plugin could change them, if they could be encoded.
+    original_args: Option<(CallCodec, Bytes)>,
+    /// Whether the method has been started.
+    pub(super) ran: bool,
+}
+
+impl HookProgress {
+    /// Creates the progress of a call that has not run. `may_retry` keeps its original arguments,
+    /// which are needed to retry it on another node.
+    pub(super) fn new(may_retry: bool) -> Self {
+        Self { must_save_args: may_retry, original_args: None, ran: false }
+    }
+
+    /// Saves the original arguments before the first plugin may change them.
+    pub(super) fn save_args(&mut self, values: &dyn TypedPayload) {
+        if std::mem::take(&mut self.must_save_args) {
+            self.original_args = CallCodec::Cbor.write_args(values).ok();
+        }
+    }
+
+    /// Restores the original arguments, if a plugin has looked at them.
+    pub(super) fn restore_args(&mut self, values: &mut dyn TypedPayload) {
+        if let Some((codec, bytes)) = self.original_args.take() {
+            // Bytes that were encoded here can be decoded.
+            let _ = codec.read_args(&bytes, values);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The service through which nodes exchange their entries. It is an ordinary service of nebula.
+
+use std::sync::Arc;
+use std::task::{Context as Task, Poll};
+
+use nebula::call::{CallError, NodeRef};
+use nebula::{Context, Node, NodeId, Service, api, service};
+
+use super::state::{Answer, Message, PresenceState};
+use crate::builtin::{StopHook, other_services_stopped, spawn};
+use crate::shared::SharedError;
+use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
+use crate::shared::hub::{ObjectHub, PeerClient};
+
+/// The entries of a node. The first call starts the exchange with other nodes.
+pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
+    let mut is_new = false;
+    let run = rand::random();
+    let hub = node.extensions().get_or_insert_with(|| {
+        is_new = true;
+        let this_node = NodeRef { id: node.id(), name: node.name().into() };
+        ObjectHub::new(PresenceState::new(this_node, run), node, "presence")
+    });
+    if is_new {
+        let stop = StopHook::new("CloseOnStop", &hub, finish);
+        let service = Service::new(PresenceService(Arc::clone(&hub))).plugin(stop);
+        let client = PresenceExchangeClient::new(node);
+        spawn(node, Arc::clone(&hub).take_part(node.clone(), service, run, client));
+    }
+    hub
+}
+
+/// Ends the exchange because the node stops. The services of the application may use the objects until they have
+/// stopped too.
+async fn finish(hub: Arc<ObjectHub<PresenceState>>, node: Option<Node>) -> nebula::Result<()> {
+    if let Some(node) = node {
+        other_services_stopped(&node).await;
+    }
+    hub.close(SharedError::NodeStopped);
+    Ok(())
+}
+
+impl PeerClient<PresenceState> for PresenceExchangeClient {
+    async fn send(&self, peer: NodeId, message: Message) -> Result<Answer, CallError> {
+        self.exchange(message).to(peer).no_wait().await
+    }
+}
+
+/// The service that other nodes call.
+struct PresenceService(Arc<ObjectHub<PresenceState>>);
+
+impl PresenceExchange for PresenceService {
+    async fn exchange(&self, cx: &Context, message: Message) -> Answer {
+        let Some(caller) = cx.caller() else { return Answer::Unknown };
+        let (answer, has_lost) = self.0.with(|state| state.receive(caller.id, message));
+        if answer == Answer::Full {
+            tracing::error!(node = %caller.name, "there is no room for the entries of this node");
+        }
+        if has_lost {
+            self.0.notify_changed();
+        }
+        self.0.notify_progress();
+        answer
+    }
+}
+
+impl WatchedObject for ObjectHandle<PresenceState> {
+    fn name(&self) -> &str {
+        &self.id
+    }
+
+    fn watch(&self) -> u64 {
+        self.hub.with(|state| state.table.objects.watch(&self.id, None))
+    }
+
+    fn poll_next(&self, id: u64, task: &mut Task<'_>) -> Poll<Option<KeyChange>> {
+        self.poll_change(id, task)
+    }
+
+    fn unwatch(&self, id: u64) {
+        self.hub.with(|state| state.table.objects.unwatch(&self.id, id));
+    }
+}
+
+/// Its name, which the directory lists for each node that takes part.
+pub(super) const SERVICE: &str = "nebula.presence";
+
+/// Served by each node that uses a [`Presence`](super::Presence).
+#[service(global, name = "nebula.presence")]
+pub(super) trait PresenceExchange {
+    /// Takes changes of the caller's entries. They may be repeated.
+    #[api(idempotent, timeout = "10s")]
+    async fn exchange(&self, cx: &Context, message: Message) -> Answer;
+}

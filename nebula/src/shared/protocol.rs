@@ -1,0 +1,137 @@
+//! How nodes exchange one kind of shared objects: the rules that it must have, and how far the other nodes are.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nebula::NodeId;
+use nebula::call::NodeRef;
+
+use super::encoded::{Encoded, KeyForms};
+use super::metrics::ExchangeStats;
+use super::objects::ObjectTable;
+
+/// The state of one kind of objects: the rules, without a clock, tasks or a network.
+pub(super) trait ExchangeProtocol: Send + 'static {
+    /// What it remembers of another node.
+    type PeerState: Default + Send;
+    /// What one node sends to another.
+    type Message: Send + 'static;
+    type Answer: Send + 'static;
+    /// The id of an object.
+    type Id: Clone + Ord + Send + 'static;
+    /// What an object has for a key.
+    type Entry;
+
+    fn objects(&mut self) -> &mut ObjectTable<Self::Id, Self::Entry>;
+
+    /// The name of an object.
+    fn name(id: &Self::Id) -> &str;
+
+    /// What is shown for a key, and for those that are equal to it.
+    fn values(&self, id: &Self::Id, keys: &KeyForms, key: &Encoded) -> Vec<Encoded>;
+
+    fn peers(&mut self) -> &mut ExchangePeers<Self::PeerState>;
+
+    /// Sets the other nodes that are there. Returns those that are new.
+    fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>>;
+
+    /// Turns what was gathered into changes.
+    fn write_gathered(&mut self) {}
+
+    /// The number of the last change of this node.
+    fn last_change(&self) -> u64;
+
+    /// What to send to another node.
+    fn next(&mut self, peer: NodeId) -> SendDecision<Self::Message>;
+
+    /// Another node has answered the last message, or `None`. Returns whether the next one may follow at
+    /// once.
+    fn answered(&mut self, peer: NodeId, answer: Option<Self::Answer>) -> bool;
+
+    fn stats(&self) -> ExchangeStats;
+}
+
+/// The nodes in the directory, with their runs.
+pub(super) type DirectoryPeers = BTreeMap<NodeId, (NodeRef, u64)>;
+
+/// The other nodes.
+#[derive(Debug)]
+pub(super) struct ExchangePeers<P> {
+    all: BTreeMap<NodeId, ExchangePeer<P>>,
+}
+
+/// Another node.
+#[derive(Debug)]
+pub(super) struct ExchangePeer<P> {
+    pub(super) node: Arc<NodeRef>,
+    /// A random number that tells the runs of the node apart.
+    pub(super) run: u64,
+    /// Up to which change it has what this node has written. `None` until it has said so.
+    pub(super) confirmed: Option<u64>,
+    /// What only one kind of objects needs.
+    pub(super) state: P,
+}
+
+impl<P: Default> ExchangePeers<P> {
+    /// Sets the nodes that are there. `gone` is given each of the others. Returns those that are new.
+    pub(super) fn set(
+        &mut self,
+        listed: DirectoryPeers,
+        mut gone: impl FnMut(ExchangePeer<P>),
+    ) -> Vec<Arc<NodeRef>> {
+        let is_listed = |id: &NodeId, peer: &ExchangePeer<P>| {
+            listed.get(id).is_some_and(|(_, run)| *run == peer.run)
+        };
+        self.all.extract_if(.., |id, peer| !is_listed(id, peer)).for_each(|(_, peer)| gone(peer));
+        let mut new = Vec::new();
+        for (id, (node, run)) in listed {
+            self.all.entry(id).or_insert_with(|| {
+                let node = Arc::new(node);
+                new.push(Arc::clone(&node));
+                ExchangePeer { node, run, confirmed: None, state: P::default() }
+            });
+        }
+        new
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn get(&self, id: NodeId) -> Option<&ExchangePeer<P>> {
+        self.all.get(&id)
+    }
+
+    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut ExchangePeer<P>> {
+        self.all.get_mut(&id)
+    }
+
+    /// Whether this very run of a node, as [`set`](Self::set) has returned it, is still there.
+    pub(super) fn has(&self, node: &Arc<NodeRef>) -> bool {
+        self.get(node.id).is_some_and(|peer| Arc::ptr_eq(&peer.node, node))
+    }
+
+    /// The number of nodes that have all changes up to this number.
+    pub(super) fn count_confirmed(&self, number: u64) -> usize {
+        self.all.values().filter(|peer| peer.confirmed >= Some(number)).count()
+    }
+}
+
+impl<P> Default for ExchangePeers<P> {
+    fn default() -> Self {
+        Self { all: BTreeMap::new() }
+    }
+}
+
+/// What to do next for another node.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum SendDecision<M> {
+    Send(M),
+    /// It has everything.
+    Idle,
+    /// It has left.
+    Left,
+}

@@ -1,0 +1,311 @@
+//! Keys with values ([`Map`]), values without an order ([`Set`]), and a single value ([`Register`]).
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use nebula::Node;
+use nebula::codec::Wire;
+use nebula::pubsub::IntoKey;
+
+use super::logic::versions::Kind;
+use super::object::{ReplicatedObject, ReplicatedWrite};
+use crate::shared::encoded::{Encoded, KeyReader};
+use crate::shared::handle::private::OpenObject;
+use crate::shared::handle::{WatchedObject as _, impl_shared_object};
+use crate::shared::{Change, Key, SharedError, Watch};
+
+/// Keys with values that all nodes can change.
+///
+/// If two nodes insert the same key at the same time, the later value wins, by the clocks of these nodes. If one
+/// inserts and the other removes, the insertion wins.
+///
+/// ```
+/// use nebula::prelude::*;
+/// use nebula::shared::{Key, Map};
+///
+/// const FLAGS: Key<Map<String, bool>> = Key::new("flags");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> nebula::Result<()> {
+/// let node = Node::builder("web-1").realm("doc-map").start().await?;
+/// let flags = node.shared(FLAGS);
+/// flags.insert("dark-mode", true)?;
+/// assert_eq!(flags.get("dark-mode"), Some(true));
+/// flags.remove("dark-mode")?;
+/// assert!(flags.is_empty());
+/// # node.shutdown().await
+/// # }
+/// ```
+pub struct Map<K, V> {
+    object: Arc<ReplicatedObject>,
+    types: PhantomData<fn() -> (K, V)>,
+}
+
+impl<K: Wire, V: Wire> Map<K, V> {
+    /// Sets the value of a key.
+    ///
+    /// # Errors
+    ///
+    /// The key is larger than 1 KiB or the value than 16 KiB, the shared objects take up 64 MiB, or the node
+    /// has stopped. The map stays as it is then.
+    pub fn insert(
+        &self,
+        key: impl IntoKey<K>,
+        value: V,
+    ) -> Result<ReplicatedWrite<'_>, SharedError> {
+        self.object.put(key.with_key(Encoded::key)?, Encoded::value(&value)?)
+    }
+
+    /// Removes a key, if it is there.
+    ///
+    /// # Errors
+    ///
+    /// The node has stopped.
+    pub fn remove(&self, key: impl IntoKey<K>) -> Result<ReplicatedWrite<'_>, SharedError> {
+        self.object.remove(key.with_key(Encoded::key)?)
+    }
+
+    /// The value of a key.
+    pub fn get(&self, key: impl IntoKey<K>) -> Option<V> {
+        // What cannot be encoded was never inserted.
+        let key = key.with_key(Encoded::key).ok()?;
+        self.object.get(&key)?.decode(self.object.name())
+    }
+
+    /// Whether a key is there.
+    pub fn contains(&self, key: impl IntoKey<K>) -> bool {
+        self.get(key).is_some()
+    }
+
+    /// The number of keys.
+    pub fn len(&self) -> usize {
+        self.object.len()
+    }
+
+    /// Whether there are no keys.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// All keys with their values, in no particular order.
+    pub fn entries(&self) -> Vec<(K, V)> {
+        let name = self.object.name();
+        let entries = self.object.entries().into_iter();
+        entries.filter_map(|(key, value)| Some((key.decode(name)?, value.decode(name)?))).collect()
+    }
+
+    /// Follows the map: first the keys that are there, in no particular order, then each change.
+    pub fn watch(&self) -> Watch<Change<K, V>> {
+        Watch::new(Arc::clone(&self.object) as _, |name, change| {
+            let key = change.key.decode(name)?;
+            match change.values.first().and_then(|value| value.decode(name)) {
+                Some(value) => Some(Change::Put(key, value)),
+                None => change.was_there.then_some(Change::Gone(key)),
+            }
+        })
+    }
+
+    /// Waits until this node knows what the others knew when it started, at most 10 seconds. Later calls return at
+    /// once.
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::NotSynced`]: it has not arrived in time. [`SharedError::SourceLeft`]: the node that had it
+    /// has left too early. Or this node has stopped.
+    pub async fn synced(&self) -> Result<(), SharedError> {
+        self.object.synced().await
+    }
+}
+
+impl<K: Wire, V: Wire> OpenObject for Map<K, V> {
+    fn open(node: &Node, key: Key<Self>) -> Self {
+        let object =
+            ReplicatedObject::open(node, Kind::MAP, key.name(), KeyReader::for_entries::<K, V>());
+        Self { object, types: PhantomData }
+    }
+}
+
+impl_shared_object!(Map<K, V> { object, types });
+
+/// Values that all nodes can insert and remove.
+///
+/// If one node inserts a value while another removes it, the insertion wins.
+///
+/// ```
+/// use nebula::prelude::*;
+/// use nebula::shared::{Key, Set};
+///
+/// const BANNED: Key<Set<String>> = Key::new("banned");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> nebula::Result<()> {
+/// let node = Node::builder("web-1").realm("doc-set").start().await?;
+/// let banned = node.shared(BANNED);
+/// banned.insert("mallory")?;
+/// assert!(banned.contains("mallory"));
+/// assert_eq!(banned.values(), ["mallory"]);
+/// # node.shutdown().await
+/// # }
+/// ```
+pub struct Set<T> {
+    object: Arc<ReplicatedObject>,
+    value: PhantomData<fn() -> T>,
+}
+
+/// A change of a [`Set`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum SetChange<T> {
+    /// The value is in the set now.
+    Inserted(T),
+    /// The value is not in the set any more.
+    Removed(T),
+}
+
+impl<T: Wire> Set<T> {
+    /// Inserts a value.
+    ///
+    /// # Errors
+    ///
+    /// The value is larger than 1 KiB, the shared objects take up 64 MiB, or the node has stopped. The set stays
+    /// as it is then.
+    pub fn insert(&self, value: impl IntoKey<T>) -> Result<ReplicatedWrite<'_>, SharedError> {
+        self.object.put(value.with_key(Encoded::key)?, [][..].into())
+    }
+
+    /// Removes a value, if it is there.
+    ///
+    /// # Errors
+    ///
+    /// The node has stopped.
+    pub fn remove(&self, value: impl IntoKey<T>) -> Result<ReplicatedWrite<'_>, SharedError> {
+        self.object.remove(value.with_key(Encoded::key)?)
+    }
+
+    /// Whether a value is there.
+    pub fn contains(&self, value: impl IntoKey<T>) -> bool {
+        // What cannot be encoded was never inserted.
+        value.with_key(Encoded::key).is_ok_and(|value| self.object.get(&value).is_some())
+    }
+
+    /// The number of values.
+    pub fn len(&self) -> usize {
+        self.object.len()
+    }
+
+    /// Whether there are no values.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// All values, in no particular order.
+    pub fn values(&self) -> Vec<T> {
+        let entries = self.object.entries();
+        entries.iter().filter_map(|(value, _)| value.decode(self.object.name())).collect()
+    }
+
+    /// Follows the set: first the values that are there, in no particular order, then each change.
+    pub fn watch(&self) -> Watch<SetChange<T>> {
+        Watch::new(Arc::clone(&self.object) as _, |name, change| {
+            let is_there = !change.values.is_empty();
+            let told = if is_there { SetChange::Inserted } else { SetChange::Removed };
+            change.key.decode(name).map(told)
+        })
+    }
+
+    /// Waits until this node knows what the others knew when it started, at most 10 seconds. Later calls return at
+    /// once.
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::NotSynced`]: it has not arrived in time. [`SharedError::SourceLeft`]: the node that had it
+    /// has left too early. Or this node has stopped.
+    pub async fn synced(&self) -> Result<(), SharedError> {
+        self.object.synced().await
+    }
+}
+
+impl<T: Wire> OpenObject for Set<T> {
+    fn open(node: &Node, key: Key<Self>) -> Self {
+        let object =
+            ReplicatedObject::open(node, Kind::SET, key.name(), KeyReader::for_keys::<T>());
+        Self { object, value: PhantomData }
+    }
+}
+
+impl_shared_object!(Set<T> { object, value });
+
+/// A single value that all nodes can replace.
+///
+/// If two nodes set it at the same time, the later one wins, by the clocks of these nodes.
+///
+/// ```
+/// use nebula::prelude::*;
+/// use nebula::shared::{Key, Register};
+///
+/// const BANNER: Key<Register<String>> = Key::new("banner");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> nebula::Result<()> {
+/// let node = Node::builder("web-1").realm("doc-register").start().await?;
+/// let banner = node.shared(BANNER);
+/// assert_eq!(banner.get(), None);
+/// banner.set("closed on Monday".into())?;
+/// assert_eq!(banner.get().as_deref(), Some("closed on Monday"));
+/// # node.shutdown().await
+/// # }
+/// ```
+pub struct Register<T> {
+    object: Arc<ReplicatedObject>,
+    value: PhantomData<fn() -> T>,
+}
+
+/// The only key of a register.
+fn key() -> Encoded {
+    [][..].into()
+}
+
+impl<T: Wire> Register<T> {
+    /// Sets the value.
+    ///
+    /// # Errors
+    ///
+    /// The value is larger than 16 KiB, the shared objects take up 64 MiB, or the node has stopped. The
+    /// register keeps its value then.
+    pub fn set(&self, value: T) -> Result<ReplicatedWrite<'_>, SharedError> {
+        self.object.put(key(), Encoded::value(&value)?)
+    }
+
+    /// The value. `None` if it was never set.
+    pub fn get(&self) -> Option<T> {
+        self.object.get(&key())?.decode(self.object.name())
+    }
+
+    /// Follows the value: first as it is, if it was set, then each change. Changes that nobody has read become
+    /// one.
+    pub fn watch(&self) -> Watch<T> {
+        Watch::new(Arc::clone(&self.object) as _, |name, change| {
+            change.values.first()?.decode(name)
+        })
+    }
+
+    /// Waits until this node knows what the others knew when it started, at most 10 seconds. Later calls return at
+    /// once.
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::NotSynced`]: it has not arrived in time. [`SharedError::SourceLeft`]: the node that had it
+    /// has left too early. Or this node has stopped.
+    pub async fn synced(&self) -> Result<(), SharedError> {
+        self.object.synced().await
+    }
+}
+
+impl<T: Wire> OpenObject for Register<T> {
+    fn open(node: &Node, key: Key<Self>) -> Self {
+        let object =
+            ReplicatedObject::open(node, Kind::REGISTER, key.name(), KeyReader::for_keys::<u64>());
+        Self { object, value: PhantomData }
+    }
+}
+
+impl_shared_object!(Register<T> { object, value });

@@ -1,0 +1,277 @@
+//! How nodes exchange their changes.
+//!
+//! A node sends its own changes to all others. What a node still lacks, such as the changes of a node that has
+//! crashed, it [fetches](crate::shared::replicated::fetch).
+//!
+//! A node that stops first gives all that it has to the others: see [`leaving`](super::leaving).
+
+use std::sync::Arc;
+
+use nebula::NodeId;
+use nebula::call::NodeRef;
+use serde::{Deserialize, Serialize};
+
+use super::leaving::{HandOverProgress, HandOverState, SyncSources};
+use super::replica::{MergeError, Replica};
+use super::versions::{Delta, ObjectId, Seen, Version};
+use crate::shared::encoded::{Encoded, KeyForms};
+use crate::shared::metrics::ExchangeStats;
+use crate::shared::objects::ObjectTable;
+use crate::shared::protocol::{
+    DirectoryPeers, ExchangePeer, ExchangePeers, ExchangeProtocol, SendDecision,
+};
+use crate::shared::replicated::counter::{AtomicCounter, OpenCounters};
+
+/// The values of a node, and the other nodes.
+#[derive(Debug)]
+pub(crate) struct ReplicatedState {
+    pub(crate) replica: Replica,
+    pub(crate) counters: OpenCounters,
+    peers: ExchangePeers<HandOverProgress>,
+    /// Whether this node has fetched what others had when it started.
+    pub(crate) is_synced: bool,
+    pub(crate) sources: SyncSources,
+    /// A node that has something that this one lacks.
+    pub(crate) ahead: Option<NodeId>,
+    /// Set when this node stops.
+    hand_over: Option<HandOverState>,
+    /// How often others have fetched something.
+    pub(crate) fetches: u64,
+    /// Why the copy on disk is not up to date.
+    pub(crate) storage_error: Option<String>,
+    sent: u64,
+    received: u64,
+}
+
+/// What one node sends to another.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Message {
+    /// The random number of the sending node's run.
+    run: u64,
+    pub(crate) content: Content,
+}
+
+/// The content of a [`Message`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Content {
+    /// Asks what the receiving node has seen of the sending one.
+    Ask,
+    /// Changes of the sending node.
+    Changes(Delta),
+    /// Compares what both have seen, by its [fingerprint](super::versions::Seen::fingerprint).
+    Compare(u64),
+}
+
+/// The answer to a [`Message`].
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Answer {
+    /// The receiving node has seen the changes of the sending one up to this number.
+    Seen(u64),
+    /// The receiving node cannot take the changes now, because it lacks others.
+    Behind,
+    /// Both have seen the same.
+    Same,
+    /// They have not.
+    Different,
+}
+
+impl ReplicatedState {
+    pub(crate) fn new(replica: Replica) -> Self {
+        Self {
+            replica,
+            counters: OpenCounters::default(),
+            peers: ExchangePeers::default(),
+            is_synced: false,
+            sources: SyncSources::default(),
+            ahead: None,
+            hand_over: None,
+            fetches: 0,
+            storage_error: None,
+            sent: 0,
+            received: 0,
+        }
+    }
+
+    /// Takes a message of another node.
+    pub(crate) fn receive(&mut self, from: NodeId, message: Message) -> Answer {
+        if !self.is_synced {
+            return Answer::Behind;
+        }
+        let Message { run, content } = message;
+        match content {
+            Content::Ask => Answer::Seen(self.replica.seen().last(run)),
+            Content::Changes(delta) => match self.merge(delta) {
+                Ok(()) => Answer::Seen(self.replica.seen().last(run)),
+                Err(MergeError::Behind) => {
+                    self.ahead = Some(from);
+                    Answer::Behind
+                }
+                Err(MergeError::Full) => Answer::Behind,
+            },
+            Content::Compare(fingerprint) if fingerprint == self.replica.seen().fingerprint() => {
+                self.sources.fetched_all(from, false);
+                Answer::Same
+            }
+            Content::Compare(_) => {
+                self.sources.note_comparison(from);
+                self.ahead = Some(from);
+                Answer::Different
+            }
+        }
+    }
+
+    fn message(&self, content: Content) -> Message {
+        Message { run: self.replica.writer(), content }
+    }
+
+    /// Asks another node whether both have seen the same.
+    pub(crate) fn comparison(&self) -> Message {
+        self.message(Content::Compare(self.replica.seen().fingerprint()))
+    }
+
+    /// Another node fetches what it has not seen, or a piece of it.
+    pub(crate) fn fetched(&mut self, by: NodeId, seen: Option<&Seen>) {
+        let peer = self.peers.get_mut(by).filter(|_| self.hand_over.is_some());
+        if peer.is_none_or(|peer| peer.state.fetches(seen)) {
+            self.fetches += 1;
+        }
+    }
+
+    /// Merges what another node has seen.
+    pub(crate) fn merge(&mut self, delta: Delta) -> Result<(), MergeError> {
+        let values = delta.values.len() as u64;
+        let merged = self.replica.merge(delta);
+        match merged {
+            Ok(()) => {
+                self.received += values;
+                self.counters.read(&self.replica);
+            }
+            Err(MergeError::Full) => {
+                tracing::error!("there is no room for the shared state of other nodes");
+            }
+            Err(MergeError::Behind) => {}
+        }
+        merged
+    }
+
+    /// Whether this node has what the others had when it started, as far as it can know.
+    pub(crate) fn has_everything(&self) -> bool {
+        self.is_synced && !self.sources.have_more()
+    }
+
+    /// Opens a counter.
+    pub(crate) fn open_counter(&mut self, id: &Arc<ObjectId>) -> Arc<AtomicCounter> {
+        self.counters.open(id, &self.replica)
+    }
+
+    /// Begins to hand over to the other nodes what must outlive this one. With `only_sends`, they cannot fetch it
+    /// any more. Returns whether there is anything.
+    pub(crate) fn begin_hand_over(&mut self, only_sends: bool) -> bool {
+        let (own, seen) = (self.replica.writer(), self.replica.seen());
+        let new = || HandOverState { seen: seen.of_others(own), ..HandOverState::default() };
+        let all = self.hand_over.get_or_insert_with(new);
+        (all.last, all.only_sends) = (self.replica.last(), only_sends);
+        seen.len() > 0
+    }
+
+    /// Whether another node has all of that.
+    pub(crate) fn has_handed_over(&self, to: NodeId) -> bool {
+        let has = |all: &HandOverState| {
+            let peer = self.peers.get(to);
+            peer.is_some_and(|peer| peer.confirmed >= Some(all.last) && peer.state.has(all))
+        };
+        let hand_over = self.hand_over.as_ref();
+        hand_over.filter(|_| !cfg!(mutant = "state_is_not_handed_over")).is_none_or(has)
+    }
+}
+
+impl ExchangeProtocol for ReplicatedState {
+    type PeerState = HandOverProgress;
+    type Message = Message;
+    type Answer = Answer;
+    type Id = Arc<ObjectId>;
+    type Entry = Version;
+
+    fn objects(&mut self) -> &mut ObjectTable<Arc<ObjectId>, Version> {
+        &mut self.replica.store.objects
+    }
+
+    fn name(id: &Arc<ObjectId>) -> &str {
+        &id.name
+    }
+
+    fn values(&self, id: &Arc<ObjectId>, keys: &KeyForms, key: &Encoded) -> Vec<Encoded> {
+        self.replica.store.get_any(id, keys.readable(key)).into_iter().cloned().collect()
+    }
+
+    fn peers(&mut self) -> &mut ExchangePeers<HandOverProgress> {
+        &mut self.peers
+    }
+
+    fn set_peers(&mut self, listed: DirectoryPeers) -> Vec<Arc<NodeRef>> {
+        let new = self.peers.set(listed, drop);
+        // After a partition, they may have changes of nodes that have gone. Nodes choose different ones.
+        let chosen = self.replica.writer() as usize % new.len().max(1);
+        self.ahead = self.ahead.or(new.get(chosen).map(|node| node.id));
+        new
+    }
+
+    fn write_gathered(&mut self) {
+        self.counters.write(&mut self.replica);
+    }
+
+    fn last_change(&self) -> u64 {
+        self.replica.last()
+    }
+
+    fn next(&mut self, peer: NodeId) -> SendDecision<Message> {
+        let Self { replica, hand_over, peers, .. } = self;
+        let Some(ExchangePeer { confirmed, state, .. }) = peers.get_mut(peer) else {
+            return SendDecision::Left;
+        };
+        let last = replica.last();
+        let Some(confirmed) = confirmed.filter(|confirmed| *confirmed <= last) else {
+            return SendDecision::Send(self.message(Content::Ask));
+        };
+        let own = if confirmed < last { replica.own_changes(confirmed) } else { None };
+        let delta = own.or_else(|| state.last_delta(hand_over.as_ref()?, replica, confirmed));
+        let Some(delta) = delta else {
+            if confirmed == last && hand_over.as_ref().is_none_or(|all| state.has(all)) {
+                return SendDecision::Idle;
+            }
+            state.unconfirmed = hand_over.is_some().then(|| replica.seen().clone());
+            return SendDecision::Send(self.comparison());
+        };
+        self.sent += delta.values.len() as u64;
+        SendDecision::Send(self.message(Content::Changes(delta)))
+    }
+
+    fn answered(&mut self, peer: NodeId, answer: Option<Answer>) -> bool {
+        let Some(ExchangePeer { confirmed, state, .. }) = self.peers.get_mut(peer) else {
+            return true;
+        };
+        state.answered(answer);
+        match answer {
+            Some(Answer::Seen(number)) => confirmed.replace(number) != Some(number),
+            // The next message asks up to which change, since there may be new ones.
+            Some(Answer::Same) => confirmed.take().is_some(),
+            Some(Answer::Different) => {
+                *confirmed = None;
+                false
+            }
+            Some(Answer::Behind) | None => false,
+        }
+    }
+
+    fn stats(&self) -> ExchangeStats {
+        let (entries, bytes) = (self.replica.store.len(), self.replica.store.bytes());
+        let is_storage_failing = self.storage_error.is_some();
+        ExchangeStats {
+            entries,
+            bytes,
+            sent: self.sent,
+            received: self.received,
+            is_storage_failing,
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The values of a node, and the rules by which nodes merge and exchange them: without a clock, tasks or a network.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+pub(super) mod exchange;
+mod leaving;
+pub(super) mod replica;
+pub(super) mod store;
+pub(super) mod versions;

@@ -1,0 +1,233 @@
+//! The values that a node has, found by object and key, and by the change that wrote them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::versions::{ChangeId, Kind, ObjectId, Seen, ValuePlace, Version};
+use crate::shared::encoded::Encoded;
+use crate::shared::objects::ObjectTable;
+
+/// What a value counts for, besides its name, key and value.
+const VALUE_BYTES: usize = 64;
+
+/// The values of all objects.
+#[derive(Debug, Default)]
+pub(crate) struct VersionStore {
+    /// A key has several versions if they were written without knowledge of each other.
+    pub(crate) objects: ObjectTable<Arc<ObjectId>, Version>,
+    /// Where each change has left a value.
+    by_change: BTreeMap<ChangeId, ValuePlace>,
+    /// The sums of counters.
+    sums: BTreeMap<Arc<ObjectId>, i64>,
+    bytes: usize,
+    /// The places that have changed since the last [`take_unsaved`](Self::take_unsaved).
+    unsaved: Option<BTreeSet<ValuePlace>>,
+}
+
+/// What a value counts for in the limit. Counters are free: their entries cannot be removed.
+pub(crate) fn cost(place: &ValuePlace, value: &[u8]) -> usize {
+    match place.object.kind {
+        Kind::COUNTER => 0,
+        _ => VALUE_BYTES + place.object.name.len() + place.key.len() + value.len(),
+    }
+}
+
+/// The version that is shown.
+fn winner<'v>(versions: impl IntoIterator<Item = &'v Version>) -> Option<&'v Version> {
+    versions.into_iter().reduce(|a, b| if b.wins_over(a) { b } else { a })
+}
+
+impl VersionStore {
+    /// The number of values.
+    pub(crate) fn len(&self) -> usize {
+        self.by_change.len()
+    }
+
+    /// What all values count for together.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The sum of a counter.
+    pub(crate) fn sum(&self, object: &ObjectId) -> i64 {
+        self.sums.get(object).copied().unwrap_or(0)
+    }
+
+    /// The value of a key.
+    pub(crate) fn get(&self, object: &ObjectId, key: &[u8]) -> Option<&Encoded> {
+        winner(self.objects.get(object, key)).map(|version| &version.value)
+    }
+
+    /// The value of several keys that are equal for a program.
+    pub(crate) fn get_any<'k>(
+        &self,
+        object: &ObjectId,
+        keys: impl Iterator<Item = &'k Encoded>,
+    ) -> Option<&Encoded> {
+        winner(keys.flat_map(|key| self.objects.get(object, key))).map(|version| &version.value)
+    }
+
+    /// All keys of an object with their values.
+    pub(crate) fn entries(&self, object: &ObjectId) -> impl Iterator<Item = (&Encoded, &Encoded)> {
+        let keys = self.objects.keys(object);
+        keys.filter_map(|(key, versions)| Some((key, &winner(versions)?.value)))
+    }
+
+    /// The changes that have left a value.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = ChangeId> {
+        self.by_change.keys().copied()
+    }
+
+    /// The values that a writer has written after the change with this number, in order.
+    pub(crate) fn written_after(
+        &self,
+        writer: u64,
+        number: u64,
+    ) -> impl Iterator<Item = (&ValuePlace, &Version)> {
+        let least = ChangeId { writer, number: number.saturating_add(1) };
+        let range = self.by_change.range(least..=ChangeId { writer, number: u64::MAX });
+        range.filter_map(|(change, place)| {
+            let mut versions = self.objects.get(&*place.object, &place.key).iter();
+            versions.find(|version| version.change == *change).map(|version| (place, version))
+        })
+    }
+
+    /// Adds a version.
+    pub(crate) fn add(&mut self, place: ValuePlace, version: Version) {
+        self.bytes += cost(&place, &version.value);
+        self.by_change.insert(version.change, place.clone());
+        self.edit(&place, |versions| {
+            // Most keys have one version only.
+            versions.reserve_exact(1);
+            versions.push(version);
+        });
+    }
+
+    /// Removes what a change has written, if it is there.
+    pub(crate) fn remove(&mut self, change: ChangeId) {
+        let Some(place) = self.by_change.remove(&change) else { return };
+        let mut removed = None;
+        self.edit(&place, |versions| {
+            let at = versions.iter().position(|version| version.change == change);
+            removed = at.map(|at| versions.swap_remove(at));
+        });
+        self.bytes -= removed.map_or(0, |version| cost(&place, &version.value));
+    }
+
+    /// Changes the versions of a key. Watchers are told if its value has changed.
+    fn edit(&mut self, place: &ValuePlace, edit: impl FnOnce(&mut Vec<Version>)) {
+        let ValuePlace { object, key } = place;
+        let value = |versions: &[Version]| winner(versions).map(|version| version.value.clone());
+        let (mut before, mut after) = (None, None);
+        self.objects.edit(object, key, |versions| {
+            before = value(versions);
+            edit(versions);
+            after = value(versions);
+            before != after
+        });
+        if object.kind == Kind::COUNTER {
+            let number = |value: Option<Encoded>| value.map_or(0, |value| read_number(&value));
+            let sum = self.sums.entry(Arc::clone(object)).or_default();
+            *sum = sum.wrapping_sub(number(before)).wrapping_add(number(after));
+        }
+        if let Some(unsaved) = &mut self.unsaved {
+            unsaved.insert(place.clone());
+        }
+    }
+
+    /// From now on, changes are remembered for [`take_unsaved`](Self::take_unsaved), which first returns
+    /// everything.
+    #[cfg(feature = "persist")]
+    pub(crate) fn begin_saving(&mut self) {
+        self.unsaved = Some(self.by_change.values().cloned().collect());
+    }
+
+    /// Changes are not remembered any more.
+    #[cfg(feature = "persist")]
+    pub(crate) fn end_saving(&mut self) {
+        self.unsaved = None;
+    }
+
+    /// The places that have changed since the last call.
+    #[cfg(feature = "persist")]
+    pub(crate) fn take_unsaved(&mut self) -> BTreeSet<ValuePlace> {
+        self.unsaved.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+}
+
+/// The value of a counter's entry, which is 8 bytes.
+pub(crate) fn read_number(value: &[u8]) -> i64 {
+    value.try_into().map_or(0, i64::from_le_bytes)
+}
+
+// Which change has replaced or removed the value of which other one.
+//
+// A node that has seen a change has also seen all values that it removed. So these pairs are all that must be
+// sent besides values. Old ones are forgotten. A node that lacks a forgotten one is sent the list of all
+// values that still exist.
+
+/// The number of removals that are kept if there are so many values: as many, and never fewer than 16,384. Tests
+/// keep few, so that they often need forgotten ones.
+fn max_removals(values: usize) -> usize {
+    if cfg!(test) { 4 } else { values.max(16 << 10) }
+}
+
+/// One change removed the value of another.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) struct Removal {
+    pub(crate) by: ChangeId,
+    pub(crate) of: ChangeId,
+}
+
+/// The removals that are remembered.
+#[derive(Debug, Default)]
+pub(crate) struct RemovalLog {
+    by: BTreeSet<(ChangeId, ChangeId)>,
+    of: BTreeSet<(ChangeId, ChangeId)>,
+    /// From the oldest to the newest.
+    order: VecDeque<Removal>,
+    /// Of these changes, some removals may be forgotten: both of those they made, and of those that removed
+    /// their values.
+    forgotten: Seen,
+}
+
+impl RemovalLog {
+    /// Remembers a removal. `values` is the number of all values.
+    pub(crate) fn add(&mut self, removal: Removal, values: usize) {
+        let Removal { by, of } = removal;
+        if !self.by.insert((by, of)) {
+            return;
+        }
+        self.of.insert((of, by));
+        self.order.push_back(removal);
+        if self.order.len() > max_removals(values)
+            && let Some(Removal { by, of }) = self.order.pop_front()
+        {
+            self.by.remove(&(by, of));
+            self.of.remove(&(of, by));
+            self.forgotten.add(by.writer, by.number);
+            self.forgotten.add(of.writer, of.number);
+        }
+    }
+
+    /// Of what was seen until now, removals may be unknown.
+    pub(crate) fn forget(&mut self, seen: &Seen) {
+        self.forgotten.add_all(seen);
+    }
+
+    /// The removals by the changes of a writer in this range, and of their values. `None` if some may be
+    /// forgotten.
+    pub(crate) fn of_writer(&self, writer: u64, after: u64, until: u64) -> Option<Vec<Removal>> {
+        if after < self.forgotten.last(writer) {
+            return None;
+        }
+        let least = ChangeId { writer: 0, number: 0 };
+        let range = (ChangeId { writer, number: after + 1 }, least)
+            ..(ChangeId { writer, number: until + 1 }, least);
+        let by = self.by.range(range.clone()).map(|&(by, of)| Removal { by, of });
+        let of = self.of.range(range).map(|&(of, by)| Removal { by, of });
+        Some(by.chain(of).collect())
+    }
+}

@@ -1,0 +1,301 @@
+//! The header `traceparent` of W3C Trace Context: <https://www.w3.org/TR/trace-context/>.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::fmt;
+use std::str::FromStr;
+
+use macula::sorted::SortedSet;
+
+/// Characters of a header of version 00.
+const LENGTH: usize = 55;
+const SAMPLED: u8 = 1;
+/// The trace id is random.
+const RANDOM: u8 = 2;
+/// Unknown flags are not passed on.
+const FLAGS: u8 = SAMPLED | RANDOM;
+
+/// The position of a span in a trace: the trace id, the span id, and whether it is sampled.
+///
+/// It is read from and written to the header `traceparent` of W3C Trace Context, in version 00. Of
+/// later versions, the known part is read.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub struct TraceContext {
+    trace: [u8; 16],
+    span: [u8; 8],
+    flags: u8,
+}
+
+impl TraceContext {
+    /// The root span of a new trace, which is sampled. `random` must return random bits.
+    pub fn root(mut random: impl FnMut() -> u64) -> Self {
+        let trace = (u128::from(random()) << 64 | u128::from(random())).max(1);
+        let span = random().max(1);
+        Self { trace: trace.to_be_bytes(), span: span.to_be_bytes(), flags: FLAGS }
+    }
+
+    /// A child span in the same trace, sampled if this one is. It has another id.
+    pub fn child(&self, mut random: impl FnMut() -> u64) -> Self {
+        let parent = u64::from_be_bytes(self.span);
+        let mut span = random();
+        // Zero is invalid, and the id must differ from that of the parent.
+        while span == 0 || span == parent {
+            span = span.wrapping_add(1);
+        }
+        Self { span: span.to_be_bytes(), ..*self }
+    }
+
+    /// The span with these ids; none if one of them is all zeros.
+    pub fn from_ids(trace: [u8; 16], span: [u8; 8], sampled: bool) -> Option<Self> {
+        let valid = trace != [0; 16] && span != [0; 8];
+        valid.then_some(Self { trace, span, flags: if sampled { SAMPLED } else { 0 } })
+    }
+
+    /// The id of the trace, which is never all zeros.
+    pub fn trace_id(&self) -> [u8; 16] {
+        self.trace
+    }
+
+    /// The id of the span, which is never all zeros.
+    pub fn span_id(&self) -> [u8; 8] {
+        self.span
+    }
+
+    /// Whether the trace may have been recorded by the service that began it.
+    pub fn is_sampled(&self) -> bool {
+        self.flags & SAMPLED != 0
+    }
+
+    /// The id of the trace as 32 hexadecimal digits.
+    pub fn trace_hex(&self) -> impl fmt::Display {
+        in_hex(&self.trace)
+    }
+
+    /// The id of the span as 16 hexadecimal digits.
+    pub fn span_hex(&self) -> impl fmt::Display {
+        in_hex(&self.span)
+    }
+}
+
+/// The format of the header: `00-`, the trace, the span and the flags.
+impl fmt::Display for TraceContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "00-{}-{}-{:02x}", self.trace_hex(), self.span_hex(), self.flags)
+    }
+}
+
+impl FromStr for TraceContext {
+    type Err = BadTraceContext;
+
+    fn from_str(text: &str) -> Result<Self, BadTraceContext> {
+        read(text.as_bytes()).ok_or(BadTraceContext)
+    }
+}
+
+/// The text is not a valid `traceparent`. The trace is not continued.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error(
+    "this is no `traceparent`: write `00-`, 32 hexadecimal digits in lower case, `-`, 16, `-` and \
+     2, and neither id all zeros"
+)]
+pub struct BadTraceContext;
+
+fn read(text: &[u8]) -> Option<TraceContext> {
+    let (known, more) = text.split_at_checked(LENGTH)?;
+    let [version] = hex(known.get(..2)?)?;
+    let fits = match version {
+        0xff => false,
+        0 => more.is_empty(),
+        // Additions of later versions follow after another dash.
+        _ => more.first().is_none_or(|byte| *byte == b'-'),
+    };
+    let dashes = [2, 35, 52].into_iter().all(|at| known.get(at) == Some(&b'-'));
+    if !fits || !dashes {
+        return None;
+    }
+    let [flags] = hex(known.get(53..55)?)?;
+    let (trace, span) = (hex(known.get(3..35)?)?, hex(known.get(36..52)?)?);
+    let read = TraceContext::from_ids(trace, span, false)?;
+    Some(TraceContext { flags: flags & FLAGS, ..read })
+}
+
+/// Shows bytes as hexadecimal digits.
+fn in_hex(bytes: &[u8]) -> impl fmt::Display {
+    fmt::from_fn(move |f| bytes.iter().try_for_each(|byte| write!(f, "{byte:02x}")))
+}
+
+/// Decodes `2 * N` hexadecimal digits in lower case.
+fn hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
+    let digit = |byte: u8| match byte {
+        b'0'..=b'9' => Some(byte - b'0'),
+        b'a'..=b'f' => Some(byte - b'a' + 10),
+        _ => None,
+    };
+    let (pairs, []) = text.as_chunks::<2>() else { return None };
+    let mut bytes = [0; N];
+    if pairs.len() != N {
+        return None;
+    }
+    for (byte, [high, low]) in bytes.iter_mut().zip(pairs) {
+        *byte = digit(*high)? << 4 | digit(*low)?;
+    }
+    Some(bytes)
+}
+
+// Validates the header `tracestate` of W3C Trace Context, which is passed on unchanged or not at
+// all.
+
+const MEMBERS: usize = 32;
+const KEY: usize = 256;
+const VALUE: usize = 256;
+
+/// Whether the header is valid and may be passed on.
+pub(super) fn is_valid(text: &str) -> bool {
+    let (mut keys, mut members) = (SortedSet::new(), 0);
+    for member in text.split(',') {
+        members += 1;
+        let member = member.trim_matches([' ', '\t']);
+        // Empty members are allowed: some programs join lists that may be empty.
+        if member.is_empty() {
+            continue;
+        }
+        let Some((key, value)) = member.split_once('=') else { return false };
+        if !is_key(key) || !is_value(value) || !keys.insert(key) {
+            return false;
+        }
+    }
+    members <= MEMBERS && !keys.is_empty()
+}
+
+fn is_key(key: &str) -> bool {
+    let begins = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    (1..=KEY).contains(&key.len())
+        && key.as_bytes().first().is_some_and(begins)
+        && key.bytes().all(|byte| begins(&byte) || b"_-*/@".contains(&byte))
+}
+
+fn is_value(value: &str) -> bool {
+    (1..=VALUE).contains(&value.len())
+        && value.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b'=')
+}
+
+#[cfg(test)]
+mod context_tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const TEXT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+
+    fn read(text: &str) -> Option<TraceContext> {
+        text.parse().ok()
+    }
+
+    #[test]
+    fn traceparent_reads_back_as_written() {
+        let read = read(TEXT).unwrap();
+        assert_eq!((read.to_string(), read.is_sampled()), (TEXT.into(), true));
+        assert_eq!(read.trace_id()[..2], [0x0a, 0xf7]);
+        assert_eq!(read.span_id()[..2], [0xb7, 0xad]);
+        assert_eq!((size_of::<TraceContext>(), align_of::<TraceContext>()), (25, 1));
+    }
+
+    #[test]
+    fn traceparent_refuses_what_the_specification_forbids() {
+        let zero_trace = TEXT.replace("0af7651916cd43dd8448eb211c80319c", &"0".repeat(32));
+        let zero_span = TEXT.replace("b7ad6b7169203331", &"0".repeat(16));
+        let wrong = [
+            zero_trace,
+            zero_span,
+            TEXT.to_uppercase(),
+            TEXT.replacen("00-", "ff-", 1),
+            TEXT.replacen("00-", "0x-", 1),
+            TEXT.replacen('-', "_", 1),
+            format!("{TEXT}-"),
+            format!("{TEXT}-00"),
+            format!(" {TEXT}"),
+            TEXT[..54].to_owned(),
+            String::new(),
+            "ä".repeat(40),
+        ];
+        for text in wrong {
+            assert_eq!(read(&text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn traceparent_of_later_versions_is_read_by_its_known_part() {
+        let known = read(TEXT);
+        let later = TEXT.replacen("00-", "01-", 1);
+        assert_eq!(read(&later), known);
+        assert_eq!(read(&format!("{later}-what comes then")), known);
+        assert_eq!(read(&format!("{later}x")), None);
+        assert_eq!(read(&later[..54]), None);
+        // Unknown flags are not passed on, and neither is the version.
+        let flags = later.replace("-01", "-ff");
+        assert_eq!(read(&flags.replacen("ff-", "01-", 1)).unwrap().to_string()[53..], *"03");
+        assert!(!read(&TEXT.replace("-01", "-00")).unwrap().is_sampled());
+    }
+
+    proptest! {
+        #[test]
+        fn root_and_child_trace_contexts_are_valid_for_any_random_bits(bits in prop::array::uniform4(any::<u64>())) {
+            for bits in [bits, [0; 4]] {
+                let mut drawn = bits.into_iter();
+                let mut random = || drawn.next().unwrap();
+                let root = TraceContext::root(&mut random);
+                let child = root.child(&mut random);
+                prop_assert_eq!(root.to_string().parse(), Ok(root));
+                prop_assert_eq!(child.to_string().parse(), Ok(child));
+                prop_assert_eq!(root.trace_id(), child.trace_id());
+                prop_assert_ne!(root.span_id(), child.span_id());
+                prop_assert!(root.is_sampled() && child.is_sampled());
+            }
+        }
+
+        #[test]
+        fn trace_context_keeps_the_ids_it_is_made_from(trace in any::<[u8; 16]>(), span in any::<[u8; 8]>(), sampled: bool) {
+            let Some(known) = TraceContext::from_ids(trace, span, sampled) else { return Ok(()) };
+            prop_assert_eq!(known.to_string().parse(), Ok(known));
+            let child = known.child(|| u64::from_be_bytes(span));
+            prop_assert_eq!((child.trace_id(), child.is_sampled()), (trace, sampled));
+            prop_assert_ne!(child.span_id(), span);
+        }
+
+        #[test]
+        fn traceparent_accepts_only_the_canonical_form(text in "[0-9a-f-]{50,60}|.{0,70}") {
+            if let Some(read) = read(&text) {
+                prop_assert_eq!(&read.to_string()[3..53], &text[3..53]);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod state_tests {
+    use super::*;
+
+    #[test]
+    fn tracestate_accepts_lists_of_the_specification() {
+        let many: Vec<_> = (0..MEMBERS).map(|at| format!("k{at}=v")).collect();
+        let long = format!("{}={}", "k".repeat(KEY), "v".repeat(VALUE));
+        let right =
+            ["congo=t61rcWkgMzE", "rojo=00f067aa0ba902b7,congo=t61rcWkgMzE", "a=1 ,\tb=2,,c=3"];
+        let right = right.into_iter().map(str::to_owned);
+        for list in right.chain([many.join(","), long, "t@v=a b".into(), "0k=!~".into()]) {
+            assert!(is_valid(&list), "{list}");
+        }
+    }
+
+    #[test]
+    fn tracestate_refuses_invalid_lists() {
+        let many: Vec<_> = (0..=MEMBERS).map(|at| format!("k{at}=v")).collect();
+        let wrong = ["", ",", "k", "k=", "=v", "K=v", "k=v=w", "k=ä", "k=v,k=w", "_k=v", "k =v"];
+        let long = [format!("{}=v", "k".repeat(KEY + 1)), format!("k={}", "v".repeat(VALUE + 1))];
+        let wrong = wrong.into_iter().map(str::to_owned);
+        for list in wrong.chain(long).chain([many.join(",")]) {
+            assert!(!is_valid(&list), "{list}");
+        }
+    }
+}
