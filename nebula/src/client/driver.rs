@@ -233,13 +233,16 @@ impl CallDriver {
     /// and the call may be repeated. Where there were several from the start, the connection ends
     /// the attempt.
     fn leave_silent_node(&mut self, payload: &dyn CallPayload) -> Option<Box<FailedAttempt>> {
-        let Self { own_node, plan, candidates, running, .. } = self;
+        let Self { own_node, plan, candidates, running, failover, .. } = self;
         let (Some(own_node), Some(RunningAttempt::Remote(attempt))) = (own_node, &mut *running)
         else {
             return None;
         };
         let may_leave = plan.idempotent && candidates.nodes.len() == 1;
         if !may_leave || !attempt.is_node_silent() || is_input_taken(payload) {
+            return None;
+        }
+        if !failover.may_lose_another(&own_node.retries) {
             return None;
         }
         plan.local = own_node.serving(&plan.method);

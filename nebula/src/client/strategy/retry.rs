@@ -120,6 +120,12 @@ impl FailoverMachine {
         self.lost >= MAX_LOST && !cfg!(mutant = "call_ends_all_nodes")
     }
 
+    /// Whether the call would go on if the node of its attempt were lost now.
+    pub(crate) fn may_lose_another(&self, budget: &RetryBudget) -> bool {
+        let has_retry = budget.tokens.load(Ordering::Relaxed) >= TOKEN;
+        self.lost + 1 < MAX_LOST && self.attempts < MAX_ATTEMPTS && has_retry
+    }
+
     /// Whether there is a candidate of this round that was not tried.
     pub(crate) fn has_next(&self) -> bool {
         self.left > 0

@@ -404,3 +404,17 @@ fn call_is_sent_to_no_third_node_when_two_were_lost_with_it() {
     assert_eq!(next(lost), RetryDecision::GiveUp);
     assert!(machine.has_lost_too_many() && !machine.hedge(&budget));
 }
+
+#[test]
+fn call_may_lose_its_node_only_when_it_would_go_on_afterwards() {
+    let lost = RetryFacts { lost: true, ..failed(Executed::Unknown) };
+    for (earlier, reserve) in [(None, 1), (Some(lost), 2), (Some(failed(Executed::No)), 1)] {
+        let (mut call, budget) = (FailoverMachine::new(1, true), RetryBudget::new(0, reserve));
+        if let Some(earlier) = earlier {
+            assert_ne!(call.on_failure(earlier, LONG, &budget, &mut rng()), RetryDecision::GiveUp);
+        }
+        let may_lose = call.may_lose_another(&budget);
+        let goes_on = call.on_failure(lost, LONG, &budget, &mut rng()) != RetryDecision::GiveUp;
+        assert_eq!((may_lose, goes_on), (earlier.is_none(), earlier.is_none()));
+    }
+}
