@@ -29,11 +29,11 @@ const MAX_HOSTS: usize = 1024;
 /// The lookups in progress, and the results that are kept.
 #[derive(Debug)]
 pub(crate) struct HostLookups<T: Clone> {
-    hosts: Arc<LookupTable<T>>,
+    hosts: Arc<DnsLookups<T>>,
     permits: Arc<Semaphore>,
 }
 
-type LookupTable<T> = Mutex<BTreeMap<String, HostLookup<T>>>;
+type DnsLookups<T> = Mutex<BTreeMap<String, HostLookup<T>>>;
 type LookupResult<T> = Result<T, Arc<io::Error>>;
 
 #[derive(Debug)]
@@ -142,7 +142,7 @@ impl<T: Clone> HostLookup<T> {
 /// A lookup in progress. If it ends without a result, for example by a panic, it is removed so that
 /// no further caller waits for it.
 struct RunningLookup<T: Clone> {
-    hosts: Arc<LookupTable<T>>,
+    hosts: Arc<DnsLookups<T>>,
     host: String,
     answer: Option<LookupResult<T>>,
     sender: Option<oneshot::Sender<LookupResult<T>>>,

@@ -62,16 +62,16 @@ pub(super) struct KeptEvents {
 pub(super) trait EventWorker {
     /// Handles an event, encoded with names.
     #[api(timeout = "30s", max_extensions = 1000)]
-    async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply;
+    async fn handle(&self, cx: &Context, event: Bytes) -> WorkerOutcome;
 
     /// The same for an event that may be handled twice.
     #[api(idempotent, timeout = "30s", max_extensions = 1000)]
-    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply;
+    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> WorkerOutcome;
 }
 
 /// What a worker did with an event.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum HandleReply {
+pub(super) enum WorkerOutcome {
     /// It was handled.
     Done,
     /// It was handled, and the handler returned this error.

@@ -1,8 +1,7 @@
 //! Finds the nodes to which a call may be sent.
 //!
-//! [`query`] finds them in one view of the cluster and explains why there is none, [`routes`]
-//! caches the result, [`waiting`] waits while there is no candidate, and [`order`] sorts the
-//! candidates.
+//! [`query`] finds them in one view of the cluster and explains why there is none, [`waiting`] waits
+//! while there is no candidate, and [`order`] sorts the candidates.
 
 pub(crate) mod order;
 pub(crate) mod query;

@@ -41,13 +41,13 @@ pub(crate) struct OpenedStream {
 /// Where the items of a stream come from.
 pub(crate) enum OpenedItems {
     /// From a handler in this process, which goes on while the items are read.
-    Here { items: Box<dyn EncodeItems>, call: SendingHandler },
+    Here { items: Box<dyn EncodeItems>, call: LocalItemSender },
     /// From another node, in this encoding.
     Remote { items: Box<ReplyItems>, codec: CallCodec },
 }
 
 /// A handler in this process that sends items.
-pub(crate) type SendingHandler = BoxFuture<'static, Result<(), Box<Failure>>>;
+pub(crate) type LocalItemSender = BoxFuture<'static, Result<(), Box<Failure>>>;
 
 /// The call that has opened a stream.
 pub(crate) struct StreamOrigin {
@@ -106,7 +106,7 @@ enum ItemSource<F: ItemFormat> {
     /// The handler may have ended before its last items are read.
     Here {
         items: F::Here,
-        handler: MaybeDone<SendingHandler>,
+        handler: MaybeDone<LocalItemSender>,
     },
     Remote {
         items: Box<ReplyItems>,
@@ -156,7 +156,7 @@ impl<F: ItemFormat> ReplyStream<F> {
 /// The next item of a handler in this process. The handler goes on only while its items are read.
 fn poll_handler<F: ItemFormat>(
     items: &mut F::Here,
-    handler: &mut MaybeDone<SendingHandler>,
+    handler: &mut MaybeDone<LocalItemSender>,
     task: &mut Context<'_>,
 ) -> Poll<Result<Option<DecodedItem<F>>, Box<Failure>>> {
     loop {

@@ -302,7 +302,7 @@ impl ServiceHandle {
         match tokio::spawn(change.boxed()).await {
             Ok(done) => done,
             Err(ended) => match ended.try_into_panic() {
-                // Plugins can panic when they describe themselves, which is before any change.
+                // Plugins can panic when they describe themselves, and values when they are dropped.
                 Ok(panic) => Err(ServiceError::Panicked(panic_message(panic))),
                 Err(_) => Err(LifecycleError::Stopped.into()),
             },

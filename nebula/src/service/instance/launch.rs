@@ -148,6 +148,7 @@ impl Service {
             }
             instance.set_chain(&entries);
         }
+        // No code of the application runs from here on, so only `fill` can fail.
         node.contracts.serve(info);
         let grace = self.grace.unwrap_or(node.grace);
         core.set_grace(grace);

@@ -33,7 +33,7 @@ use super::lifecycle::{LifecycleHandle, ServiceStatus};
 use super::plugin::chain::PluginChain;
 use super::plugin::erased::{ErasedPlugin, HostedPlugin};
 use super::plugin::host::Extensions;
-use super::plugin::{Hooks, Host, HostedService};
+use super::plugin::{Hooks, Host, ServiceForPlugins};
 use super::served::{ServedService, ServiceSlot};
 use super::serving_node::ServingNode;
 use crate::service::instances::ServiceInstance;
@@ -176,7 +176,7 @@ impl Instance {
     }
 }
 
-impl HostedService for Instance {
+impl ServiceForPlugins for Instance {
     fn info(&self) -> Option<&'static ServiceInfo> {
         Some(self.core.get()?.info())
     }

@@ -17,7 +17,7 @@ use crate::service::lifecycle::ServiceStatus;
 use crate::service::lifecycle::managed::log_panic;
 
 /// The parts of a service on a node that its plugins can reach.
-pub(crate) trait HostedService: Send + Sync {
+pub(crate) trait ServiceForPlugins: Send + Sync {
     /// The description of its contract, once the service is installed.
     fn info(&self) -> Option<&'static ServiceInfo>;
     fn status(&self) -> Arc<ServiceStatus>;
@@ -32,7 +32,7 @@ pub(crate) trait HostedService: Send + Sync {
 /// has ended, only its name and its node are available.
 #[derive(Clone)]
 pub struct Host {
-    hosted: Weak<dyn HostedService>,
+    hosted: Weak<dyn ServiceForPlugins>,
     service: Arc<str>,
     node: NodeId,
     /// The part of the service whose configuration this host returns.
@@ -44,7 +44,7 @@ pub struct Host {
 impl Host {
     /// Creates a host for a part of the service with this name, on this node.
     pub(crate) fn new(
-        hosted: Weak<dyn HostedService>,
+        hosted: Weak<dyn ServiceForPlugins>,
         service: Arc<str>,
         node: NodeId,
         part: SectionId,

@@ -48,7 +48,7 @@ pub use around::Around;
 pub use call::{Ended, Finished, Inbound, WrongType};
 pub use hooks::Hooks;
 pub use host::Host;
-pub(crate) use host::HostedService;
+pub(crate) use host::ServiceForPlugins;
 pub use order::{MAX_PLUGINS, Order, OrderError};
 pub use refusal::Refusal;
 

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::logic::exchange::Answer;
 use super::logic::replica::MergeError;
 use super::logic::versions::{Delta, Seen};
-use super::service::{FirstPiece, ReplicaExchangeClient, ReplicatedHub, SERVICE};
+use super::service::{FirstPiece, ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 use crate::shared::MAX_RECEIVED_BYTES;
 
@@ -57,7 +57,7 @@ enum FetchError {
 
 /// Keeps a node in step with the others until it stops.
 pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
-    let client = ReplicaExchangeClient::new(&node);
+    let client = ReplicaContractClient::new(&node);
     if timeout(START_TIMEOUT, fetch_at_start(&hub, &node, &client)).await.is_err() {
         tracing::warn!(
             "this node starts without the shared state of others, since none has sent it"
@@ -96,7 +96,7 @@ fn nodes_leaving(node: &Node) -> Vec<NodeRef> {
 }
 
 /// Fetches all from a node that has fetched all itself. If there is none, it asks every node.
-async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaExchangeClient) {
+async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContractClient) {
     // A node may leave meanwhile.
     let mut leaving = nodes_leaving(node);
     node.cluster().refresh(DIRECTORY_TIMEOUT).await;
@@ -130,7 +130,7 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaExchan
 async fn compare(
     hub: &ReplicatedHub,
     node: &Node,
-    client: &ReplicaExchangeClient,
+    client: &ReplicaContractClient,
 ) -> Result<(), FetchError> {
     let mut others = others_serving(node, SERVICE);
     others.shuffle(&mut rand::rng());
@@ -148,7 +148,7 @@ async fn compare(
 /// finds out whether the other one has everything.
 async fn compare_with(
     hub: &ReplicatedHub,
-    client: &ReplicaExchangeClient,
+    client: &ReplicaContractClient,
     other: NodeId,
 ) -> Result<(), FetchError> {
     let message = hub.with(|state| state.comparison());
@@ -162,7 +162,7 @@ async fn compare_with(
 /// Fetches and merges all that another node has seen and this one has not. Returns whether that node has everything.
 async fn fetch(
     hub: &ReplicatedHub,
-    client: &ReplicaExchangeClient,
+    client: &ReplicaContractClient,
     from: NodeId,
 ) -> Result<bool, FetchError> {
     let since = hub.with(|state| state.replica.seen().clone());

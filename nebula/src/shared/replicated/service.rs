@@ -54,7 +54,7 @@ impl ReplicatedHub {
             let stop = StopHook::new("CloseOnStop", &hub, finish);
             let service = Service::new(ReplicaService(Arc::clone(&hub))).plugin(stop);
             let (client, run) =
-                (ReplicaExchangeClient::new(node), hub.with(|state| state.replica.writer()));
+                (ReplicaContractClient::new(node), hub.with(|state| state.replica.writer()));
             spawn(node, Arc::clone(&hub.hub).take_part(node.clone(), service, run, client));
             spawn(node, keep_in_step(Arc::clone(&hub), node.clone()));
             spawn(node, Arc::clone(&hub).write_counters());
@@ -84,7 +84,7 @@ impl Deref for ReplicatedHub {
     }
 }
 
-impl PeerClient<ReplicatedState> for ReplicaExchangeClient {
+impl PeerClient<ReplicatedState> for ReplicaContractClient {
     async fn send(&self, peer: NodeId, message: Message) -> Result<Answer, CallError> {
         self.exchange(message).to(peer).no_wait().await
     }
@@ -93,7 +93,7 @@ impl PeerClient<ReplicatedState> for ReplicaExchangeClient {
 /// The service that other nodes call.
 struct ReplicaService(Arc<ReplicatedHub>);
 
-impl ReplicaExchange for ReplicaService {
+impl ReplicaContract for ReplicaService {
     async fn exchange(&self, cx: &Context, message: Message) -> Answer {
         let Some(caller) = cx.caller() else { return Answer::Behind };
         let answer = self.0.with(|state| state.receive(caller.id, message));
@@ -119,7 +119,7 @@ pub(super) const SERVICE: &str = "nebula.replica";
 
 /// Served by each node that uses a counter, a register, a set or a map.
 #[service(global, name = "nebula.replica")]
-pub(super) trait ReplicaExchange {
+pub(super) trait ReplicaContract {
     /// Takes changes of the caller, or compares what both have seen. It may be repeated.
     #[api(idempotent, timeout = "10s")]
     async fn exchange(&self, cx: &Context, message: Message) -> Answer;
@@ -139,7 +139,7 @@ pub(super) trait ReplicaExchange {
 pub(super) struct FirstPiece {
     /// Whether this node has fetched what others had when it started.
     pub(super) is_synced: bool,
-    /// A number for [`fetch_more`](ReplicaExchange::fetch_more).
+    /// A number for [`fetch_more`](ReplicaContract::fetch_more).
     pub(super) transfer: u64,
     /// The length of all pieces together; 0 if there is nothing new.
     pub(super) length: u64,
