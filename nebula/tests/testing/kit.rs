@@ -77,7 +77,7 @@ async fn try_start_returns_the_error_of_a_node() {
     assert_eq!(db.topology().unwrap().len(), 1);
     let service = nebula::Service::new(Book::new());
     let refused = cluster.node("web").with(|node| node.serve(service)).try_start().await;
-    assert!(refused.unwrap_err().to_string().contains("`service.start_on(&node)`"));
+    assert!(refused.unwrap_err().to_string().contains("`node.serve(service)`"));
 }
 
 #[tokio::test(start_paused = true)]
