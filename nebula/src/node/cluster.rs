@@ -140,11 +140,11 @@ impl ClusterHandle<'_> {
     /// # #[service(global)]
     /// # trait Greeter {
     /// #     #[api]
-    /// #     async fn hello(self, name: String) -> String;
+    /// #     async fn hello(&self, name: String) -> String;
     /// # }
     /// # struct English;
     /// # impl Greeter for English {
-    /// #     async fn hello(self, name: String) -> String {
+    /// #     async fn hello(&self, name: String) -> String {
     /// #         format!("Hello, {name}!")
     /// #     }
     /// # }
