@@ -277,7 +277,10 @@ impl CallDriver {
             return Err(CallError::Disconnected(log.take(&plan.method)));
         };
         // A node to which there are two ways is as good as two nodes.
-        let can_fail_over = candidates.nodes.len() > 1 || own_node.mesh.has_relayed_path(&node.id);
+        let has_other = candidates.nodes.len() > 1 || own_node.mesh.has_relayed_path(&node.id);
+        // To leave the last node when it stalls would only end the call.
+        let stays = self.failover.is_on_last_node() && !own_node.mesh.peer(&node.id).suspect;
+        let can_fail_over = has_other && !stays;
         let keeps_args = plan.hedge;
         let options =
             AttemptOptions { began, keeps_args, can_fail_over, moved: None, task: Some(task) };

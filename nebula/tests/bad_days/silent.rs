@@ -1,4 +1,4 @@
-//! Calls whose only provider falls silent.
+//! Calls whose node falls silent.
 
 use std::time::Duration;
 
@@ -61,4 +61,36 @@ fn call_stays_at_its_silent_node_if_it_is_not_idempotent_or_has_no_other_provide
             assert_eq!(handler.count().began, 1);
         });
     }
+}
+
+#[test]
+fn idempotent_call_waits_for_its_second_node_when_that_stalls_too() {
+    run(1, async |mut cluster| {
+        let mut servers = Vec::new();
+        for name in ["a", "b", "c"] {
+            let handler = TestHandler::new(name, Behavior::Wait);
+            servers.push((cluster.node(name).serve(handler.clone()).start().await, handler));
+        }
+        let web = cluster.node("web").start().await;
+        cluster.settle().await;
+        let stalls = async {
+            let mut paused = Vec::new();
+            while paused.len() < 2 {
+                sleep(SECOND / 100).await;
+                for (at, (node, handler)) in servers.iter().enumerate() {
+                    if handler.count().began > 0 && !paused.contains(&at) {
+                        cluster.pause(node);
+                        paused.push(at);
+                    }
+                }
+            }
+            sleep(3 * SECOND / 2).await;
+            paused.iter().for_each(|at| cluster.resume(&servers[*at].0));
+            servers[paused[1]].1.set_behavior(Behavior::Answer);
+            ["a", "b", "c"][paused[1]]
+        };
+        let desk = DeskClient::new(&web);
+        let (answer, second) = tokio::join!(desk.act().timeout(30 * SECOND).into_future(), stalls);
+        assert_eq!(answer.unwrap(), second);
+    });
 }

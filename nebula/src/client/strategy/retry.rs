@@ -123,7 +123,12 @@ impl FailoverMachine {
     /// Whether the call would go on if the node of its attempt were lost now.
     pub(crate) fn may_lose_another(&self, budget: &RetryBudget) -> bool {
         let has_retry = budget.tokens.load(Ordering::Relaxed) >= TOKEN;
-        self.lost + 1 < MAX_LOST && self.attempts < MAX_ATTEMPTS && has_retry
+        !self.is_on_last_node() && self.attempts < MAX_ATTEMPTS && has_retry
+    }
+
+    /// Whether the call has lost so many nodes that it ends with the next one.
+    pub(crate) fn is_on_last_node(&self) -> bool {
+        self.lost + 1 >= MAX_LOST
     }
 
     /// Whether there is a candidate of this round that was not tried.
