@@ -62,16 +62,19 @@ pub(super) struct KeptEvents {
 pub(super) trait EventWorker {
     /// Handles an event, encoded with names.
     #[api(timeout = "30s", max_extensions = 1000)]
-    async fn handle(&self, cx: &Context, event: Bytes) -> WorkerOutcome;
+    async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply;
 
     /// The same for an event that may be handled twice.
     #[api(idempotent, timeout = "30s", max_extensions = 1000)]
-    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> WorkerOutcome;
+    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply;
 }
 
 /// What a worker did with an event.
+///
+/// The name is part of the key of the methods that return it: with another one, nodes of other
+/// releases could not call them.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum WorkerOutcome {
+pub(super) enum HandleReply {
     /// It was handled.
     Done,
     /// It was handled, and the handler returned this error.

@@ -12,7 +12,7 @@ use nebula::{Node, ServiceInstance};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::contract::{EventWorkerClient, WorkerOutcome};
+use super::contract::{EventWorkerClient, HandleReply};
 use super::group_worker::{ARE_YOU_FREE, CONCURRENCY_METADATA};
 use super::logic::group_queue::{GroupJob, UnansweredJob, WorkerBalancer, WorkerId};
 use super::logic::outbox::WorkerGroup;
@@ -156,7 +156,7 @@ impl GroupQueueHandle<'_> {
 async fn ask(client: &EventWorkerClient, worker: WorkerId) -> (WorkerId, bool) {
     let question = client.handle_idempotent(Bytes::from_static(ARE_YOU_FREE));
     match question.to(worker.node).no_wait().timeout(ANSWER_TIMEOUT).await {
-        Ok(WorkerOutcome::Busy) => (worker, false),
+        Ok(HandleReply::Busy) => (worker, false),
         Ok(_) => (worker, true),
         Err(_) => {
             sleep(PAUSE).await;
@@ -196,10 +196,10 @@ async fn give(
     let mut lost = None;
     let answer = match answer {
         Ok(reply) => Ok(reply),
-        Err(CallError::Panicked { message, .. }) => Ok(WorkerOutcome::Failed(message.into())),
+        Err(CallError::Panicked { message, .. }) => Ok(HandleReply::Failed(message.into())),
         Err(error) if is_unsendable(&error) => {
             tracing::warn!(event = info.name, group, %error, "an event cannot be given to workers");
-            Ok(WorkerOutcome::Failed(error.to_string()))
+            Ok(HandleReply::Failed(error.to_string()))
         }
         Err(error) if error.executed() != Executed::No => {
             // After its deadline, the handler still runs.
@@ -213,7 +213,7 @@ async fn give(
         }
     };
     let has_room = match &answer {
-        Ok(WorkerOutcome::Busy) => cfg!(mutant = "busy_worker_is_asked_again"),
+        Ok(HandleReply::Busy) => cfg!(mutant = "busy_worker_is_asked_again"),
         answer => answer.is_ok(),
     };
     let job = job.answered(worker, answer, info.idempotent);

@@ -20,7 +20,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::announce::announce_worker;
-use super::contract::{EventWorker, WorkerOutcome};
+use super::contract::{EventWorker, HandleReply};
 use super::error::SubscribeError;
 use super::event::Event;
 use super::logic::subscribing_nodes::group_service;
@@ -189,24 +189,24 @@ struct WorkerService {
 }
 
 impl WorkerService {
-    async fn run(&self, cx: &Context, body: Bytes) -> WorkerOutcome {
+    async fn run(&self, cx: &Context, body: Bytes) -> HandleReply {
         let publisher = match cx.caller() {
             Some(caller) => NodeRef { id: caller.id, name: caller.name.as_ref().into() },
-            None => return WorkerOutcome::Busy,
+            None => return HandleReply::Busy,
         };
         if *body == *ARE_YOU_FREE {
             return match self.slots.keep(publisher.id).await {
-                true => WorkerOutcome::Unreadable("no event".to_owned()),
-                false => WorkerOutcome::Busy,
+                true => HandleReply::Unreadable("no event".to_owned()),
+                false => HandleReply::Busy,
             };
         }
         let is_older = cx.remaining() <= SHORT_TIMEOUT;
         let Some(slot) = self.slots.take(publisher.id, is_older).await else {
-            return WorkerOutcome::Busy;
+            return HandleReply::Busy;
         };
         let handled = match (self.handle)(body, publisher, cx.trace()) {
             Ok(handled) => handled,
-            Err(error) => return WorkerOutcome::Unreadable(error),
+            Err(error) => return HandleReply::Unreadable(error),
         };
         // A task, so that the handler is not cut off if the publisher leaves.
         let mut handled = tokio::spawn(slot.run(handled).boxed());
@@ -222,21 +222,21 @@ impl WorkerService {
             }
         };
         match result.unwrap_or_else(|error| Err(format!("the handler has panicked: {error}"))) {
-            Ok(()) => WorkerOutcome::Done,
+            Ok(()) => HandleReply::Done,
             Err(error) => {
                 tracing::warn!(event = self.event, error = ?error, "a worker failed");
-                WorkerOutcome::Failed(error)
+                HandleReply::Failed(error)
             }
         }
     }
 }
 
 impl EventWorker for WorkerService {
-    async fn handle(&self, cx: &Context, event: Bytes) -> WorkerOutcome {
+    async fn handle(&self, cx: &Context, event: Bytes) -> HandleReply {
         self.run(cx, event).await
     }
 
-    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> WorkerOutcome {
+    async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply {
         self.run(cx, event).await
     }
 }

@@ -15,7 +15,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::contract::WorkerOutcome;
+use super::contract::HandleReply;
 use super::logic::frames;
 use super::logic::frames::tests::encoded;
 use super::logic::group_queue::{GroupJob, UnansweredJob, WorkerBalancer, WorkerId};
@@ -265,7 +265,7 @@ impl World {
                 target.is_handling &= !is_there;
                 let answer = match is_lost {
                     true => Err(UnansweredJob::MayHaveRun { is_over: false }),
-                    false => Ok(WorkerOutcome::Done),
+                    false => Ok(HandleReply::Done),
                 };
                 self.worker_answers(from, worker, job, answer);
             }
@@ -281,7 +281,7 @@ impl World {
                         return self.messages.push(Message { from, to, content });
                     }
                     true if target.is_stopping => Err(UnansweredJob::NotRun),
-                    true => Ok(WorkerOutcome::Busy),
+                    true => Ok(HandleReply::Busy),
                 };
                 self.worker_answers(from, worker, job, answer);
             }
@@ -331,13 +331,13 @@ impl World {
         publisher: ProcessId,
         worker: WorkerId,
         job: GroupJob,
-        answer: Result<WorkerOutcome, UnansweredJob>,
+        answer: Result<HandleReply, UnansweredJob>,
     ) {
         let Process { id, outbox, workers, .. } = &mut self.processes[publisher.node];
         if *id != publisher {
             return;
         }
-        workers.finished(worker, matches!(&answer, Ok(reply) if *reply != WorkerOutcome::Busy));
+        workers.finished(worker, matches!(&answer, Ok(reply) if *reply != HandleReply::Busy));
         let (length, queue) = (job.event.len(), &mut outbox.groups.get_mut(GROUP).unwrap().queue);
         match job.answered(worker, answer, self.is_idempotent) {
             Some(job) => queue.put_back(job),

@@ -14,7 +14,7 @@ use nebula::NodeId;
 
 use super::frames::EncodedEvent;
 use super::peer_queue::{DeliveryOutcome, MAX_BYTES, MAX_EVENTS, ReceiptSender, settle};
-use crate::pubsub::contract::WorkerOutcome;
+use crate::pubsub::contract::HandleReply;
 
 /// The maximum number of workers that are lost while they handle the same event.
 pub(crate) const MAX_FAILURES: u32 = 3;
@@ -68,17 +68,17 @@ impl GroupJob {
     pub(crate) fn answered(
         mut self,
         worker: WorkerId,
-        answer: Result<WorkerOutcome, UnansweredJob>,
+        answer: Result<HandleReply, UnansweredJob>,
         is_idempotent: bool,
     ) -> Option<Self> {
         let delivery = match answer {
-            Ok(WorkerOutcome::Done) => Some(DeliveryOutcome::Done),
-            Ok(WorkerOutcome::Failed(error)) => Some(DeliveryOutcome::Failed(error)),
-            Ok(WorkerOutcome::Unreadable(error)) => {
+            Ok(HandleReply::Done) => Some(DeliveryOutcome::Done),
+            Ok(HandleReply::Failed(error)) => Some(DeliveryOutcome::Failed(error)),
+            Ok(HandleReply::Unreadable(error)) => {
                 self.add_unable(worker, error);
                 None
             }
-            Ok(WorkerOutcome::Busy) | Err(UnansweredJob::NotRun) => None,
+            Ok(HandleReply::Busy) | Err(UnansweredJob::NotRun) => None,
             Err(UnansweredJob::MayHaveRun { is_over }) => {
                 self.may_have_run = true;
                 self.failures += 1;
