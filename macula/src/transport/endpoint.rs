@@ -1,4 +1,4 @@
-//! Detects whether a process listens at a UDP port.
+//! The QUIC endpoint of a node, and [`PortProbe`], which detects whether a process listens at a port.
 //!
 //! A killed process does not close its connections, and QUIC waits for it. But its system answers a
 //! datagram to a closed port with "port unreachable" (RFC 1122, section 4.1.3.1). Only a socket
@@ -134,6 +134,11 @@ impl Endpoint {
         let accepts = Some(ServerConfig::clone(&server.remote));
         let bind = |source| StartError::Bind { addr, source };
         let socket = match memory {
+            #[cfg(target_os = "linux")]
+            None => {
+                udp_socket(addr).and_then(super::udp::LinuxSocket::new).map(|s| Arc::new(s) as _)
+            }
+            #[cfg(not(target_os = "linux"))]
             None => udp_socket(addr).and_then(|socket| runtime.wrap_udp_socket(socket)),
             Some(network) => network.bind(addr),
         };

@@ -9,6 +9,8 @@ mod lane;
 pub(crate) mod link;
 mod memory;
 pub(crate) mod relay;
+#[cfg(target_os = "linux")]
+mod udp;
 
 use std::time::Duration;
 
