@@ -59,13 +59,16 @@ impl Default for Limits {
 /// and does not read them is disconnected.
 pub(crate) const UNSENT_REPLIES: usize = 64;
 
-/// A longer frame is sent on its own stream, so that it does not delay small frames: 32 KiB.
+/// A body of up to this length is always sent on the lane: 32 KiB.
 pub(crate) const LANE_THRESHOLD: usize = 32 << 10;
+/// A longer body is always sent on its own stream, so that it does not delay short ones: 96 KiB.
+pub(crate) const LANE_BODY: usize = 96 << 10;
 /// The longest frame that is accepted on a lane: 128 KiB. Directory records are sent there, and are
 /// longer than any call that is.
 pub(crate) const LANE_FRAME: usize = 128 << 10;
 /// The most bytes that a frame has in addition to its body, for headers and a few fields.
 pub(crate) const FRAME_OVERHEAD: usize = 20 << 10;
+const _: () = assert!(LANE_BODY + FRAME_OVERHEAD <= LANE_FRAME);
 /// The longest digest or member table, in bytes: those of 16 384 nodes, 4 MiB.
 pub(crate) const DIRECTORY_BODY: usize = 4 << 20;
 /// Callers wait while the lane has more unsent bytes than this, in addition to the batch that is

@@ -5,6 +5,8 @@
 mod common;
 #[path = "services/headers.rs"]
 mod headers;
+#[path = "services/lane.rs"]
+mod lane;
 #[path = "services/refusals.rs"]
 mod refusals;
 #[path = "services/streams.rs"]

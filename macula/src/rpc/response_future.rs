@@ -12,7 +12,6 @@ use super::client::{ChannelProvider, ready_channel};
 use super::streaming_call::{ReplyItems, StartInput, open};
 use super::{DeadlineBudget, HeaderError, Headers, Phase, Request, Response, RpcError};
 use crate::identity::NodeId;
-use crate::limits;
 use crate::wire::{ItemStreamId, Message};
 
 // Written by hand to keep the future small: with an open channel and a body that fits the lane, it
@@ -229,7 +228,7 @@ pub(super) fn register(
         return Err(RpcError::Malformed(HeaderError::OldRelease.to_string()));
     }
     let call = PendingCall { leaves_if_silent: leave_if_silent, term, moved };
-    let large = body.len() > limits::LANE_THRESHOLD;
+    let large = !channel.link.reserve_lane(body.len());
     let id = channel.calls().insert(call, large, waker.clone()).ok_or_else(gone)?;
     channel.note_use();
     channel.end_calls_at(term.deadline());

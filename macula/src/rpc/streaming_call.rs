@@ -21,7 +21,6 @@ use super::client::{ChannelProvider, ready_channel};
 use super::response_future::{SentRequest, failed, gone, register};
 use super::{Request, Response, RpcError};
 use crate::identity::NodeId;
-use crate::limits::LANE_THRESHOLD;
 use crate::transport::items::{ItemReader, ItemWriter, ItemsError};
 use crate::wire::{ItemStreamId, Message};
 
@@ -75,7 +74,7 @@ async fn begin(
 /// Sends the request, and waits until the handler replies or begins to send items.
 async fn send(call: &mut SentRequest, message: Message) -> (Response, Option<Box<ItemReader>>) {
     let link = Arc::clone(&call.channel.link);
-    if message.body_len() > LANE_THRESHOLD {
+    if !call.handed_over {
         let mut upload = pin!(link.send_on_stream(message));
         tokio::select! {
             biased;

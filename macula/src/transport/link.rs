@@ -1,6 +1,7 @@
 //! A connection to an admitted peer: a lane for short messages, streams for long ones, and
 //! datagrams. A [`LinkHandler`] handles the messages.
 
+mod lane_budget;
 mod liveness;
 mod streams;
 
@@ -10,13 +11,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use quinn::{Connection, RecvStream, SendStream};
-use tokio::sync::{Semaphore, SetOnce};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::lane_budget::LaneBudget;
 use self::liveness::PendingPings;
 use super::admission::AdmittedPeer;
 use super::items::ItemStreams;
@@ -54,6 +57,7 @@ pub(crate) struct PeerLink {
     /// The time at which the link was created.
     pub(crate) since: Instant,
     pub(crate) lane: LaneSender,
+    lane_budget: LaneBudget,
     pub(crate) pings: PendingPings,
     pub(crate) items: ItemStreams,
     /// The transfers that the peer has requested and that are in progress.
@@ -138,6 +142,7 @@ impl PeerLink {
             token,
             since: Instant::now(),
             lane: LaneSender::with_initial_bytes(admitted.first),
+            lane_budget: LaneBudget::default(),
             pings: PendingPings::default(),
             items: ItemStreams::default(),
             transfers: Arc::new(Semaphore::new(MAX_TRANSFERS)),
@@ -166,13 +171,21 @@ impl PeerLink {
         let (send, recv) = lane;
         self.items.set_limit(receiver.max_frame());
         let streams = TaskTracker::new();
+        let others = async {
+            tokio::select! {
+                biased;
+                violation = self.read_streams(&streams, receiver) => Some(violation),
+                () = self.read_datagrams(&**receiver) => None,
+                () = self.accept_items(&streams) => None,
+            }
+        };
+        // So it is polled only when it was woken itself, and not for each message of the lane.
+        let others = FuturesUnordered::from_iter([others]).into_future();
         let violation = tokio::select! {
             // The end of the connection is noticed on the lane, and only after what has arrived:
             // the last messages of a peer that leaves may come together with it.
             biased;
-            violation = self.read_streams(&streams, receiver) => Some(violation),
-            () = self.read_datagrams(&**receiver) => None,
-            () = self.accept_items(&streams) => None,
+            (violation, _) = others => violation.flatten(),
             read = self.read_lane(recv, &**receiver) => read.err(),
             _ = self.lane.drive(send, || receiver.is_busy()) => None,
         };
@@ -347,30 +360,6 @@ impl PeerLink {
         }
     }
 
-    async fn read_streams<R: LinkHandler>(
-        self: &Arc<Self>,
-        streams: &TaskTracker,
-        receiver: &Arc<R>,
-    ) -> ProtocolViolation {
-        // A channel would do as well, but takes two kilobytes for every peer.
-        let first = Arc::new(SetOnce::new());
-        loop {
-            tokio::select! {
-                violation = first.wait() => return *violation,
-                stream = self.connection.accept_uni() => {
-                    let Ok(stream) = stream else { return std::future::pending().await };
-                    let (link, receiver, first) = (self.clone(), receiver.clone(), first.clone());
-                    streams.spawn(async move {
-                        if let Err(violation) = link.read_stream(stream, &*receiver).await {
-                            // A second violation adds nothing.
-                            let _ = first.set(violation);
-                        }
-                    }.boxed());
-                }
-            }
-        }
-    }
-
     async fn read_datagrams<R: LinkHandler>(&self, receiver: &R) {
         while let Ok(datagram) = self.connection.read_datagram().await {
             self.heard.store(true, Ordering::Relaxed);
@@ -382,24 +371,4 @@ impl PeerLink {
 
 fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn first_violation_is_returned_when_it_is_set_before_or_after_the_wait() {
-        let first = SetOnce::new();
-        first.set(ProtocolViolation::Unexpected("twice")).unwrap();
-        first.set(ProtocolViolation::NotReading).unwrap_err();
-        assert!(matches!(first.wait().await, ProtocolViolation::Unexpected("twice")));
-
-        let first = SetOnce::new();
-        let (violation, ()) = tokio::join!(first.wait(), async {
-            tokio::task::yield_now().await;
-            first.set(ProtocolViolation::NotReading).unwrap();
-        });
-        assert!(matches!(violation, ProtocolViolation::NotReading));
-    }
 }

@@ -12,7 +12,7 @@ use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
 use super::polls::{BLOCKING_THRESHOLD, note, time_polls};
-use crate::limits::{LANE_THRESHOLD, MAX_DENIED_BYTES, UNSENT_REPLIES};
+use crate::limits::{MAX_DENIED_BYTES, UNSENT_REPLIES};
 use crate::rpc::admission::Permit;
 use crate::rpc::channel::Channel;
 use crate::rpc::logic::call_counters::CallCounters;
@@ -233,7 +233,7 @@ impl IncomingCall {
     }
 
     fn reply(mut self, status: ReplyStatus, answer: Answer) {
-        if answer.body.len() <= LANE_THRESHOLD {
+        if self.channel.link.reserve_lane(answer.body.len()) {
             return self.answer(status, answer);
         }
         self.answered = true;
@@ -295,7 +295,7 @@ impl IncomingCall {
         self.answered = true;
         let message = answer.reply(self.id, self.load_left(), status);
         // If the link has closed, the caller knows.
-        let _ = self.channel.link.send(message);
+        let _ = self.channel.link.lane.push(&message);
     }
 }
 

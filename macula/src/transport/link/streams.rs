@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quinn::{RecvStream, SendStream, VarInt};
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::TaskTracker;
 
@@ -21,6 +22,17 @@ use crate::wire::{FrameDecoder, ItemStreamId, Message};
 const HEAD: usize = 15;
 
 impl PeerLink {
+    /// Decides whether a request or reply with a body of this length is sent on the lane. If so, it
+    /// must be pushed next.
+    #[inline]
+    pub(crate) fn reserve_lane(&self, length: usize) -> bool {
+        length <= limits::LANE_THRESHOLD
+            || (length <= limits::LANE_BODY && self.lane.has_room() && {
+                let stats = self.connection.stats();
+                self.lane_budget.take(length, stats.udp_tx.bytes, stats.path.cwnd, stats.path.rtt)
+            })
+    }
+
     /// Sends a message on a stream of its own, and resolves when it has been handed over, with the
     /// stream, which knows when the peer has it. Dropping the future takes the message back if it
     /// is not handed over yet.
@@ -44,9 +56,34 @@ impl PeerLink {
         Ok(stream)
     }
 
+    /// Reads each long message in a task of its own, until one of them breaks the protocol.
+    pub(super) async fn read_streams<R: LinkHandler>(
+        self: &Arc<Self>,
+        streams: &TaskTracker,
+        receiver: &Arc<R>,
+    ) -> ProtocolViolation {
+        // A channel would do as well, but takes two kilobytes for every peer.
+        let first = Arc::new(SetOnce::new());
+        loop {
+            tokio::select! {
+                violation = first.wait() => return *violation,
+                stream = self.connection.accept_uni() => {
+                    let Ok(stream) = stream else { return std::future::pending().await };
+                    let (link, receiver, first) = (self.clone(), receiver.clone(), first.clone());
+                    streams.spawn(async move {
+                        if let Err(violation) = link.read_stream(stream, &*receiver).await {
+                            // A second violation adds nothing.
+                            let _ = first.set(violation);
+                        }
+                    }.boxed());
+                }
+            }
+        }
+    }
+
     /// Reads the one message of a stream. A stream that ends early or stands still is forgotten:
     /// its sender has changed its mind or has gone.
-    pub(super) async fn read_stream<R: LinkHandler>(
+    async fn read_stream<R: LinkHandler>(
         &self,
         mut stream: RecvStream,
         receiver: &R,

@@ -1,0 +1,60 @@
+//! Decides whether a body of medium length may use the lane.
+//!
+//! The lane costs a third less CPU time than a stream of its own, but a short message cannot
+//! overtake what is on it. Nor can it overtake what QUIC has sent already. So the lane takes as
+//! much as QUIC sends at once, and a stream the rest. On a slow path that is every such body.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// What QUIC sends within this time counts as sent at once.
+const AT_ONCE: Duration = Duration::from_millis(1);
+
+#[derive(Debug, Default)]
+pub(super) struct LaneBudget {
+    /// The bytes that the connection will have sent when the last body that was taken has left.
+    sent_after: AtomicU64,
+}
+
+impl LaneBudget {
+    /// Takes a body of `length` bytes if it fits. The connection has `sent` so many bytes since its
+    /// start, and sends a congestion `window` of bytes in each `round_trip`.
+    pub(super) fn take(&self, length: usize, sent: u64, window: u64, round_trip: Duration) -> bool {
+        let budget = window as f64 * AT_ONCE.div_duration_f64(round_trip.max(AT_ONCE));
+        let take = |sent_after: u64| {
+            let waiting = sent_after.saturating_sub(sent) + length as u64;
+            let fits = waiting as f64 <= budget || cfg!(mutant = "lane_without_budget");
+            fits.then_some(sent + waiting)
+        };
+        self.sent_after.fetch_update(Relaxed, Relaxed, take).is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BODY: usize = 60_000;
+
+    /// The number of bodies that are taken in a row.
+    fn taken(budget: &LaneBudget, sent: u64, window: u64, round_trip: Duration) -> usize {
+        (0..100).take_while(|_| budget.take(BODY, sent, window, round_trip)).count()
+    }
+
+    #[test]
+    fn budget_is_one_window_and_returns_as_bytes_are_sent() {
+        let budget = LaneBudget::default();
+        let taken = |sent| taken(&budget, sent, 200_000, Duration::ZERO);
+        assert_eq!([5000, 5000, 65_000].map(taken), [3, 0, 1]);
+        assert_eq!(taken(1 << 40), 3, "what others sent meanwhile is not saved up");
+    }
+
+    #[test]
+    fn budget_is_a_part_of_the_window_when_the_round_trip_is_long() {
+        let taken = |ms| taken(&LaneBudget::default(), 0, 1 << 20, Duration::from_millis(ms));
+        assert_eq!([1, 4, 20].map(taken), [17, 4, 0]);
+    }
+}
