@@ -1,6 +1,6 @@
 //! `-- instructions`: counts the instructions of an operation with valgrind's callgrind,
 //! independently of the load of the machine. The results are compared with `instructions.txt`, to
-//! detect regressions.
+//! detect regressions. The operations `syscalls-…` count system calls instead, with strace.
 //!
 //! Each operation runs in separate processes with two different numbers of repetitions; the
 //! difference does not contain the cost of the start.
@@ -17,17 +17,17 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::MemoryNetwork;
 use nebula::prelude::*;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::Failure;
 use crate::args::Args;
 use crate::local::{Counter, CounterClient, SELECTORS, Up, chained, node, thousand};
-use crate::peers::Peer;
 use crate::peers::nebula::{Nebula, RenamedEchoerClient};
+use crate::peers::{Peer, Place};
 use crate::views;
 
 /// The operations, and the number of repetitions of each.
-const OPERATIONS: [(&str, u32); 21] = [
+const OPERATIONS: [(&str, u32); 23] = [
     ("direct", 10_000),
     ("local", 10_000),
     ("served-here", 5_000),
@@ -49,16 +49,19 @@ const OPERATIONS: [(&str, u32); 21] = [
     ("remote-64-names", 500),
     ("remote-64-by-64", 30),
     ("remote-64k", 30),
+    ("syscalls-64-times-100", 10),
+    ("syscalls-64k-times-100", 3),
 ];
 /// The relative increase over the value in the file that is accepted. Remote calls vary with the
-/// boundaries of packets.
+/// boundaries of packets, and system calls with the order in which two threads run.
 const TOLERANCE: f64 = 0.03;
 const TOLERANCE_REMOTE: f64 = 0.08;
+const TOLERANCE_SYSCALLS: f64 = 0.15;
 
 /// `instructions [--accept]`.
 ///
 /// # Errors
-/// Valgrind is missing, or an operation takes more instructions than the file allows.
+/// Valgrind or strace is missing, or an operation takes more instructions than the file allows.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let accept = args.flag("--accept");
     args.end()?;
@@ -68,10 +71,14 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     println!("| operation | instructions | before | |");
     println!("|---|---:|---:|---|");
     for (name, times) in OPERATIONS {
-        let (few, many) = (instructions(name, times)?, instructions(name, 3 * times)?);
+        let (measure, allowed): (fn(_, _) -> _, _) = match name.split('-').next() {
+            Some("syscalls") => (system_calls, TOLERANCE_SYSCALLS),
+            Some("remote") => (instructions, TOLERANCE_REMOTE),
+            _ => (instructions, TOLERANCE),
+        };
+        let (few, many) = (measure(name, times)?, measure(name, 3 * times)?);
         let each = many.saturating_sub(few) as f64 / f64::from(2 * times);
         let before = known.get(name).copied();
-        let allowed = if name.starts_with("remote") { TOLERANCE_REMOTE } else { TOLERANCE };
         let verdict = match before {
             Some(before) if each > before * (1.0 + allowed) => {
                 over.push(name);
@@ -121,16 +128,30 @@ fn instructions(name: &str, times: u32) -> Result<u64, Failure> {
     }
 }
 
-/// `count OPERATION TIMES`: the process that runs under valgrind. It uses one thread and virtual
-/// time, so that equal runs do equal work.
+/// The number of system calls of a process that repeats an operation.
+fn system_calls(name: &str, times: u32) -> Result<u64, Failure> {
+    let output = Command::new("strace")
+        .args(["--follow-forks", "--summary-only", "--summary-columns=calls,name", "--"])
+        .arg(std::env::current_exe()?)
+        .args(["count", name, &times.to_string()])
+        .output()
+        .map_err(|error| format!("strace does not start: {error}"))?;
+    let text = String::from_utf8_lossy(&output.stderr);
+    match text.lines().find_map(|line| line.strip_suffix("total")) {
+        Some(count) if output.status.success() => Ok(count.trim().parse()?),
+        _ => Err(format!("`count {name}` fails under strace:\n{text}").into()),
+    }
+}
+
+/// `count OPERATION TIMES`: the process that is measured. For instructions it uses one thread and
+/// virtual time, so that equal runs do equal work.
 ///
 /// # Errors
 /// There is no such operation, or a node does not start.
 pub fn count(mut args: Args) -> Result<(), Failure> {
     let name = args.next().ok_or("which operation?")?;
     let times: u32 = args.number("the number of times")?;
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build()?;
+    let runtime = Builder::new_current_thread().enable_all().start_paused(true).build()?;
     match name.as_str() {
         "snapshot" | "selector-parse" | "selector-match" => knowledge(&runtime, &name, times),
         _ if ["news-", "methods-", "rebuild-"].iter().any(|prefix| name.starts_with(prefix)) => {
@@ -148,6 +169,8 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         "remote-64-names" => runtime.block_on(with_names(times)),
         "remote-64-by-64" => runtime.block_on(remote(times, 64, 64)),
         "remote-64k" => runtime.block_on(remote(times, 1, 64 << 10)),
+        "syscalls-64-times-100" => over_udp(100 * times, 64),
+        "syscalls-64k-times-100" => over_udp(100 * times, 64 << 10),
         _ => Err(format!("there is no operation `{name}`").into()),
     }
 }
@@ -264,6 +287,21 @@ async fn remote(times: u32, callers: usize, bytes: usize) -> Result<(), Failure>
         }
     }
     Ok(())
+}
+
+/// Calls over UDP, one at a time. Each of the two nodes has one thread.
+fn over_udp(times: u32, bytes: usize) -> Result<(), Failure> {
+    let serving = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let server =
+        serving.block_on(Nebula::serve(Place { nodes: 1, seed: None, services: 1, methods: 1 }))?;
+    let (addr, payload) = (server.addr.clone(), Bytes::from(vec![7; bytes]));
+    in_task(&Builder::new_current_thread().enable_all().build()?, async move {
+        let client = Nebula::connect(&addr).await?;
+        for _ in 0..times {
+            client.echo(payload.clone()).await?;
+        }
+        Ok(())
+    })
 }
 
 /// Calls to a node whose contract has other argument names.
