@@ -169,6 +169,7 @@ impl Node {
 
     /// A snapshot of the known live nodes. It is refreshed in the background with each change of
     /// the cluster and every second. Reading it takes no lock and sends nothing.
+    #[inline]
     pub fn nodes(&self) -> Nodes {
         self.shared.calls.live.nodes()
     }

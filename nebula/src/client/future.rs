@@ -88,6 +88,7 @@ impl<M: Method> fmt::Debug for Unicast<'_, M> {
 
 impl<'a> UnicastState<'a> {
     /// Polls the call. If it succeeds, its reply is in the payload.
+    #[inline]
     pub(crate) fn poll(
         &mut self,
         payload: &mut dyn CallPayload,

@@ -121,7 +121,7 @@ impl CalledMethod {
 
     /// The service of this node that has the method, whether or not it takes calls now, and the
     /// index of the method.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find_in<'s>(&self, slot: &'s ServiceSlot) -> Option<(ServedServiceRef<'s>, u16)> {
         let served = slot.get()?;
         let position = self.position_in(&served)?;

@@ -84,6 +84,7 @@ impl LiveCluster {
     }
 
     /// The newest snapshot.
+    #[inline]
     pub(crate) fn nodes(&self) -> Nodes {
         Nodes::clone(&self.nodes.load())
     }
