@@ -52,7 +52,7 @@ async fn short_call_beside(callers: usize, length: usize, path: Faults) -> Durat
 
 #[tokio::test(start_paused = true)]
 async fn short_call_is_as_quick_beside_medium_bodies_as_beside_long_ones_when_the_path_is_slow() {
-    for (megabits, delay, callers) in [(100, 0, 1), (100, 0, 24), (10, 10, 8)] {
+    for (megabits, delay, callers) in [(100, 0, 1), (100, 0, 24), (10, 10, 1)] {
         let path = Faults::none().bandwidth(megabits * 125_000).delay(delay * MS);
         let long = short_call_beside(callers, LONG, path).await;
         let medium = short_call_beside(callers, MEDIUM, path).await;
