@@ -1,0 +1,171 @@
+//! Reads and checks the options of `#[status(..)]`.
+
+use proc_macro2::Ident;
+use syn::ext::IdentExt as _;
+use syn::{Attribute, Lit, LitStr, Meta, Path};
+
+use crate::options::{AttrOption, options};
+use crate::recover::CompileErrors;
+
+const OF_CASE: &str = "code, public, name, message, transparent";
+const OF_TYPE: &str = "crate";
+const OF_FIELD: &str = "data";
+/// The maximum length of a code, equal to nebula's.
+const CODE_BYTES: usize = 64;
+/// The longest key that nebula keeps when it truncates a status.
+const KEY_BYTES: usize = 64;
+
+/// The options of a variant or a struct.
+#[derive(Default)]
+pub(super) struct CaseOptions {
+    pub(super) http: Option<u16>,
+    pub(super) public: Option<Ident>,
+    pub(super) name: Option<LitStr>,
+    pub(super) message: Option<LitStr>,
+    pub(super) transparent: Option<Ident>,
+}
+
+/// Parses the options among these attributes.
+pub(super) fn status_options(attrs: &[Attribute], errors: &mut CompileErrors) -> Vec<AttrOption> {
+    let mut found = None;
+    for attr in attrs.iter().filter(|attr| attr.path().is_ident("status")) {
+        if found.is_some() {
+            errors.at(attr, "`#[status]` is written twice: put all options into one");
+            continue;
+        }
+        found = Some(match &attr.meta {
+            Meta::List(list) => options(list.tokens.clone(), errors),
+            other => {
+                errors.at(other, "options go in parentheses: `#[status(code = 404, public)]`");
+                Vec::new()
+            }
+        });
+    }
+    found.unwrap_or_default()
+}
+
+/// Removes and returns `crate = ".."`, which is allowed on types.
+pub(super) fn take_crate(
+    options: &mut Vec<AttrOption>,
+    errors: &mut CompileErrors,
+) -> Option<Path> {
+    let at = options.iter().position(|option| option.name == "crate")?;
+    options.remove(at).path(errors)
+}
+
+/// Reports all remaining options: an enum has none but `crate`.
+pub(super) fn refuse_on_enum(options: &[AttrOption], errors: &mut CompileErrors) {
+    for option in options {
+        unknown(option, "an enum", OF_TYPE, errors);
+    }
+}
+
+/// Reads the options of a variant or a struct.
+pub(super) fn for_case(options: &[AttrOption], errors: &mut CompileErrors) -> CaseOptions {
+    let mut case = CaseOptions::default();
+    let all = options.len();
+    let mut bad_code = false;
+    for option in options {
+        match option.name.unraw().to_string().as_str() {
+            "code" => {
+                case.http = http(option, errors);
+                bad_code = case.http.is_none();
+            }
+            "public" => case.public = word(option, errors),
+            "name" => case.name = option.text("not_found", fault_of_code, errors),
+            "message" => case.message = option.text("No such user", fault_of_message, errors),
+            "transparent" => case.transparent = word(option, errors),
+            _ => unknown(option, "a variant", OF_CASE, errors),
+        }
+    }
+    match (&case.transparent, &case.public) {
+        (Some(word), _) if all > 1 => errors.at(
+            word,
+            "`transparent` stands alone: code, number and sentence are those of the field",
+        ),
+        (None, Some(word)) if case.http.is_none() && !bad_code => {
+            errors.at(word, "what is public says its HTTP number: write `code = 404, public`")
+        }
+        _ => {}
+    }
+    case
+}
+
+/// Reads the option of a field: the word `data`, and its optional key.
+pub(super) fn for_field(
+    options: &[AttrOption],
+    errors: &mut CompileErrors,
+) -> Option<(Ident, Option<LitStr>)> {
+    let mut data = None;
+    for option in options {
+        if option.name != "data" {
+            unknown(option, "a field", OF_FIELD, errors);
+        } else if option.value.is_none() {
+            data = Some((option.name.clone(), None));
+        } else if let Some(key) = option.text("id", fault_of_key, errors) {
+            data = Some((option.name.clone(), Some(key)));
+        }
+    }
+    data
+}
+
+/// Why a text is not a valid code, if it is not.
+pub(super) fn fault_of_code(text: &str) -> Option<String> {
+    let fine = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-' | '.');
+    let is_code = (1..=CODE_BYTES).contains(&text.len()) && text.chars().all(fine);
+    (!is_code).then(|| {
+        format!(
+            "a code has 1 to {CODE_BYTES} letters `a` to `z`, digits, `_`, `-` and `.`, and \
+             {text:?} is none"
+        )
+    })
+}
+
+fn fault_of_message(text: &str) -> Option<String> {
+    if text.trim().is_empty() {
+        return Some("a message may not be empty: leave it out, and `Display` says it".to_owned());
+    }
+    text.contains(['{', '}']).then(|| {
+        "a message is taken as it is, and nothing is put into braces: leave it out, and `Display` \
+         says it"
+            .to_owned()
+    })
+}
+
+fn fault_of_key(text: &str) -> Option<String> {
+    let fine = (1..=KEY_BYTES).contains(&text.len()) && !text.contains(char::is_control);
+    (!fine).then(|| format!("a key of the data has 1 to {KEY_BYTES} bytes that can be seen"))
+}
+
+fn word(option: &AttrOption, errors: &mut CompileErrors) -> Option<Ident> {
+    option.flag(errors).then(|| option.name.clone())
+}
+
+fn http(option: &AttrOption, errors: &mut CompileErrors) -> Option<u16> {
+    match option.literal() {
+        Some(Lit::Int(number)) => {
+            let http = number.base10_parse().ok().filter(|http| (300..=599).contains(http));
+            if http.is_none() {
+                errors.at(number, "an error has an HTTP number from 300 to 599");
+            }
+            http
+        }
+        Some(Lit::Str(text)) => {
+            errors.at(
+                text,
+                "`code` takes the HTTP number: write `code = 404`; the code for machines is \
+                 `name = \"..\"`",
+            );
+            None
+        }
+        _ => {
+            option.lacks("the HTTP number: write `code = 404`", errors);
+            None
+        }
+    }
+}
+
+fn unknown(option: &AttrOption, place: &str, known: &str, errors: &mut CompileErrors) {
+    let elsewhere = [(OF_CASE, "on a variant"), (OF_TYPE, "on the type"), (OF_FIELD, "on a field")];
+    option.unknown(&format!("`#[status]` on {place}"), known, &elsewhere, errors);
+}
