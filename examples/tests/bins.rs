@@ -67,36 +67,9 @@ fn selectors_example_prints_chosen_nodes_and_why_others_are_excluded() {
 }
 
 #[test]
-fn quorum_write_example_shows_a_reached_a_missed_and_a_refused_quorum() {
-    let story = output_of(env!("CARGO_BIN_EXE_quorum_write"));
-    has_lines(
-        &story,
-        &[
-            "2 of 3 needed, 2 took it",
-            "a quorum of 2 was refused before any call: 1 of the targeted nodes is live, 2 are \
-             required; `.why()` on the same call says what keeps each node from it",
-        ],
-    );
-    // Depending on timing, the third node may have responded by then.
-    assert!(story.contains("a quorum of 2 was not reached: "), "{story}");
-    assert!(
-        story.contains("db-1 (the disk is read-only), db-2 (the disk is read-only)"),
-        "{story}"
-    );
-}
-
-#[test]
 fn replicas_have_the_same_items_after_one_restarts_during_writes() {
     let story = output_of(env!("CARGO_BIN_EXE_replicas"));
     has_lines(&story, &["r1 is back", "all three have the same 100 items"]);
-}
-
-#[test]
-fn failover_example_loses_only_a_slow_call_when_nodes_shut_down() {
-    let story = output_of(env!("CARGO_BIN_EXE_failover"));
-    assert!(story.contains("a has left and no call failed"), "{story}");
-    assert!(story.contains("\n  1. b (direct), run phase"), "{story}");
-    has_lines(&story, &["it may have run"]);
 }
 
 #[test]
@@ -112,34 +85,6 @@ fn build_with_all_roles_runs_as_db_and_as_web_node() {
             "title 0: Some(\"A Tale of a Tub\")",
         ],
     );
-}
-
-#[test]
-fn mock_example_is_answered_without_a_node() {
-    assert_eq!(output_of(env!("CARGO_BIN_EXE_mock")), "Hello, Ada!\n");
-}
-
-#[test]
-fn routes_example_prints_a_map_with_missing_nodes_and_methods() {
-    let story = output_of(env!("CARGO_BIN_EXE_routes"));
-    let map = "\
-Routes, live
-3 methods on 4 nodes, as web@h4 knows them
-
-┌ db-1  &db
-│ ┌ db-2  &db
-│ │ ┌ db-3  &db  (down)
-│ │ │ ┌ web  &web  (this node)
-│ │ │ │
-│ │ │ ◉  Pages.show
-● ○ ✗ │  Users.find  &db
-● ○ ✗ │  Users.put   &db
-
-◉ served here  ● served and live  ✗ its node is down  ○ its node is up without it  │ not served
-
-1 of 3 configured nodes
-";
-    assert_eq!(story, map);
 }
 
 /// A running `hello_server`; killed when dropped.
@@ -482,40 +427,4 @@ fn copy_example_goes_on_at_the_same_byte_when_the_sending_process_is_killed() {
         assert!(error.contains(&format!("`{name}`")) && error.lines().count() == 1, "{error}");
         assert_eq!((refused.status.code(), to.exists()), (Some(1), false));
     }
-}
-
-#[test]
-fn tail_example_goes_on_with_the_next_line_when_processes_are_killed_and_stopped() {
-    let home = tempfile::tempdir().unwrap();
-    let path = home.path().join("log");
-    let mut log = std::fs::File::create(&path).unwrap();
-    let mut write = |text: &str| log.write_all(text.as_bytes()).unwrap();
-    write("one\ntwo \x1b[2J\nthr");
-    let (program, path) = (env!("CARGO_BIN_EXE_tail"), path.to_str().unwrap());
-    let serve = || {
-        let server = Running::start(program, home.path(), &["serve", path]);
-        server.wait_for("serving");
-        server
-    };
-    let mut servers = vec![serve(), serve()];
-    let (mut client, messages) = Running::start_with_messages(program, home.path(), &["2"]);
-    let next = || client.lines.recv_timeout(TIMEOUT).unwrap();
-    assert_eq!(next(), "two \\u{1b}[2J");
-    write("ee\n");
-    assert_eq!(next(), "three");
-
-    let sender = wait_for(&messages, "(tail-");
-    let is_first = sender.starts_with(&format!("{} ", servers[0].child.id()));
-    servers.remove(usize::from(!is_first)).child.kill().unwrap();
-    write("four\n");
-    assert_eq!(next(), "four");
-
-    // It ends without waiting for its caller, which waits for another one.
-    servers[0].signal("TERM");
-    assert_eq!(servers[0].child.wait().unwrap().code(), Some(0));
-    write("five\n");
-    servers.push(serve());
-    assert_eq!(next(), "five");
-    client.signal("INT");
-    assert_eq!(client.child.wait().unwrap().code(), Some(0));
 }

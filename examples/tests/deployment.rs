@@ -11,7 +11,6 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::prelude::*;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UdpSocket;
 use tokio::process::{Child, Command};
@@ -68,25 +67,8 @@ async fn first_process_of_a_container_shuts_down_when_a_signal_comes_during_its_
     };
     tokio::join!(
         check(env!("CARGO_BIN_EXE_server"), &[], "TERM"),
-        check(env!("CARGO_BIN_EXE_gateway"), &["0"], "INT"),
+        check(env!("CARGO_BIN_EXE_live"), &["0"], "INT"),
     );
-}
-
-/// The service that the example `gateway` calls.
-#[service(global)]
-trait Users {
-    #[api(timeout = "60s")]
-    async fn find(&self, id: u64) -> u64;
-}
-
-/// Takes its time, so that requests run when a server stops.
-struct SlowUsers;
-
-impl Users for SlowUsers {
-    async fn find(&self, id: u64) -> u64 {
-        sleep(Duration::from_millis(100)).await;
-        id
-    }
 }
 
 /// Starts an example, and waits until it serves.
@@ -140,16 +122,6 @@ async fn restart_under_load(name: &str, path: &str, home: &Path, (target, body):
         lost = clients.join_next() => panic!("a request was lost: {lost:?}\n{}", nginx.log()),
         ended = timeout(3 * PATIENCE, restarts) => ended.unwrap(),
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn gateway_example_loses_no_request_when_it_is_restarted_behind_a_load_balancer() {
-    let home = tempfile::tempdir().unwrap();
-    let users = Node::builder("users").realm("shop").cookie(COOKIE).serve(SlowUsers);
-    let users = users.runtime_dir(home.path().join("run")).start().await.unwrap();
-    let request = ("/Users/find", "[4]");
-    restart_under_load("gateway", env!("CARGO_BIN_EXE_gateway"), home.path(), request).await;
-    users.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
