@@ -178,11 +178,13 @@ pub mod __private {
     pub use macula_macros::sel_of;
 }
 
-/// Tests the code in the README and in the guide.
+/// Tests the code in the manual. `nebula-gateway` and `nebula-voter` test their own pages.
 #[cfg(doctest)]
 mod pages {
     #[doc = include_str!("../../README.md")]
     struct Readme;
+    #[doc = include_str!("../../docs/guarantees.md")]
+    struct Guarantees;
     #[doc = include_str!("../../docs/guide/calls.md")]
     struct Calls;
     #[doc = include_str!("../../docs/guide/command-line.md")]
@@ -193,44 +195,26 @@ mod pages {
     struct Contracts;
     #[doc = include_str!("../../docs/guide/deployment.md")]
     struct Deployment;
-    #[doc = include_str!("../../docs/guide/troubleshooting.md")]
-    struct Troubleshooting;
-    #[cfg(feature = "json")]
-    #[doc = include_str!("../../docs/guide/discovery.md")]
-    struct Discovery;
     #[doc = include_str!("../../docs/guide/errors.md")]
     struct Errors;
     #[doc = include_str!("../../docs/guide/events.md")]
     struct Events;
     #[doc = include_str!("../../docs/guide/limits.md")]
     struct Limits;
-    #[cfg(feature = "metrics")]
     #[doc = include_str!("../../docs/guide/observability.md")]
     struct Observability;
     #[doc = include_str!("../../docs/guide/plugins.md")]
     struct Plugins;
-    #[doc = include_str!("../../docs/guide/reach.md")]
-    struct ReachGuide;
-    #[doc = include_str!("../../docs/guide/replicas.md")]
-    struct Replicas;
-    #[doc = include_str!("../../docs/guide/selectors.md")]
-    struct Selectors;
     #[doc = include_str!("../../docs/guide/service-configuration.md")]
     struct ServiceConfiguration;
     #[doc = include_str!("../../docs/guide/services.md")]
     struct Services;
-    #[cfg(feature = "axum")]
     #[doc = include_str!("../../docs/guide/shared-state.md")]
     struct SharedState;
-    #[doc = include_str!("../../docs/guide/state.md")]
-    struct State;
-    #[cfg(feature = "axum")]
-    #[doc = include_str!("../../docs/guide/statuses.md")]
-    struct Statuses;
-    #[cfg(feature = "json")]
     #[doc = include_str!("../../docs/guide/streams.md")]
     struct Streams;
-    #[cfg(feature = "testing")]
     #[doc = include_str!("../../docs/guide/testing.md")]
     struct Testing;
+    #[doc = include_str!("../../docs/guide/troubleshooting.md")]
+    struct Troubleshooting;
 }

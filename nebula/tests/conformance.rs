@@ -1,4 +1,4 @@
-//! Checks that the tables in docs/conformance are complete and name only existing tests.
+//! Checks that the tables in the folder `conformance` are complete and name only existing tests.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -86,7 +86,7 @@ fn workspace() -> PathBuf {
 
 /// Returns the id and the text of each row of a table.
 fn rows(table: &Table) -> Vec<(String, String)> {
-    let path = workspace().join("docs/conformance").join(table.file);
+    let path = workspace().join("nebula/tests/conformance").join(table.file);
     let text = fs::read_to_string(path).unwrap();
     let rows = text.lines().filter_map(|line| {
         let cells: Vec<_> = line.strip_prefix('|')?.strip_suffix('|')?.split('|').collect();

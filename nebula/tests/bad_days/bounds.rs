@@ -1,5 +1,5 @@
 //! Concurrency limits of services: the same limits apply to calls from the own node, from other
-//! nodes and without a node. The case ids are those of docs/conformance/nebula.md.
+//! nodes and without a node. The case ids are those of nebula/tests/conformance/nebula.md.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
