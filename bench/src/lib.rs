@@ -2,7 +2,7 @@
 //! same run.
 //!
 //! The program runs in three [`roles`](role): the main process starts servers and clients, lets
-//! each client measure its workloads in turn, and writes the results. `docs/benchmarks.md`
+//! each client measure its workloads in turn, and writes the results. `bench/README.md`
 //! describes how to read them.
 
 pub mod all;

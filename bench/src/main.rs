@@ -1,4 +1,4 @@
-//! The entry point; see the library of this package, and `docs/benchmarks.md`.
+//! The entry point; see the library of this package, and `bench/README.md`.
 
 use bench::args::Args;
 use bench::{Failure, all, cluster, compare, grow, instructions, micro, profile, role};
