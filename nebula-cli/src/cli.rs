@@ -63,18 +63,27 @@ pub(crate) struct ClusterOptions {
 #[derive(Debug, Subcommand)]
 pub(crate) enum CliCommand {
     /// Lists the nodes, also those that were lost
+    ///
+    /// CPU is that of the whole machine, and the calls are those that other nodes have made in the last second. The
+    /// address of a node behind a NAT is marked `(relayed)`. A lost node stays in the list for a day.
+    ///
+    /// A narrow terminal gets fewer columns, and long names are cut in the middle. `--json` has everything.
     Nodes {
         /// Also those that have left in order
         #[arg(long, short)]
         all: bool,
     },
     /// Lists the services and the nodes that serve them
+    ///
+    /// A service whose last node was lost stays in the list for a day.
     Services {
         /// Also those whose last node has left in order
         #[arg(long, short)]
         all: bool,
     },
     /// Shows which node serves which method
+    ///
+    /// With more than 16 nodes, it lists the nodes of each service instead of drawing a map.
     Routes {
         /// Show changes as they happen
         #[arg(long, short)]
@@ -93,6 +102,9 @@ pub(crate) enum CliCommand {
         method: MethodName,
     },
     /// Calls a method
+    ///
+    /// Each argument is JSON or text. A stream is printed as a line for each item. The program of the node that answers
+    /// needs the Cargo feature `json`.
     Call(CallCommand),
     /// Follows events, or lists their types
     Events {
@@ -106,6 +118,9 @@ pub(crate) enum CliCommand {
     /// Lists the locks and singletons with the nodes that hold them
     Leaders,
     /// Shows the load, the calls and the errors of all nodes, refreshed each second
+    ///
+    /// Arrow keys choose a node and the column to sort by. Enter shows the busiest methods of the node and its last
+    /// failed calls.
     Top,
     /// Looks for problems, and says how to solve them
     Doctor,
@@ -145,6 +160,16 @@ pub(crate) enum CliCommand {
         command: Option<ContextCommand>,
     },
     /// Serves a page with the state of the cluster
+    ///
+    /// At the top are the problems that `doctor` finds. Charts show failed calls, calls, p99, CPU and the number of nodes
+    /// for up to four hours, also from before the page was opened; a dashed line marks a lost node. Below them are what
+    /// has happened, nodes, services (those with a problem first), failed calls by cause, voters, busy methods, locks and
+    /// events. A red bar says when the figures are old.
+    ///
+    /// A click on a node, a service or a type of events opens its page, whose address, such as `#/service/Users`, can be
+    /// passed on. `/` searches everything, also addresses and machines, and Escape goes back.
+    ///
+    /// By default only this machine reaches the page, as `127.0.0.1` or `localhost`.
     Dashboard(DashboardCommand),
     /// Offers methods and events over HTTP
     Gateway(GatewayCommand),
@@ -156,6 +181,8 @@ pub(crate) enum CliCommand {
         command: CookieCommand,
     },
     /// Prints a completion script for a shell
+    ///
+    /// It completes commands, services, methods and nodes. In bash, run `source <(nebula completions bash)`.
     Completions {
         /// The shell
         shell: Shell,

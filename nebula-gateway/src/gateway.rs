@@ -36,6 +36,11 @@ pub(crate) type IdentifyCaller =
 ///
 /// A call is `POST /Service/method`. The body has the arguments as a JSON object with their names, or as an array. The
 /// response is the result as JSON, or a line for each item of a stream. `GET /openapi.json` describes what is exposed.
+/// Integers have their width as `format` there, such as `uint64`. If the router is nested in another one, `servers` has
+/// its path. To make a client for Python, run `openapi-python-client generate --url http://127.0.0.1:8080/openapi.json`.
+///
+/// Streams and events have the headers `x-accel-buffering: no`, which switches the buffers of nginx off, and
+/// `cache-control: no-cache, no-transform`, which keeps other proxies from compressing them.
 #[must_use = "it does nothing until its `router()` is served"]
 pub struct Gateway {
     node: Node,

@@ -1,4 +1,4 @@
-//! Runs until Ctrl-C: see `docs/guide/observability.md`.
+//! Runs until Ctrl-C: see the README of this folder.
 
 use std::process;
 use std::time::Duration;

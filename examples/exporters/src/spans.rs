@@ -1,4 +1,14 @@
-//! Exports spans to an OTLP collector.
+//! Exports spans to an OTLP collector: those of both sides of a call, of the plugin `Tracing` and of this program, with the
+//! events in them.
+//!
+//! - A call inside a span of your program begins a new trace with a link to that span. To continue your trace, set a
+//!   `traceparent` on the call, as `visit` does in `market.rs`. The span of the call then has the id in that header, so
+//!   create a new one with `TraceContext::child`.
+//! - All spans that are shown are exported, whatever the sampling flag of a received `traceparent` is.
+//!   `OTEL_TRACES_SAMPLER` selects among the traces that begin in this program.
+//! - `tracestate` is passed on with calls but not exported. `outcome` is an attribute, and the status of the span stays
+//!   unset. A call to several nodes has several attributes `node`.
+//! - The program enables the level `debug` for calls only while a receiver is set or `RUST_LOG` asks for it.
 
 use std::time::Duration;
 

@@ -104,7 +104,8 @@ impl<T> Serve<'_, T> {
         self
     }
 
-    /// Sets how long running requests may take after the delay: 10 s unless set. Then they are cut off.
+    /// Sets how long running requests may take after the delay: 10 s unless set. Then they are cut off, with a
+    /// warning in the log.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self

@@ -37,6 +37,10 @@ impl Node {
     /// method as JSON. Arguments and result have the JSON format that serde defines for their
     /// types.
     ///
+    /// An `Option` can be left out of the object, or at the end of the array. No stream can be sent.
+    /// The node that serves the method converts the JSON, so without the feature `json` it refuses
+    /// the call and says so.
+    ///
     /// The attributes of the method (selector, policy, timeout, idempotence) apply if this node
     /// serves the service or has a client of it. Otherwise any node that serves the method is
     /// called, and there is no failover after an attempt that may have run it.

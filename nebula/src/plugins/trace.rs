@@ -33,7 +33,7 @@ use crate::{Children, Result};
 ///
 /// It never contains arguments or replies. A call that is refused in a `before` hook, or by a
 /// plugin above this one, has no span. Each refusal is also an event with the same target and
-/// level.
+/// level. The event has no fields `caller_id`, `trace_id`, `span_id` and `elapsed_us`.
 ///
 /// The default level is `info`. Its section of the configuration, [`TracingConfig`], is
 /// `[plugins.tracing]`. If no subscriber is interested in that level, a call only costs the check.
