@@ -39,6 +39,16 @@ pub(super) const INTERNAL: &str = "internal_error";
 /// assert_eq!((status.code(), status.http()), ("not_found", 404));
 /// assert_eq!(status.to_string(), "not_found (404): There is no user 7");
 /// ```
+///
+/// Each built-in status has a function with the name of its code, such as
+/// [`not_found`](Self::not_found). An [`internal_error`](Self::internal_error) is not public.
+///
+/// # Serialization
+///
+/// In JSON, empty parts are left out:
+/// `{"code":"not_found","http":404,"message":"Not found","data":{"user":"7"}}`. An internal status
+/// is serialized with its details, so call `public()` first if it leaves the cluster.
+/// [`to_bytes`](Self::to_bytes) is a short form of limited size.
 #[derive(Clone, Eq, PartialEq)]
 pub struct Status(pub(super) Box<StatusFields>);
 
@@ -249,7 +259,7 @@ macro_rules! table {
             $(
                 #[doc = concat!(
                     "The built-in `", stringify!($named), "`, ", $named_http, ": the sentence \
-                     names what is meant, and so does `", $key, "` in the data."
+                     names what is meant (*", $form, "*), and so does `", $key, "` in the data."
                 )]
                 pub fn $named(name: impl fmt::Display) -> Self {
                     Self::new(stringify!($named), $named_http, format!($form, name))

@@ -34,7 +34,7 @@ use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
 
 /// Who is there: entries that exist for as long as somebody holds them, on all nodes.
 ///
-/// A node's entries vanish everywhere when the node leaves, and about six seconds after it has crashed or can
+/// A node's entries vanish everywhere when the node leaves, and some seconds after it has crashed or can
 /// not be reached any more. Several entries can have the same key, such as a user with two devices.
 ///
 /// ```

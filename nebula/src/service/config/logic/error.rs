@@ -171,6 +171,20 @@ pub enum ConfigError {
     },
     /// A value from code would be lost, because its `Serialize` leaves it out or writes a mask in
     /// its place.
+    ///
+    /// As long as no other layer changes a section, its value from the code counts as it is.
+    /// Otherwise:
+    ///
+    /// | the type | as defaults | in `Patch::of`, if it is the type of the settings |
+    /// |---|---|---|
+    /// | never writes a field (`skip_serializing`) | refused, unless another layer has the field | refused |
+    /// | writes a mask, such as `[REDACTED]` or `user:***@host` | the same | refused |
+    /// | leaves a value out (`skip_serializing_if`) | the same, if the field's default is another value | refused, if the field would have another value |
+    /// | has `None` | stays `None`, whatever the field's default is | changes nothing |
+    ///
+    /// To find masks, the type's `Deserialize` is given altered copies of those of its own texts
+    /// that look like masks: empty ones, those that begin with a sign such as `[`, and those with
+    /// `*`, `xxx` or `redacted`.
     #[error(
         "`{key}` {origin} would be lost, since its type leaves it out or masks it when it is \
          written: {}",
