@@ -16,6 +16,8 @@ use crate::syntax::{bare, is_context, last_segment, parameters};
 use crate::{streams, syntax};
 
 const MAX_ARGS: usize = 8;
+/// The most methods of a service that a node can advertise; the same as in `macula::directory`.
+const MAX_GLOBAL_METHODS: usize = 256;
 const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
 
 /// Checks the rules of the trait itself. Returns `false` if no client can be generated for it.
@@ -132,6 +134,21 @@ pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut Comp
     }
     if marked > usize::from(u16::MAX) {
         errors.at(&item.ident, format!("a service has at most {} `#[api]` methods", u16::MAX));
+    }
+}
+
+/// Checks that a node can advertise the methods. Those that `#[cfg]` may remove are counted only
+/// when the node starts.
+pub(crate) fn few_global_methods(methods: &[ApiMethod], errors: &mut CompileErrors) {
+    let mut certain = methods.iter().filter(|method| method.cfgs.is_empty());
+    if let Some(method) = certain.nth(MAX_GLOBAL_METHODS) {
+        errors.at(
+            &method.ident,
+            format!(
+                "a `global` service has at most {MAX_GLOBAL_METHODS} `#[api]` methods: move some \
+                 to another trait"
+            ),
+        );
     }
 }
 

@@ -42,6 +42,9 @@ pub(crate) fn read_service(
         }
     }
     check::has_api_methods(&item, marked.len(), errors);
+    if args.global {
+        check::few_global_methods(&methods, errors);
+    }
     if args.transparent {
         check::transparent(&item, &methods, &marked, errors);
     }
