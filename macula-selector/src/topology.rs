@@ -122,7 +122,7 @@ pub fn check(nodes: &NodeTags, selector: &Selector) -> Result<(), UnknownInSelec
     Ok(())
 }
 
-/// The configuration of the nodes is invalid. None of it applies.
+/// The topology is invalid. None of it applies.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TopologyError {
@@ -182,7 +182,7 @@ pub enum TopologyError {
         reason: String,
     },
     /// The file is larger than 1 MiB.
-    #[error("the configuration of the nodes may be 1 MiB at most")]
+    #[error("a topology may be 1 MiB at most")]
     TooLarge,
     /// The file cannot be read.
     #[error("`{}` cannot be read: {source}", path.display())]

@@ -85,7 +85,7 @@ impl<D: JournalDisk> Journal<D> {
         let records = match bytes.strip_prefix(FORMAT) {
             Some(records) => records,
             None if FORMAT.starts_with(bytes) => &[],
-            None => return Err(io::Error::other("it was not written by a voter of this version")),
+            None => return Err(io::Error::other("it was not written by a voter of this release")),
         };
         let (mut rest, mut content) = (records, JournalContent::default());
         while let Some((changes, next)) = read_record(rest) {

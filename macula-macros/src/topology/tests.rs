@@ -207,5 +207,5 @@ fn reads_and_refuses_what_the_library_does() {
 #[test]
 fn the_size_is_bounded() {
     let large = format!("[nodes]\n#{}", "x".repeat(1 << 20));
-    assert_eq!(read(&large).unwrap_err(), "the configuration of the nodes may be 1 MiB at most");
+    assert_eq!(read(&large).unwrap_err(), "a topology may be 1 MiB at most");
 }

@@ -149,7 +149,7 @@ pub(crate) enum ListCodecError {
     #[error("the list has {count} entries, more than {most}: split it")]
     TooMany { count: usize, most: usize },
     /// The bytes are not exactly one list of this kind.
-    #[error("the bytes are not one list: check that all nodes run compatible versions")]
+    #[error("the bytes are not one list: check that all nodes run compatible releases")]
     Malformed,
 }
 

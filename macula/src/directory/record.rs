@@ -58,7 +58,8 @@ pub struct NodeRecord {
     /// The key that signs this record. It is the first field on the wire, so that it is known
     /// before the rest is decoded.
     pub node: NodeId,
-    /// Increases with every start of the node.
+    /// The generation of the node, which increases with every start. It is not the incarnation that
+    /// membership counts.
     pub incarnation: u64,
     /// Increases with every change of the record within one run of the node.
     pub version: u64,
@@ -295,7 +296,7 @@ pub enum RecordError {
         node: NodeId,
     },
     /// The bytes are not exactly one record, or one of its lists exceeds its limit.
-    #[error("the bytes are not one record of a node: check that all nodes run compatible versions")]
+    #[error("the bytes are not one record of a node: check that all nodes run compatible releases")]
     Malformed,
 }
 

@@ -46,7 +46,7 @@ pub struct Runtime {
     pub uptime: Duration,
     /// The number of threads that the process can run in parallel, as reported by the system.
     pub parallelism: u16,
-    /// The version of this crate in the node, such as `0.1.0`; empty if it is unknown. At most 32
+    /// The release of nebula that the node runs, such as `0.1.0`; empty if it is unknown. At most 32
     /// bytes.
     pub version: Box<str>,
     /// The calls of other nodes that the node has ended or refused in the last second. 0 from nodes of older releases,

@@ -74,7 +74,7 @@ impl ContractFile {
         match file.format {
             FORMAT => Ok(Some(file)),
             other => Err(format!(
-                "{} has the format {other}, and this version of nebula knows {FORMAT}: use a later one",
+                "{} has the format {other}, and this release of nebula knows {FORMAT}: use a later one",
                 path.display()
             )),
         }

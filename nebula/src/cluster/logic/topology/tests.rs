@@ -208,7 +208,7 @@ fn invalid_toml_is_refused_with_its_line() {
     assert!(error.starts_with("line 2: "), "{error}");
     assert!(refused("[nodes\n").starts_with("line 1: "));
     let large = format!("[nodes]\n#{}", "x".repeat(MAX_FILE as usize));
-    assert_eq!(refused(&large), "the configuration of the nodes may be 1 MiB at most");
+    assert_eq!(refused(&large), "a topology may be 1 MiB at most");
 }
 
 #[test]
