@@ -2,25 +2,20 @@
 //! `on_nodes!`, `roles!` and the derive `IntoStatus`. Use them through `nebula`, which re-exports
 //! them; the generated code only refers to `::nebula`.
 //!
-//! An annotated trait is processed in four steps, with one module each: its options are parsed
-//! (`args`), the trait is converted into plain data (`model`), every rule is checked and all errors
-//! are collected (`check`), and the code is generated (`expand`). An error never removes the trait:
-//! valid parts are still expanded, so that the user only sees errors that need a change
-//! (`recover`).
-//!
-//! The other macros are smaller. `selector` parses selectors into a `clause`; `topology` reads the
-//! nodes of a file, and `on_nodes` and `roles` the Cargo features of the crate (`features`).
-//! `status` parses `#[status(..)]` with the same grammar of options as `args`, and so does `event`
-//! for `#[event(..)]`. `plugin` adds one constant.
-//!
-//! Limits: 8 arguments per method, 65 535 methods per trait, 4 KiB per selector, 1 MiB per
+//! Limits: 8 arguments per method, 256 methods per `global` trait, 4 KiB per selector, 1 MiB per
 //! topology. The same input always gives the same output. `topology!` reads the file that it names,
 //! `on_nodes!` and `roles!` the `Cargo.toml` of the crate; the other macros read no files. The only
 //! environment variables that are read are those that Cargo sets for the crate.
 
+// An annotated trait is processed in four steps: its options are parsed (`options`), the trait is
+// converted into plain data (`read`, `model`), every rule is checked and all errors are collected
+// (`check`), and the code is generated (`expand`). An error never removes the trait: valid parts
+// are still expanded, so that the user only sees errors that need a change (`recover`).
+
 mod check;
 mod event;
 mod expand;
+mod guide;
 mod model;
 mod on_nodes;
 mod options;
@@ -36,7 +31,7 @@ mod topology;
 
 use proc_macro::TokenStream;
 
-/// Turns a trait into a service: a contract that any node can implement and any node can call.
+/// Turns a trait into a contract, which any node can serve and any node can call.
 ///
 /// ```text
 /// /// Finds and keeps users.
@@ -56,8 +51,11 @@ use proc_macro::TokenStream;
 ///
 /// - `global`: the service is advertised to the cluster; without it, it is reachable in its own
 ///   process only.
+/// - `singleton`: the service runs on one node of the cluster at a time, which needs voters. Its
+///   calls have the options `timeout = "15s"` and `wait_for_provider`, unless you write others.
 /// - `name = "users"`: its name on the wire, instead of the trait's.
-/// - `version = "1.2.0"`: shown to operators.
+/// - `version = "1.2.0"`: the version of the contract. Tools show it, and a client can require a
+///   range of versions.
 /// - `on = "&db !@backup"`: the default selector of its calls.
 /// - `policy = "round_robin"`: the default policy that chooses the first node of calls to one node;
 ///   one of `local_first`, `round_robin`, `random`, `least_loaded`, `closest`.
@@ -81,7 +79,8 @@ use proc_macro::TokenStream;
 ///
 /// A broken rule is a compile error under the token to change; all of a trait's errors are
 /// reported together. The rules: no generics or lifetimes, no associated types or constants, no
-/// supertraits but `Send`, `Sync` and `'static`, at least one `#[api]` method.
+/// supertraits but `Send`, `Sync` and `'static`, at least one `#[api]` method, and at most 256 if
+/// the service is `global`.
 #[proc_macro_attribute]
 pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::service(args.into(), item.into()).into()
@@ -96,6 +95,9 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 /// - `idempotent`: running it twice does no harm, so it may be retried or hedged elsewhere.
 /// - `timeout = "2s"`: the default timeout of its calls, in `ms`, `s`, `m` or `h`; more than zero,
 ///   at most 24 hours.
+/// - `idle = "30s"`: for a method that takes or returns a stream, the time after which a stream on
+///   which nothing moves ends with `CallError::Deadline`. The timeout does not apply while a stream
+///   runs.
 /// - `max_concurrent = 64`: how many of its calls run at once on a node.
 /// - `queue = 256`: how many of its calls are queued on a node; 0 refuses at once. A call that is
 ///   unlikely to finish in time after waiting is refused, too.
@@ -248,6 +250,13 @@ pub fn sel_of(input: TokenStream) -> TokenStream {
     topology::sel(input.into()).into()
 }
 
+/// The manual as the module `nebula::guide`. Not for other code.
+#[doc(hidden)]
+#[proc_macro]
+pub fn guide(_: TokenStream) -> TokenStream {
+    guide::expand().into()
+}
+
 /// Includes code only in builds for some roles, together with everything that only it uses.
 ///
 /// A role is a Cargo feature of the crate: the tag `&db` is the feature `db`, the node `@web-1` the
@@ -324,7 +333,9 @@ pub fn roles(input: TokenStream) -> TokenStream {
 ///
 /// It can be derived for enums and structs; the options of a variant also apply to a struct.
 ///
-/// # Options of a variant
+/// # Options
+///
+/// On a variant:
 ///
 /// - `code = 404`: the HTTP status code, in 300..=599; 500 by default.
 /// - `public`: external clients receive the status. It needs a `code`. A status that is not public
@@ -335,10 +346,14 @@ pub fn roles(input: TokenStream) -> TokenStream {
 ///   `Display`.
 /// - `transparent`, without other options: the status of its only field.
 ///
-/// On a field, `data` adds its `Display` output to the data of the status, under the name of the
-/// field; `data = "order"` uses another name.
+/// On a field:
 ///
-/// On the type, `crate = "path"` sets the path of nebula if it was renamed.
+/// - `data`: adds its `Display` output to the data of the status, under the name of the field;
+///   `data = "order"` uses another name.
+///
+/// On the type:
+///
+/// - `crate = "path"`: the path of nebula if it was renamed.
 ///
 /// # Errors
 ///

@@ -12,6 +12,8 @@
 //!
 //! The crate `nebula` builds typed services on top of this crate.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 #[path = "fuzz.rs"]

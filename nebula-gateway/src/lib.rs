@@ -7,7 +7,7 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> nebula::Result<()> {
-//!     let node = Node::builder("gateway").start().await?;
+//!     let node = Node::builder("gateway").realm("shop").start().await?;
 //!     let app = Gateway::new(&node)
 //!         .expose("Users", ["find"]) // POST /Users/find with {"id": 42}
 //!         .expose_events("Message") // GET /events/Message?key=lobby
@@ -20,7 +20,7 @@
 //!
 //! Promise: what is not exposed can neither be reached nor listed. A request that ends cancels its call. The gateway
 //! needs no types of the services, so it works with services that are deployed later. The page
-//! `docs/guide/gateway.md` has the rest.
+//! `nebula::guide::gateway` in the documentation of [`nebula`] has the rest.
 
 /// Tests the code in the guide.
 #[cfg(doctest)]

@@ -21,7 +21,7 @@
 //! }
 //! ```
 //!
-//! The page `docs/guide/locks.md` says what is promised and what is not.
+//! The page `nebula::guide::locks` in the documentation of [`nebula`] says what is promised and what is not.
 
 mod change;
 mod engine;

@@ -1,6 +1,6 @@
-//! The configuration of services: typed, in five layers, changed while they run.
+//! The settings of services: typed, in five layers, changed while they run.
 //!
-//! A service and each of its plugins have a configuration of their own type, which serde reads. Its
+//! A service and each of its plugins have settings of their own type, which serde reads. Their
 //! value is merged from five layers; later layers override earlier ones:
 //!
 //! | layer | what it is |

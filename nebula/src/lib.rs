@@ -1,23 +1,15 @@
-//! Services, clients and calls for an encrypted cluster that forms by itself.
+//! Annotate a trait, serve it, and call it from any node of an encrypted cluster. Nodes also
+//! publish events, share state, and agree on who does a job, without a broker or a database.
 //!
-//! A trait marked with [`#[service]`](macro@service) stays an ordinary trait, and a client is
-//! generated for it. The calls of the client go to one node, to all, to the first that succeeds or
-//! to a quorum. A [`Node`] serves implementations of such traits and makes the calls of clients.
-//! Nodes with the same realm and cookie find each other; the crate `macula` connects them.
+//! nebula is not published, and `cargo add nebula` gets another crate. Depend on a clone:
 //!
-//! | Type | Use |
-//! |---|---|
-//! | [`Node`] | a running node, which serves services and makes calls |
-//! | [`NodeBuilder`] | the settings and services of a node before its start |
-//! | [`ClusterHandle`] | what a node knows of the others, and what it can ask them |
-//! | [`Service`] | a service with a configuration, plugins and a lifecycle |
-//! | [`Context`] | the call that a handler serves: its caller, deadline and headers |
-//! | [`Call`] | a call of a method, with its options and targets |
-//! | [`CallError`] | the reason why a call failed, and whether the method has run |
-//! | [`Replies`] | the replies of a call to several nodes |
-//! | [`Selector`] | an expression over names and tags that chooses nodes |
-//! | [`Status`] | an error in a form for other services and for HTTP |
-//! | [`Error`] | any error of this crate, for `main` to return |
+//! ```toml
+//! [dependencies]
+//! nebula = { path = "…/nebula", features = ["json"] }
+//! tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+//! ```
+//!
+//! This program starts two nodes, which find each other, and one calls the other:
 //!
 //! ```
 //! use nebula::prelude::*;
@@ -37,16 +29,65 @@
 //!
 //! #[tokio::main]
 //! async fn main() -> nebula::Result<()> {
-//!     // Without any node, as in a test; `GreeterClient::new(&node)` calls through a node.
-//!     let greeter = GreeterClient::local(English);
-//!     assert_eq!(greeter.hello("Ada".into()).await?, "Hello, Ada!");
-//!     Ok(())
+//!     let server = Node::builder("server").realm("doc-front").serve(English).start().await?;
+//!     let client = Node::builder("client").realm("doc-front").start().await?;
+//!     let greeting = GreeterClient::new(&client).hello("Ada".into()).await?;
+//!     assert_eq!(greeting, "Hello, Ada!");
+//!     client.shutdown().await?;
+//!     server.shutdown().await
 //! }
 //! ```
 //!
-//! The README has an example with two nodes and lists the guarantees. `docs/guide` has a page for
-//! each topic. To read the code, begin with `docs/architecture.md`, which follows one call through
-//! the files.
+//! The macro generates `GreeterClient`. `global` offers the service to other nodes, and the realm is
+//! the name of the cluster. Continue with [A first service](guide::first_service) or
+//! [Coming from tonic](guide::from_tonic). The module [`guide`] has the manual.
+//!
+//! # I want to …
+//!
+//! | | with | page of the guide |
+//! |---|---|---|
+//! | serve a trait | [`#[service]`](macro@service), [`Node::builder`], [`Service`], [`Context`] | [Services](guide::services) |
+//! | call one node, all, or a quorum | [`Call`], [`Selector`], [`Replies`] | [Calls](guide::calls) |
+//! | handle a failure | [`CallError`], [`Executed`], [`Status`] | [Errors](guide::errors) |
+//! | send many items or a file | [`stream`] | [Streams](guide::streams) |
+//! | publish and subscribe | [`#[event]`](macro@event), [`pubsub`] | [Events](guide::events) |
+//! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |
+//! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks and jobs](guide::locks) |
+//! | add middleware | [`plugins`], [`plugin`](mod@plugin), [`intercept`] | [Plugins](guide::plugins) |
+//! | change the settings of a running service | [`config`] | [Service configuration](guide::service_configuration) |
+//! | test without a network | `testing`, with the feature of that name | [Testing](guide::testing) |
+//! | run on several machines | [`NodeBuilder`], [`Node::run_until_signal`] | [Deployment](guide::deployment) |
+//! | see what the cluster does | [`ClusterHandle`], [`diagnostics`] | [Observability](guide::observability) |
+//! | offer services over HTTP | the crate `nebula-gateway` | [Gateway](guide::gateway) |
+//!
+//! # Promises
+//!
+//! | promised | not promised |
+//! |---|---|
+//! | A call ends by its deadline, with a value or an error. | A stream has no deadline while it runs: limit it with `idle`. |
+//! | An error says whether the method ran, did not run, or may have run. | If the reply is lost, the caller does not learn whether it ran. |
+//! | A method that is not `idempotent` runs at most once for each call and node. | Nothing runs exactly once. |
+//! | Only distinct nodes that returned a success count for a quorum. | A write that missed its quorum is not rolled back. |
+//! | Only nodes that have the secret of the realm can join it, and all traffic between them is encrypted. | Each of them may call any method and offer any service. |
+//!
+//! [Guarantees](guide::guarantees) has the details.
+//!
+//! # Cargo features
+//!
+//! All are off by default.
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `json` | calls and events by name, with JSON; the command line and the gateway can call a service only if its node has this feature |
+//! | `testing` | the module `testing`: clusters in one process, with faults and virtual time, and checks of contracts |
+//! | `metrics` | the plugin `Metrics`, the interceptor `ClientMetrics` and the metrics of a node, for the crate `metrics` |
+//! | `axum` | [`Status`] as a response of axum's handlers |
+//! | `tower` | the plugin `TowerPlugin`, which runs layers of `tower` around calls |
+//! | `persist` | `Node::persist_shared`: a copy of shared state on disk |
+//! | `dns` | seeds by SRV records |
+//! | `lan` | `NodeBuilder::lan`: nodes of a local network find each other without seeds |
+
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 // The folders that are built on the public API name this crate as their users do.
 extern crate self as nebula;
@@ -177,6 +218,9 @@ pub mod __private {
     pub use crate::util::fnv::{method_id, signature_key};
     pub use macula_macros::sel_of;
 }
+
+#[cfg(all(doc, not(doctest)))]
+macula_macros::guide!();
 
 /// Tests the code in the manual. `nebula-gateway` and `nebula-voter` test their own pages.
 #[cfg(doctest)]

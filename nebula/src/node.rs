@@ -87,8 +87,9 @@ impl Node {
         Self { shared }
     }
 
-    /// Subscribes to the events of this node: status changes of its services, and nodes that join
-    /// or leave. Each receiver gets all events from now on.
+    /// Subscribes to cluster events: status changes of the services of this node, and nodes that
+    /// join or leave. Each receiver gets all of them from now on. For the events that programs
+    /// publish, see [`subscribe`](Self::subscribe).
     ///
     /// ```no_run
     /// # async fn example(node: nebula::Node) {

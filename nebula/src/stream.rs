@@ -18,7 +18,7 @@
 //! ```
 //!
 //! The caller of `tail` gets a [`Streaming`], and that of `write` passes any [`Stream`], such as a
-//! [`file()`]. The guide has a page on streams: `docs/guide/streams.md`.
+//! [`file()`]. The page [Streams](crate::guide::streams) has the rest.
 
 use std::io::{self, SeekFrom};
 use std::path::Path;

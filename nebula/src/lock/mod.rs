@@ -3,8 +3,10 @@
 //! [`node.lock(..)`](nebula::Node::lock) takes a [`Lock`]. [`node.cluster().leader(..)`](nebula::ClusterHandle::leader) tells who holds
 //! one, and [`Service::singleton`](nebula::Service::singleton) runs a service on the node that holds its lock.
 //!
-//! Some nodes of the cluster must be voters, by the crate `nebula-voter`. The page `docs/guide/locks.md` says what is
-//! promised and what is not. This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
+//! Some nodes of the cluster must be voters, by the crate `nebula-voter`. [Locks and jobs](crate::guide::locks) says
+//! what is promised and what is not.
+
+// This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
 
 mod acquire;
 mod clock;

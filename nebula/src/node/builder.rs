@@ -22,7 +22,7 @@ use crate::service::instance::Service;
 use crate::service::serve::{Dispatch, Serve};
 use settings::{NodeSettings, Secret};
 
-/// The settings and services of a node before its start:
+/// The configuration and services of a node before its start:
 /// `Node::builder("server").tag("db").serve(store).start().await?`.
 #[must_use = "a node does nothing until it is started: `.start().await`"]
 pub struct NodeBuilder {

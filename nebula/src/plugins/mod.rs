@@ -15,8 +15,8 @@
 //! the plugin that was added first run first. So a call that is refused by a rate limit or a rule
 //! is never looked up in a cache, does not count towards the concurrency limit, and gets no span.
 //!
-//! Each has a section in the configuration of its service, which may be changed while the service
-//! runs. Values set in code apply where the configuration sets none:
+//! Each has a section in the settings of its service, which may be changed while the service
+//! runs. Values set in code apply where the settings have none:
 //!
 //! ```
 //! # use std::time::Duration;

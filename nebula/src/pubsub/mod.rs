@@ -36,8 +36,9 @@
 //! the place where it is missing. A slow subscription harms nobody else, unless it is
 //! [`lossless`](Subscribe::lossless).
 //!
-//! The page `docs/guide/events.md` has the rest. This folder uses only the public APIs of nebula and macula, and the
-//! folder `builtin`.
+//! The page [Events](crate::guide::events) has the rest.
+
+// This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
 
 mod announce;
 mod contract;

@@ -13,14 +13,13 @@
 //! until its guard is dropped. A *domain* keeps values by key until the node is shut down. A value
 //! is only found with its exact type.
 //!
-//! Protocol: the tables are plain values (`tables`), each behind a lock that is
-//! only held for a read or a swap. No application code runs under a lock: a value is created before
-//! and dropped after. An update of a domain's value holds an update guard for that value
-//! (`domain`) while application code runs.
-//!
 //! Limits: none of its own. It grows with what the program stores; names that are made from data of
 //! a peer need a limit where they are made. Any text is a valid name, key or domain, including the
 //! empty one.
+
+// Each table is behind a lock that is only held for a read or a swap. No application code runs
+// under a lock: a value is created before and dropped after. An update of a domain's value holds an
+// update guard for that value while application code runs.
 
 mod domain;
 mod error;

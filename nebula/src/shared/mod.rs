@@ -11,8 +11,9 @@
 //! | [`Set`] | values without an order |
 //! | [`Map`] | keys with values |
 //!
-//! The page `docs/guide/shared-state.md` says what is promised and what is not. This folder uses only the
-//! public APIs of nebula and macula, and the folder `builtin`.
+//! The page [Shared state](crate::guide::shared_state) says what is promised and what is not.
+
+// This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
 
 mod encoded;
 mod error;

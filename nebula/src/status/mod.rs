@@ -12,8 +12,6 @@
 //! every failure. Details that are not marked as public are never shown outside the cluster: there,
 //! the status has a [`Reference`], under which the log has the details.
 //!
-//! `withheld` is the only module that makes references and writes the log.
-//!
 //! Limits: a code has at most 64 bytes. The wire format has at most 4 KiB, and longer statuses are
 //! truncated.
 

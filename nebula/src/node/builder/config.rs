@@ -151,12 +151,14 @@ impl<'de> Deserialize<'de> for HumanDuration {
 }
 
 impl NodeBuilder {
-    /// Reads settings from this TOML file, which must exist when the node starts. They override
-    /// those of the code, independent of the order of the builder calls. The keys are named like
+    /// Reads the configuration from this TOML file, which must exist when the node starts. It
+    /// overrides the code, independent of the order of the builder calls. The keys are named like
     /// the methods of this builder: `tags`, `realm`, `identity`, `listen`, `advertise`,
-    /// `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `seeds`, `seed_files`, `local_discovery`, `runtime_dir`, `topology` (a file), `default_timeout`,
-    /// `join_timeout`, `grace`, and the fields of [`Limits`](crate::Limits) in the table `limits`.
-    /// Durations are written as `500ms`, `2s`, `5m` or `1h`.
+    /// `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `seeds`, `seed_files`,
+    /// `local_discovery`, `lan` (with the feature of that name), `runtime_dir`, `topology` (a
+    /// file), `default_timeout`, `join_timeout`, `grace` and `limits`. The fields of
+    /// [`Limits`](crate::Limits) are the keys of that table. Durations are written as `500ms`,
+    /// `2s`, `5m` or `1h`.
     ///
     /// ```
     /// # async fn start() -> nebula::Result<()> {
@@ -182,8 +184,8 @@ impl NodeBuilder {
         self
     }
 
-    /// Reads settings from the environment variables with this prefix, which override those of the
-    /// code and of the [file](Self::config_file). With the prefix `NODE`, for example:
+    /// Reads the configuration from the environment variables with this prefix, which override the
+    /// code and the [file](Self::config_file). With the prefix `NODE`, for example:
     /// `NODE__LISTEN=0.0.0.0:9443` and `NODE__LIMITS__MAX_BODY=1048576`.
     pub fn config_env(mut self, prefix: impl Into<String>) -> Self {
         self.settings.config_env = Some(prefix.into());

@@ -1,0 +1,141 @@
+//! Turns the pages of the manual into modules, for the documentation of nebula.
+//!
+//! The pages link to each other as files. Rustdoc does not follow such links, so they are replaced
+//! by the paths of the modules.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use proc_macro2::TokenStream;
+use quote::{format_ident, quote};
+
+const INDEX: &str = "docs/README.md";
+/// The pages for users that are not in `docs/guide`.
+const FIRST_PAGES: [&str; 3] =
+    ["docs/first-service.md", "docs/from-tonic.md", "docs/guarantees.md"];
+
+/// The module `guide`, with a module for each page.
+pub(crate) fn expand() -> TokenStream {
+    let package = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());
+    // A packed crate has a copy of the manual, which Cargo makes of the symbolic link `docs`.
+    let root = if package.join(INDEX).is_file() { package } else { package.join("..") };
+    modules(&root).unwrap_or_else(|error| {
+        let message = format!("the manual in `docs` cannot be read: {error}");
+        quote!(compile_error!(#message);)
+    })
+}
+
+fn modules(root: &Path) -> io::Result<TokenStream> {
+    let documented = |page: &str| -> io::Result<TokenStream> {
+        let file = root.join(page);
+        let (text, file) = (for_rustdoc(page, &fs::read_to_string(&file)?), file.to_string_lossy());
+        // The constant makes Cargo build the documentation again when the page changes.
+        Ok(quote!(#![doc = #text] const _: &str = include_str!(#file);))
+    };
+    let mut pages = Vec::from(FIRST_PAGES.map(str::to_owned));
+    for entry in fs::read_dir(root.join("docs/guide"))? {
+        pages.push(format!("docs/guide/{}", entry?.file_name().display()));
+    }
+    let mut guide = documented(INDEX)?;
+    for page in pages {
+        if let Some(name) = module_name(&page) {
+            let (name, content) = (format_ident!("{name}"), documented(&page)?);
+            guide.extend(quote!(pub mod #name { #content }));
+        }
+    }
+    Ok(quote!(pub mod guide { #guide }))
+}
+
+/// The name of the module for a file of the repository, if it has one.
+fn module_name(file: &str) -> Option<String> {
+    let name = file.strip_suffix(".md")?.rsplit('/').next()?;
+    (file.starts_with("docs/guide/") || FIRST_PAGES.contains(&file)).then(|| name.replace('-', "_"))
+}
+
+/// The text of a page, with its title as the summary, and with links that rustdoc follows. A link
+/// to a file without a module becomes text that names the file.
+fn for_rustdoc(page: &str, text: &str) -> String {
+    let mut done = String::new();
+    for (index, part) in text.trim_start_matches("# ").split("```").enumerate() {
+        if index % 2 == 1 {
+            done += &format!("```{part}```");
+            continue;
+        }
+        let mut rest = part;
+        while let Some((before, after)) = rest.split_once("](")
+            && let Some((target, after)) = after.split_once(')')
+        {
+            let (path, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
+            let file = resolve(page, path);
+            done += &if path.is_empty() || path.contains(':') {
+                format!("{before}]({target})")
+            } else if file == INDEX {
+                format!("{before}](crate::guide{anchor})")
+            } else if let Some(name) = module_name(&file) {
+                format!("{before}](crate::guide::{name}{anchor})")
+            } else {
+                format!("{} (`{file}` in the repository)", without_open_bracket(before))
+            };
+            rest = after;
+        }
+        done += rest;
+    }
+    done
+}
+
+/// The path from the root of the repository for a path that is relative to a page.
+fn resolve(page: &str, path: &str) -> String {
+    let mut parts = Vec::from_iter(page.split('/'));
+    parts.pop();
+    for part in path.split('/') {
+        match part {
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    parts.join("/")
+}
+
+/// Removes the last `[` that is not closed.
+fn without_open_bracket(text: &str) -> String {
+    let mut depth = 1;
+    let open = text.rfind(|c| {
+        depth += i32::from(c == ']') - i32::from(c == '[');
+        depth == 0
+    });
+    open.map_or(text.to_owned(), |at| [&text[..at], &text[at + 1..]].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn converted(text: &str) -> String {
+        for_rustdoc("docs/guide/calls.md", text)
+    }
+
+    #[test]
+    fn links_to_pages_lead_to_their_modules() {
+        assert_eq!(
+            converted(
+                "# Calls\n[a](shared-state.md#keys), [b](../guarantees.md), [c](../README.md)"
+            ),
+            "Calls\n[a](crate::guide::shared_state#keys), [b](crate::guide::guarantees), \
+             [c](crate::guide)"
+        );
+    }
+
+    #[test]
+    fn links_to_other_files_name_the_file() {
+        assert_eq!(
+            converted("`[x]` [use `#[api]`](../../examples/README.md#tests)."),
+            "`[x]` use `#[api]` (`examples/README.md` in the repository)."
+        );
+    }
+
+    #[test]
+    fn anchors_addresses_and_samples_stay() {
+        let text = "[a](#retries) [b](https://rustup.rs)\n```rust\nhooks[0](call);\n```\n";
+        assert_eq!(converted(text), text);
+    }
+}
