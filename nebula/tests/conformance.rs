@@ -1,4 +1,14 @@
 //! Checks that the tables in the folder `conformance` are complete and name only existing tests.
+//! The modules check the manual.
+
+#[path = "conformance/contents.rs"]
+mod contents;
+#[path = "conformance/links.rs"]
+mod links;
+#[path = "conformance/names.rs"]
+mod names;
+#[path = "conformance/page.rs"]
+mod page;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -128,7 +138,7 @@ fn every_row_has_a_proof_and_names_existing_tests() {
             let id = format!("{id} of {}", table.file);
             let tests: Vec<_> =
                 proof.split('`').skip(1).step_by(2).filter(|code| code.contains(".rs")).collect();
-            let reason = ["type: ", "differs: ", "not ours: ", "not yet: "];
+            let reason = ["type: ", "differs: ", "not ours: "];
             let reason = reason.iter().any(|word| proof.contains(word));
             assert!(!tests.is_empty() || reason, "{id} says neither a test nor a reason: {proof}");
             for test in tests {
@@ -143,34 +153,5 @@ fn every_row_has_a_proof_and_names_existing_tests() {
             }
         }
         assert!(named > enough, "only {named} tests are named in {}", table.file);
-    }
-}
-
-/// Rows that are still planned are printed, and are no failure.
-#[test]
-fn planned_rows_are_counted() {
-    for table in [NEBULA, MALLA, MACULA] {
-        let rows = rows(&table);
-        let missing: Vec<_> =
-            rows.iter().filter(|(_, row)| row.contains("not yet:")).map(|(id, _)| &**id).collect();
-        let (count, all) = (missing.len(), rows.len());
-        println!("{}: {count} of {all} rows are not yet: {}", table.file, missing.join(", "));
-        assert!(count < all / 4, "a table that promises more than it shows");
-    }
-}
-
-#[test]
-fn every_page_of_the_guide_is_compiled() {
-    // A page with examples of another crate is compiled there.
-    let pages = ["nebula/src/lib.rs", "nebula-gateway/src/lib.rs", "nebula-voter/src/lib.rs"]
-        .map(|file| fs::read_to_string(workspace().join(file)).unwrap())
-        .concat();
-    let guide = fs::read_dir(workspace().join("docs/guide")).unwrap();
-    let names: Vec<_> =
-        guide.map(|page| page.unwrap().file_name().into_string().unwrap()).collect();
-    assert!(names.len() > 5, "{names:?}");
-    for name in names {
-        let line = format!("include_str!(\"../../docs/guide/{name}\")");
-        assert!(pages.contains(&line), "`{name}` is not among the pages that are compiled");
     }
 }

@@ -1,0 +1,72 @@
+//! Each page of the manual can be found, and its samples are compiled.
+
+use crate::page::{Page, files, read};
+
+/// What people search for, with the page that answers it.
+const QUESTIONS: [(&str, &[&str]); 15] = [
+    ("README.md", &["cargo add", "git url"]),
+    ("docs/first-service.md", &["share a trait", "two crates"]),
+    ("docs/first-service.md", &["sqlx", "postgres", "pool"]),
+    ("docs/first-service.md", &["axum", "one process", "graceful shutdown"]),
+    ("docs/guide/deployment.md", &["kubernetes", "statefulset", "voters"]),
+    ("docs/guide/locks.md", &["cron job", "one node", "leader election"]),
+    ("docs/guide/gateway.md", &["websocket"]),
+    ("docs/guide/gateway.md", &["jwt", "who is the user"]),
+    ("SECURITY.md", &["mtls", "certificates"]),
+    ("docs/guide/deployment.md", &["rotate the secret"]),
+    ("docs/guide/events.md", &["durable queue", "at least once"]),
+    ("docs/guide/deployment.md", &["macos"]),
+    ("docs/guide/deployment.md", &["graceful shutdown", "health check"]),
+    ("docs/guide/limits.md", &["message too large"]),
+    ("docs/guide/errors.md", &["no node serves it"]),
+];
+
+/// The title and the paragraph that begins with "Also called", in lower case.
+fn search_words(page: &Page) -> String {
+    let lines = page.lines.iter().map(String::as_str);
+    let also = lines.skip_while(|line| !line.starts_with("Also called:"));
+    let lines = page.headings().take(1).chain(also.take_while(|line| !line.is_empty()));
+    Vec::from_iter(lines).join(" ").to_lowercase()
+}
+
+#[test]
+fn words_of_each_question_are_in_the_title_or_the_other_names_of_its_page() {
+    let mut missing = Vec::new();
+    for (page, words) in QUESTIONS {
+        let found = search_words(&Page::read(page));
+        let absent = words.iter().filter(|word| !found.contains(**word));
+        missing.extend(absent.map(|word| format!("{page}: {word}")));
+    }
+    assert!(missing.is_empty(), "missing words: {missing:#?}");
+}
+
+/// The pages in `docs`, and those in the root of the repository.
+fn manual() -> Vec<String> {
+    let mut pages = files("", ".md");
+    pages.retain(|page| page.starts_with("docs/") || !page.contains('/'));
+    assert!(pages.len() > 20, "{pages:?}");
+    pages
+}
+
+#[test]
+fn every_page_is_in_the_table_of_contents() {
+    let contents = Page::read("docs/README.md");
+    for page in manual().iter().filter(|page| *page != "docs/README.md") {
+        let link = page.strip_prefix("docs/").map_or(format!("../{page}"), str::to_owned);
+        assert!(contents.links().any(|known| known == link), "docs/README.md lacks {page}");
+    }
+}
+
+#[test]
+fn every_page_with_rust_samples_is_compiled() {
+    let crates = ["nebula", "nebula-gateway", "nebula-voter"];
+    let sources = crates.map(|name| read(&format!("{name}/src/lib.rs"))).concat();
+    // Its samples are parts of `examples/first-service`, whose test compares them.
+    for page in manual().iter().filter(|page| *page != "docs/first-service.md") {
+        let kinds = Page::read(page).sample_kinds;
+        let has_rust = kinds.iter().any(|kind| kind.starts_with("rust"));
+        let is_compiled = sources.contains(&format!("include_str!(\"../../{page}\")"));
+        assert!(is_compiled || !has_rust, "no lib.rs includes {page}");
+        assert!(!kinds.iter().any(|kind| kind.contains("ignore")), "{page} ignores a sample");
+    }
+}

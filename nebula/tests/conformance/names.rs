@@ -1,0 +1,171 @@
+//! The options, limits, keys, metrics and features in the documentation are those of the code.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::page::{Page, Table, code, files, read};
+
+type Names = BTreeSet<String>;
+
+#[track_caller]
+fn assert_same(place: &str, documented: &Names, real: &Names) {
+    assert!(!real.is_empty(), "nothing was found in the code for {place}");
+    let missing = Vec::from_iter(real.difference(documented));
+    let unknown = Vec::from_iter(documented.difference(real));
+    assert!(
+        missing.is_empty() && unknown.is_empty(),
+        "{place} lacks {missing:?}, and has {unknown:?}, which the code has not"
+    );
+}
+
+fn between<'a>(text: &'a str, from: &str, to: &str) -> &'a str {
+    let (_, rest) = text.split_once(from).unwrap_or_else(|| panic!("there is no `{from}`"));
+    rest.split(to).next().unwrap()
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
+}
+
+/// The first word of each piece of code in the cells: `name` for `name = "users"`. Values follow a
+/// name in parentheses, and are left out.
+fn names<'a>(cells: impl IntoIterator<Item = &'a str>) -> Names {
+    let parts = cells.into_iter().flat_map(|cell| cell.split(['(', ')']).step_by(2));
+    parts.flat_map(code).filter_map(|piece| words(piece).next()).map(str::to_owned).collect()
+}
+
+fn first_column(table: &Table) -> Names {
+    names(table.rows.iter().map(|row| row[0].as_str()))
+}
+
+/// The first table that has `title` in its heading or in its first header.
+fn table(page: &Page, title: &str) -> Table {
+    let is_it = |table: &Table| table.heading.contains(title) || table.header[0].contains(title);
+    page.tables().into_iter().find(is_it).unwrap_or_else(|| panic!("no table is about {title}"))
+}
+
+/// The options that the error messages of a macro list, which are in these constants of its file.
+fn options(file: &str, constants: &[&str]) -> Names {
+    let source = read(&format!("macula-macros/src/{file}"));
+    let lists =
+        constants.iter().map(|name| between(&source, &format!("const {name}: &str ="), ";"));
+    lists.flat_map(words).map(str::to_owned).collect()
+}
+
+/// The function of each macro, its page, the title of its table there, and its options.
+fn macros() -> [(&'static str, &'static str, &'static str, Names); 4] {
+    let of_status = options("status.rs", &["OF_CASE", "OF_FIELD", "OF_TYPE"]);
+    [
+        ("service", "services.md", "`#[service]`", options("model.rs", &["SERVICE"])),
+        ("api", "services.md", "`#[api]`", options("model.rs", &["API"])),
+        ("event", "events.md", "`#[event", options("event.rs", &["OPTIONS"])),
+        ("into_status", "errors.md", "`#[status", of_status),
+    ]
+}
+
+#[test]
+fn guide_has_the_options_of_the_macros() {
+    for (function, page, title, mut options) in macros() {
+        let table = table(&Page::read(&format!("docs/guide/{page}")), title);
+        // The guide explains it once.
+        options.retain(|option| option != "crate" || function == "service");
+        assert_same(&format!("{title} in {page}"), &first_column(&table), &options);
+    }
+}
+
+#[test]
+fn documentation_of_each_macro_has_its_options() {
+    let source = read("macula-macros/src/lib.rs");
+    for (function, _, _, options) in macros() {
+        let (before, _) = source.split_once(&format!("pub fn {function}(")).unwrap();
+        let (_, list) = before.rsplit_once("/// # Options").unwrap();
+        let items = list.lines().filter_map(|line| line.strip_prefix("/// - ")?.split(':').next());
+        assert_same(function, &names(items), &options);
+    }
+}
+
+/// The fields of `Limits` with their defaults, written as in the manual but without spaces.
+fn default_limits() -> BTreeMap<String, String> {
+    let text = format!("{:?}", nebula::Limits::default());
+    let fields = between(&text, "{ ", " }").split(", ").filter_map(|field| field.split_once(": "));
+    let written = |value: &str| match value.parse::<usize>() {
+        Ok(bytes) if bytes % (1 << 20) == 0 => format!("{}MiB", bytes >> 20),
+        _ => value.to_owned(),
+    };
+    fields.map(|(name, value)| (name.to_owned(), written(value))).collect()
+}
+
+#[test]
+fn guide_has_the_fields_and_defaults_of_limits() {
+    let table = table(&Page::read("docs/guide/limits.md"), "field of `Limits`");
+    let rows = table.column("field").into_iter().zip(table.column("default"));
+    let documented = rows.map(|(field, value)| (field.replace('`', ""), value.replace(' ', "")));
+    assert_eq!(BTreeMap::from_iter(documented), default_limits());
+}
+
+/// The keys that a structure of the configuration file accepts.
+fn keys(structure: &str) -> Names {
+    let source = read("nebula/src/node/builder/config.rs");
+    let fields = between(&source, &format!("struct {structure} {{"), "}").lines();
+    fields.filter_map(|line| Some(line.split_once(": ")?.0.trim().to_owned())).collect()
+}
+
+#[test]
+fn configuration_has_a_key_for_each_field_of_limits() {
+    assert_same("the file", &keys("LimitOverrides"), &default_limits().into_keys().collect());
+}
+
+#[test]
+fn guide_has_the_keys_of_the_configuration() {
+    let tables = Page::read("docs/guide/configuration.md").tables();
+    let documented = names(tables.iter().flat_map(|table| table.column("key")));
+    assert_same("configuration.md", &documented, &keys("SettingOverrides"));
+}
+
+#[test]
+fn documentation_of_config_file_has_the_keys_of_the_configuration() {
+    let source = read("nebula/src/node/builder/config.rs");
+    let documented = names([between(&source, "the methods of this builder:", "The fields of")]);
+    assert_same("config_file", &documented, &keys("SettingOverrides"));
+}
+
+fn metrics() -> Names {
+    let files = ["nebula/src", "nebula-voter/src"].map(|folder| files(folder, ".rs")).concat();
+    let source = String::from_iter(files.iter().map(|file| read(file)));
+    let names = source.split("\"nebula_").skip(1).filter_map(|rest| words(rest).next());
+    names.map(|name| format!("nebula_{name}")).collect()
+}
+
+#[test]
+fn guide_has_the_names_of_the_metrics() {
+    let tables = Page::read("docs/guide/observability.md").tables();
+    let names = tables.iter().flat_map(first_column).filter(|name| name.starts_with("nebula_"));
+    assert_same("observability.md", &names.collect(), &metrics());
+}
+
+#[test]
+fn pages_and_alerts_name_only_metrics_that_exist() {
+    let (metrics, crates) = (metrics(), ["nebula_gateway", "nebula_voter"]);
+    for file in [files("docs/guide", ".md"), files("deploy", ".yaml")].concat() {
+        let text = read(&file);
+        for name in words(&text).filter(|word| word.starts_with("nebula_")) {
+            let of_histogram = ["_bucket", "_count", "_sum"].map(|end| name.strip_suffix(end));
+            let mut names = of_histogram.into_iter().flatten().chain([name]);
+            assert!(
+                names.any(|it| metrics.contains(it)) || crates.contains(&name),
+                "{file}: {name}"
+            );
+        }
+    }
+}
+
+#[test]
+fn guide_and_front_page_have_the_cargo_features() {
+    let manifest = read("nebula/Cargo.toml");
+    let lines = between(&manifest, "[features]", "\n[").lines();
+    let features = lines.filter_map(|line| Some(line.split_once(" = [")?.0.to_owned()));
+    let features = features.filter(|name| name != "fuzzing").collect();
+    let front = read("nebula/src/lib.rs").replace("//! ", "");
+    for (place, text) in [("lib.rs", front), ("the guide", read("docs/guide/configuration.md"))] {
+        assert_same(place, &first_column(&table(&Page::parse(&text), "Cargo features")), &features);
+    }
+}
