@@ -1,0 +1,6 @@
+//! From the token of a browser to the user in a handler: see `README.md`.
+
+pub mod gateway;
+pub mod notes;
+pub mod token;
+pub mod user;

@@ -1,0 +1,28 @@
+//! The handler decides what its user may see.
+
+use nebula::prelude::*;
+
+use crate::user::User;
+
+#[service(global)]
+pub trait Notes {
+    /// Returns a note of the user who has logged in.
+    #[api(idempotent)]
+    async fn read(&self, cx: &Context, id: u64) -> Result<String, Status>;
+}
+
+/// The id, the owner and the text of each note.
+const NOTES: [(u64, &str, &str); 2] = [(1, "ada", "Buy tea"), (2, "grace", "Find the moth")];
+
+pub struct Notebook;
+
+impl Notes for Notebook {
+    async fn read(&self, cx: &Context, id: u64) -> Result<String, Status> {
+        // Served without the plugin, it refuses everybody.
+        let user = cx.extension::<User>().ok_or_else(|| Status::unauthorized("Log in first"))?;
+        // The note of another user looks like none, so that nobody learns which ids exist.
+        let note = NOTES.iter().find(|note| (note.0, note.1) == (id, user.name()));
+        let note = note.ok_or_else(|| Status::not_found(format!("You have no note {id}")))?;
+        Ok(note.2.to_owned())
+    }
+}

@@ -1,0 +1,82 @@
+#![cfg(target_os = "linux")]
+
+#[path = "../../tests/process/mod.rs"]
+mod process;
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use login::notes::NotesClient;
+use login::token::Key;
+use nebula::prelude::*;
+
+use self::process::{COOKIE, Process, eventually, program};
+
+const SECRET: &str = "a secret that only this test uses";
+
+fn login(home: &Path, args: &[&str]) -> std::process::Command {
+    let mut command = program(env!("CARGO_BIN_EXE_login"), home);
+    command.args(args).env("LOGIN_SECRET", SECRET).env("NODE__DEFAULT_TIMEOUT", "60s");
+    command
+}
+
+/// Asks for a note with these lines in the head of the request. Returns status and body.
+fn read(gateway: &str, id: u8, head: &str) -> (u16, String) {
+    let mut connection = TcpStream::connect(gateway).unwrap();
+    let request = format!(
+        "POST /Notes/read HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{head}\
+         content-type: application/json\r\ncontent-length: 3\r\n\r\n[{id}]"
+    );
+    connection.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).unwrap();
+    (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
+}
+
+fn bearer(token: &str) -> String {
+    format!("authorization: Bearer {}\r\n", token.trim())
+}
+
+#[test]
+fn user_reads_only_own_notes_and_only_with_a_valid_token() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let mut gateway = Process::start(&mut login(home, &["gateway", "127.0.0.1:0", "gateway.key"]));
+    let (id, at) = (gateway.wait_for("id "), gateway.wait_for("listening at http://"));
+    let mut server = Process::start(&mut login(home, &["serve", &id]));
+    let token = String::from_utf8(login(home, &["token", "ada"]).output().unwrap().stdout).unwrap();
+    let ada = bearer(&token);
+
+    let own = eventually("the server", || Some(read(&at, 1, &ada)).filter(|own| own.0 != 503));
+    assert_eq!(own, (200, r#""Buy tea""#.into()));
+    assert_eq!(read(&at, 2, &ada).0, 404);
+    assert_eq!(read(&at, 2, &format!("{ada}user: grace\r\n")).0, 404);
+
+    assert_eq!(read(&at, 2, "user: grace\r\n").0, 401);
+    assert_eq!(read(&at, 2, &bearer(&token.replacen("ada", "grace", 1))).0, 401);
+    let expired = Key::new(SECRET).issue("ada", UNIX_EPOCH + Duration::from_secs(1));
+    assert_eq!(read(&at, 1, &bearer(&expired)).0, 401);
+
+    gateway.stop();
+    server.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_believes_the_header_only_when_the_caller_has_the_id_of_a_gateway() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let start = || {
+        let node = Node::builder("gateway").realm("login").cookie(COOKIE).seeds_from_env(false);
+        node.runtime_dir(home.join("run")).default_timeout(Duration::from_secs(60)).start()
+    };
+    let (gateway, member) = (start().await.unwrap(), start().await.unwrap());
+    let _server = Process::start(&mut login(home, &["serve", &gateway.id().to_string()]));
+    let as_ada =
+        async |node| NotesClient::new(node).read(1).header("user", "ada").wait_for_provider().await;
+
+    assert_eq!(as_ada(&gateway).await.unwrap(), "Buy tea");
+    let refused = as_ada(&member).await.unwrap_err();
+    assert_eq!(refused.denial().map(|status| status.http()), Some(403), "{refused}");
+}
