@@ -2,7 +2,7 @@
 //! replicas`.
 //!
 //! A restarted replica has missed writes. It first accepts new writes, then copies the entries of
-//! the others, and only then serves reads. docs/guide/replicas.md explains why no write is lost.
+//! the others, and only then serves reads. docs/guide/shared-state.md says why no write is lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
