@@ -61,8 +61,10 @@ fn every_page_is_in_the_table_of_contents() {
 fn every_page_with_rust_samples_is_compiled() {
     let crates = ["nebula", "nebula-gateway", "nebula-voter"];
     let sources = crates.map(|name| read(&format!("{name}/src/lib.rs"))).concat();
-    // Its samples are parts of `examples/first-service`, whose test compares them.
-    for page in manual().iter().filter(|page| *page != "docs/first-service.md") {
+    // `.ci/first-service` compares the samples of the first with a project that it builds. The
+    // sample of the second needs tonic, which is no dependency, and is not compiled.
+    let exempt = ["docs/first-service.md", "docs/from-tonic.md"];
+    for page in manual().iter().filter(|page| !exempt.contains(&page.as_str())) {
         let kinds = Page::read(page).sample_kinds;
         let has_rust = kinds.iter().any(|kind| kind.starts_with("rust"));
         let is_compiled = sources.contains(&format!("include_str!(\"../../{page}\")"));
