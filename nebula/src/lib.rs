@@ -66,7 +66,7 @@
 //! |---|---|
 //! | A call ends by its deadline, with a value or an error. | A stream has no deadline while it runs: limit it with `idle`. |
 //! | An error says whether the method ran, did not run, or may have run. | If the reply is lost, the caller does not learn whether it ran. |
-//! | A method that is not `idempotent` runs at most once for each call and node. | Nothing runs exactly once. |
+//! | A method that is not `idempotent` runs at most once for each call and node. | It may not run at all: there is no exactly-once execution. |
 //! | Only distinct nodes that returned a success count for a quorum. | A write that missed its quorum is not rolled back. |
 //! | Only nodes that have the secret of the realm can join it, and all traffic between them is encrypted. | Each of them may call any method and offer any service. |
 //!
