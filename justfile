@@ -14,6 +14,11 @@ verify:
 released:
     tests/released/all
 
+# Copies the first service out of the checkout as its page says, and builds, tests, runs and stops it.
+first-service:
+    cargo test --workspace --test cli --no-run
+    .ci/first-service
+
 # Formats, and applies what clippy can repair by itself.
 fix:
     cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged

@@ -10,8 +10,8 @@
 #
 #     -e VOTERS=shop-1,shop-2,shop-3 -v shop-1:/var/lib/shop
 #
-# For your own program, replace `server` by its name. To copy only what is built, the file beside this one
-# (`Dockerfile.dockerignore`) leaves out the rest of the checkout.
+# For your own program, replace `server` by its name. For a project outside this checkout, see
+# `examples/first-service/Dockerfile`.
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .

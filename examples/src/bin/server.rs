@@ -4,7 +4,7 @@
 //! | variable | meaning | default |
 //! |---|---|---|
 //! | `HOSTNAME` | name of the node; containers have it | `server` |
-//! | `NODE__LISTEN`, `NODE__REALM`, … | [settings](../../../docs/guide/configuration.md#environment-variables) of the node | |
+//! | `NODE__LISTEN`, `NODE__REALM`, … | [configuration](../../../docs/guide/configuration.md#environment-variables) of the node | |
 //! | `MACULA_COOKIE`, `MACULA_SEEDS` | the cookie, and nodes to join by | |
 //! | `PROBES` | address for `/live`, `/ready` and `/metrics` | `127.0.0.1:8081` |
 //! | `VOTERS` | names of the nodes that vote on locks, this one among them, separated by commas | it does not vote |

@@ -1,0 +1,31 @@
+//! Serves `Users`, and answers health checks over HTTP.
+
+mod store;
+#[cfg(test)]
+mod tests;
+
+use nebula::{Error, Node};
+use tokio::net::TcpListener;
+
+use crate::store::Store;
+
+#[tokio::main]
+async fn main() -> nebula::Result<()> {
+    tracing_subscriber::fmt::init();
+    // What can fail comes first, before other nodes see this one.
+    let path = var("DATABASE", "shop.db");
+    let store = Store::open(&path).map_err(|e| Error::msg(format!("DATABASE={path}: {e}")))?;
+    let address = var("PROBES", "127.0.0.1:8081");
+    let listener = TcpListener::bind(&address).await;
+    let listener = listener.map_err(|e| Error::msg(format!("PROBES={address}: {e}")))?;
+    tracing::info!("health checks at http://{}", listener.local_addr()?);
+
+    let name = format!("server@{}", var("HOSTNAME", "localhost"));
+    let node = Node::builder(name).realm("shop").config_env("NODE").serve(store).start().await?;
+    tokio::spawn(axum::serve(listener, nebula_gateway::probes(&node)).into_future());
+    node.run_until_signal().await
+}
+
+fn var(name: &str, default: &str) -> String {
+    std::env::var(name).unwrap_or_else(|_| default.to_owned())
+}
