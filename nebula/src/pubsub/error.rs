@@ -10,7 +10,7 @@ use nebula::{IntoStatus, Status};
 use super::hub::SameName;
 use super::logic::keys::BadPattern;
 use super::logic::outbox::EventDestination;
-use super::logic::peer_queue::DeliveryOutcome;
+use super::logic::receipt::DeliveryOutcome;
 use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
 
 /// An event was not published, or some receivers did not get it.

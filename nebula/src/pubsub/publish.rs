@@ -20,7 +20,7 @@ use super::hub::{EventHub, begin_to_publish};
 use super::logic::frames::EncodedEvent;
 use super::logic::keys::{encode_key, key_bytes};
 use super::logic::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
-use super::logic::peer_queue::DeliveryOutcome;
+use super::logic::receipt::DeliveryOutcome;
 use super::subscribers::SharedEvent;
 use super::telemetry::{are_spans_shown, begin_span, end_span};
 use super::topic::{NotPublished, Topic};

@@ -20,7 +20,8 @@ use super::logic::frames;
 use super::logic::frames::tests::encoded;
 use super::logic::group_queue::{GroupJob, UnansweredJob, WorkerBalancer, WorkerId};
 use super::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
-use super::logic::peer_queue::{BATCH_BYTES, DeliveryOutcome, EventBatch, Receipt, UnencodedBatch};
+use super::logic::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
+use super::logic::receipt::{DeliveryOutcome, Receipt};
 use super::logic::sequence::{BatchSequencer, UnknownSession};
 use super::logic::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
 

@@ -13,7 +13,8 @@ use macula::sorted::{SortedMap, SortedSet};
 use nebula::NodeId;
 
 use super::frames::EncodedEvent;
-use super::peer_queue::{DeliveryOutcome, MAX_BYTES, MAX_EVENTS, ReceiptSender, settle};
+use super::peer_queue::{MAX_BYTES, MAX_EVENTS};
+use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
 use crate::pubsub::contract::HandleReply;
 
 /// The maximum number of workers that are lost while they handle the same event.
@@ -398,7 +399,7 @@ mod tests {
     use nebula::codec::Format;
     use tokio::time::Instant;
 
-    use super::super::peer_queue::receipt;
+    use super::super::receipt::receipt;
     use super::*;
 
     /// A worker that was started after so many seconds.

@@ -11,5 +11,6 @@ pub(super) mod kept;
 pub(super) mod keys;
 pub(super) mod outbox;
 pub(super) mod peer_queue;
+pub(super) mod receipt;
 pub(super) mod sequence;
 pub(super) mod subscribing_nodes;

@@ -15,7 +15,8 @@ use tokio::sync::Notify;
 use super::frames::EncodedEvent;
 use super::group_queue::{GroupJob, JobQueue};
 use super::kept::LastEvents;
-use super::peer_queue::{PeerQueue, Receipt, ReceiptSender, SendSession, receipt};
+use super::peer_queue::{PeerQueue, SendSession};
+use super::receipt::{Receipt, ReceiptSender, receipt};
 use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
 use crate::pubsub::tap::TapSender;
 

@@ -8,25 +8,25 @@
 //! oldest events are dropped, and the next batch says how many.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use macula::sync::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
 
 use super::frames::{self, EncodedEvent};
 use super::interest::KeyFilter;
+use super::receipt::{DeliveryOutcome, ReceiptSender, settle};
 
 /// The maximum number of events that wait for a node.
 pub(crate) const MAX_EVENTS: usize = 65_536;
 /// The maximum length of the events that wait for a node, in bytes.
 pub(crate) const MAX_BYTES: usize = 4 << 20;
-/// The maximum length of a batch of several events, in bytes. Longer messages would get a stream of
-/// their own, and could overtake others.
+/// The length of a full batch of several events, in bytes. Such a message always uses the lane.
 pub(crate) const BATCH_BYTES: usize = 30 << 10;
+/// The length that a batch may have while answers are quick. On a fast path it uses the lane too.
+const QUICK_BATCH_BYTES: usize = 94 << 10;
+/// An answer within this time is quick.
+const QUICK_ANSWER: Duration = Duration::from_millis(2);
 /// The maximum number of batches under way to a node that is far away.
 pub(crate) const MAX_IN_FLIGHT: usize = 16;
 /// The maximum number of batches under way to a node nearby. Calls have to wait behind them.
@@ -120,6 +120,8 @@ pub(crate) struct PeerQueue {
     in_flight: usize,
     /// The shortest time that an answer took lately.
     round_trip: Duration,
+    /// The maximum length of the next batch of several events, in bytes.
+    max_batch: usize,
     /// Batches that must be sent again, by their first number.
     to_resend: BTreeMap<u64, EventBatch>,
     /// Batches that arrived before one with smaller numbers, and wait for it there. They count as
@@ -148,6 +150,7 @@ impl PeerQueue {
             lost: 0,
             in_flight: 0,
             round_trip: Duration::ZERO,
+            max_batch: BATCH_BYTES,
             to_resend: BTreeMap::new(),
             early: BTreeMap::new(),
             receipts: BTreeMap::new(),
@@ -231,6 +234,7 @@ impl PeerQueue {
     pub(crate) fn record_round_trip(&mut self, time: Duration) {
         let slowly = self.round_trip + self.round_trip / 16 + Duration::from_micros(10);
         self.round_trip = time.min(slowly);
+        self.max_batch = if time <= QUICK_ANSWER { QUICK_BATCH_BYTES } else { BATCH_BYTES };
     }
 
     /// The batch was received, and the node expects the number `next`.
@@ -288,7 +292,7 @@ impl PeerQueue {
         let (mut events, mut length) = (Vec::new(), 0);
         let mut end = self.session.start.max(self.covered);
         while let Some(QueuedEvent { number, event, .. }) = self.events.front() {
-            let fits = length + event.len() <= BATCH_BYTES;
+            let fits = length + event.len() <= self.max_batch;
             if !fits && length > 0 && *number >= self.session.start {
                 break;
             }
@@ -314,93 +318,27 @@ impl PeerQueue {
     }
 }
 
-/// What became of an event that was published with `acknowledged()`.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) enum DeliveryOutcome {
-    /// The subscribers of the node have it, or a worker is done with it.
-    Done,
-    /// It did not arrive.
-    NotDelivered,
-    /// It may have arrived.
-    Unknown,
-    /// A worker returned this error.
-    Failed(String),
-}
+#[cfg(test)]
+mod tests {
+    use nebula::codec::Format;
 
-/// Tells a publisher what became of its event.
-#[derive(Debug)]
-pub(crate) struct ReceiptSender {
-    sender: oneshot::Sender<DeliveryOutcome>,
-    /// Whether a worker may be handling the event, or the publisher has withdrawn it.
-    handling: Arc<Mutex<ReceiptState>>,
-}
+    use super::super::frames::tests::encoded;
+    use super::*;
 
-/// Where a publisher hears what became of its event.
-#[derive(Debug)]
-pub(crate) struct Receipt {
-    receiver: oneshot::Receiver<DeliveryOutcome>,
-    handling: Arc<Mutex<ReceiptState>>,
-}
-
-/// Whether an event for a worker may be handled.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum ReceiptState {
-    /// It waits in this node.
-    Waiting,
-    /// It was sent.
-    Begun,
-    /// The publisher gave up before it was sent.
-    Withdrawn,
-}
-
-/// Creates both ends of a receipt.
-pub(crate) fn receipt() -> (ReceiptSender, Receipt) {
-    let (sender, receiver) = oneshot::channel();
-    let handling = Arc::new(Mutex::new(ReceiptState::Waiting));
-    let receipt = Receipt { receiver, handling: Arc::clone(&handling) };
-    (ReceiptSender { sender, handling }, receipt)
-}
-
-impl ReceiptSender {
-    /// Begins to send the event. Returns `false` if the publisher has withdrawn it.
-    pub(crate) fn begin(&self) -> bool {
-        let mut handling = self.handling.lock();
-        if *handling == ReceiptState::Waiting {
-            *handling = ReceiptState::Begun;
+    #[test]
+    fn batches_are_longer_while_answers_are_quick() {
+        let session = SendSession { run: 1, start: 0, type_key: None, knows_times: true };
+        let mut queue = PeerQueue::new(session, Vec::new());
+        for number in 0..100 {
+            queue.push(number, encoded(Format::Postcard, None, &[], &[7; 10_000]), None);
         }
-        *handling == ReceiptState::Begun
-    }
-
-    /// The event was certainly not handled, and waits again.
-    pub(crate) fn wait_again(&self) {
-        *self.handling.lock() = ReceiptState::Waiting;
-    }
-
-    /// Whether the publisher has given up before the event was sent.
-    pub(crate) fn is_withdrawn(&self) -> bool {
-        *self.handling.lock() == ReceiptState::Withdrawn
-    }
-}
-
-impl Receipt {
-    /// Waits until it is known what became of the event, at most until the deadline. An event that was
-    /// not sent by then is withdrawn.
-    pub(crate) async fn wait(self, deadline: Instant) -> DeliveryOutcome {
-        if let Ok(delivery) = timeout_at(deadline, self.receiver).await {
-            return delivery.unwrap_or(DeliveryOutcome::Unknown);
-        }
-        let mut handling = self.handling.lock();
-        if *handling == ReceiptState::Begun {
-            return DeliveryOutcome::Unknown;
-        }
-        *handling = ReceiptState::Withdrawn;
-        DeliveryOutcome::NotDelivered
-    }
-}
-
-/// Tells the publisher what became of its event. It may have stopped waiting.
-pub(crate) fn settle(receipt: Option<ReceiptSender>, delivery: DeliveryOutcome) {
-    if let Some(receipt) = receipt {
-        let _ = receipt.sender.send(delivery);
+        let events = [1, 1, 3, 1].map(|milliseconds| {
+            let batch = queue.next_batch().unwrap().encode();
+            let BatchHeader { first, end, .. } = batch.head;
+            queue.record_round_trip(Duration::from_millis(milliseconds));
+            queue.confirm(batch, end);
+            end - first
+        });
+        assert_eq!(events, [3, 9, 9, 3]);
     }
 }
