@@ -179,7 +179,7 @@ impl PeerLink {
                 () = self.accept_items(&streams) => None,
             }
         };
-        // So it is polled only when it was woken itself, and not for each message of the lane.
+        // `FuturesUnordered` polls it only when it was woken itself, not for each message of the lane.
         let others = FuturesUnordered::from_iter([others]).into_future();
         let violation = tokio::select! {
             // The end of the connection is noticed on the lane, and only after what has arrived:

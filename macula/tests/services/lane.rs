@@ -1,6 +1,7 @@
 //! Bodies of medium length, which use the lane while that delays no short message.
 
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -63,6 +64,27 @@ async fn short_call_is_as_quick_beside_medium_bodies_as_beside_long_ones_when_th
             medium <= long * 5 / 4 + MS,
             "{megabits} Mbit/s, {callers} callers: {medium:?}, {long:?}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn medium_body_uses_the_lane_only_when_the_path_is_fast() {
+    let slow = Faults::none().bandwidth(1_250_000).delay(10 * MS);
+    let cases =
+        [(MEDIUM, Faults::none(), true), (MEDIUM, slow, false), (LONG, Faults::none(), false)];
+    for (length, path, uses_lane) in cases {
+        let network = MemoryNetwork::new(1);
+        network.faults(|_| path);
+        let (server, client) = echoing(&network, Echo::new()).await;
+        let call = || {
+            client.call_now(server.id(), request(1, vec![7; length]), Instant::now(), Waker::noop())
+        };
+        // The congestion window grows first.
+        join_all((0..8).map(|_| call())).await;
+        let last = call();
+        // A request on the lane is sent at once.
+        assert_eq!(last.is_sent(), uses_lane, "{length} bytes, {path:?}");
+        assert_eq!(last.await.result.unwrap().len(), length);
     }
 }
 
