@@ -1,5 +1,7 @@
 //! Tests shared state: each promise of `docs/guide/shared-state.md`.
 
+#[path = "shared/fetch.rs"]
+mod fetch;
 #[path = "shared/keys.rs"]
 mod keys;
 #[path = "shared/limits.rs"]

@@ -129,15 +129,23 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
                 while changed.len() < MAX_READ_AT_ONCE
                     && let Some(next) = state.objects().next_change(id, watcher, Waker::noop())
                 {
-                    changed.push((state.values(id, &KeyForms::default(), &next.key), next.key));
+                    changed.push((state.first_value(id, &next.key), next.key));
                 }
                 if changed.is_empty() { Ok(work(state, &keys)) } else { Err(changed) }
             });
-            match next {
+            let changed = match next {
                 Ok(result) => return result,
-                Err(changed) => changed
-                    .into_iter()
-                    .for_each(|(values, key)| keys.update(key, &values, &self.reader, S::name(id))),
+                Err(changed) => changed,
+            };
+            for (first, key) in changed {
+                // A key may have very many values, and one that can be read is enough.
+                let values = match first {
+                    Some(first) if !(self.reader.reads)(&first, S::name(id)) => {
+                        self.hub.with(|state| state.values(id, &KeyForms::default(), &key))
+                    }
+                    first => Vec::from_iter(first),
+                };
+                keys.update(key, &values, &self.reader, S::name(id));
             }
         }
     }

@@ -5,9 +5,21 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds as _};
 use std::task::Waker;
 
 use super::encoded::Encoded;
+
+/// The entries of one key.
+pub(super) trait KeyEntries: Default {
+    fn is_empty(&self) -> bool;
+}
+
+impl<T> KeyEntries for Vec<T> {
+    fn is_empty(&self) -> bool {
+        self.is_empty()
+    }
+}
 
 /// Objects by their ids. An object exists while it has entries or watchers.
 #[derive(Debug)]
@@ -20,11 +32,21 @@ pub(super) struct ObjectTable<I, E> {
 #[derive(Debug)]
 struct StoredObject<E> {
     /// The entries of each key; at least one.
-    keys: BTreeMap<Encoded, Vec<E>>,
+    keys: BTreeMap<Encoded, E>,
     watchers: Watchers,
 }
 
-impl<I: Clone + Ord, E> ObjectTable<I, E> {
+impl<I: Clone + Ord, T> ObjectTable<I, Vec<T>> {
+    /// The entries of a key.
+    pub(super) fn get<Q: Ord + ?Sized>(&self, id: &Q, key: &[u8]) -> &[T]
+    where
+        I: Borrow<Q>,
+    {
+        self.find(id, key).map_or(&[], |entries| entries)
+    }
+}
+
+impl<I: Clone + Ord, E: KeyEntries> ObjectTable<I, E> {
     /// The id as it is stored, if there is such an object. It shares memory with the others.
     pub(super) fn stored_id<Q: Ord + ?Sized>(&self, id: &Q) -> Option<I>
     where
@@ -41,34 +63,32 @@ impl<I: Clone + Ord, E> ObjectTable<I, E> {
         self.all.get(id).map_or(0, |object| object.keys.len())
     }
 
-    /// The entries of a key.
-    pub(super) fn get<Q: Ord + ?Sized>(&self, id: &Q, key: &[u8]) -> &[E]
+    /// The entries of a key, if it has any.
+    pub(super) fn find<Q: Ord + ?Sized>(&self, id: &Q, key: &[u8]) -> Option<&E>
     where
         I: Borrow<Q>,
     {
-        let entries = self.all.get(id).and_then(|object| object.keys.get(key));
-        entries.map_or(&[], |entries| entries)
+        self.all.get(id)?.keys.get(key)
     }
 
     /// The keys of an object with their entries.
-    pub(super) fn keys<Q: Ord + ?Sized>(&self, id: &Q) -> impl Iterator<Item = (&Encoded, &[E])>
+    pub(super) fn keys<Q: Ord + ?Sized>(&self, id: &Q) -> impl Iterator<Item = (&Encoded, &E)>
     where
         I: Borrow<Q>,
     {
-        let keys = self.all.get(id).into_iter().flat_map(|object| &object.keys);
-        keys.map(|(key, entries)| (key, &**entries))
+        self.all.get(id).into_iter().flat_map(|object| &object.keys)
     }
 
     /// The keys of all objects with their entries.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&I, &Encoded, &[E])> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&I, &Encoded, &E)> {
         let all = self.all.iter();
         all.flat_map(|(id, object)| {
-            object.keys.iter().map(move |(key, entries)| (id, key, &**entries))
+            object.keys.iter().map(move |(key, entries)| (id, key, entries))
         })
     }
 
     /// Changes the entries of a key. `edit` returns whether watchers must be told.
-    pub(super) fn edit(&mut self, id: &I, key: &Encoded, edit: impl FnOnce(&mut Vec<E>) -> bool) {
+    pub(super) fn edit(&mut self, id: &I, key: &Encoded, edit: impl FnOnce(&mut E) -> bool) {
         let object = self.all.entry(id.clone()).or_default();
         let entries = object.keys.entry(key.clone()).or_default();
         let before = !entries.is_empty();
@@ -86,8 +106,7 @@ impl<I: Clone + Ord, E> ObjectTable<I, E> {
     /// Adds a watcher of an object, and returns its id. `first` is told at the beginning besides the keys that
     /// are there.
     pub(super) fn watch(&mut self, id: &I, first: Option<Encoded>) -> u64 {
-        let object = self.all.entry(id.clone()).or_default();
-        object.watchers.add(object.keys.keys().chain(&first))
+        self.all.entry(id.clone()).or_default().watchers.add(first)
     }
 
     /// Removes a watcher.
@@ -105,7 +124,8 @@ impl<I: Clone + Ord, E> ObjectTable<I, E> {
         watcher: u64,
         waker: &Waker,
     ) -> Option<PendingChange> {
-        self.all.get_mut(id)?.watchers.next(watcher, waker)
+        let StoredObject { keys, watchers } = self.all.get_mut(id)?;
+        watchers.next(watcher, keys, waker)
     }
 
     /// The tasks to wake after the lock is released.
@@ -142,11 +162,12 @@ impl<E> Default for StoredObject<E> {
 //
 // Promise: a watcher is told the state of each key that has changed since it was last told. Changes of a
 // key that wait are merged. So a slow watcher takes up space for the keys that it was told and for those
-// that are there, never for those that came and went in between.
+// that came later and are still there, never for those that came and went in between. For the keys that were
+// there at its beginning, it has only a position.
 
 /// The watchers of an object.
 #[derive(Debug, Default)]
-pub(super) struct Watchers {
+struct Watchers {
     all: BTreeMap<u64, Watcher>,
     next_id: u64,
 }
@@ -161,7 +182,9 @@ pub(super) struct PendingChange {
 
 #[derive(Debug, Default)]
 struct Watcher {
-    /// The keys to tell, in the order in which they changed first.
+    /// Where the keys begin that were there at the beginning and are not told yet. `None` when all are told.
+    untold: Option<Bound<Encoded>>,
+    /// The keys to tell after those, in the order in which they changed first.
     order: BTreeMap<u64, Encoded>,
     /// The place of each of them in that order, and whether the watcher was told that it is there.
     changed: BTreeMap<Encoded, (u64, bool)>,
@@ -170,33 +193,29 @@ struct Watcher {
 }
 
 impl Watchers {
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// Adds a watcher that is first told these keys. Returns its id.
-    pub(super) fn add<'k>(&mut self, keys: impl Iterator<Item = &'k Encoded>) -> u64 {
-        let mut watcher = Watcher::default();
-        keys.for_each(|key| watcher.mark(key, false, true));
+    /// Adds a watcher that is told the keys that are there, and then `first`. Returns its id.
+    fn add(&mut self, first: Option<Encoded>) -> u64 {
+        let mut watcher = Watcher { untold: Some(Bound::Unbounded), ..Watcher::default() };
+        if let Some(first) = first {
+            watcher.mark(&first, false, true);
+        }
         let id = self.next_id;
         self.next_id += 1;
         self.all.insert(id, watcher);
         id
     }
 
-    pub(super) fn remove(&mut self, id: u64) {
+    fn remove(&mut self, id: u64) {
         self.all.remove(&id);
     }
 
     /// A key has changed. `before` and `after` say whether it has a value. Tasks to wake are added to
     /// `wakers`.
-    pub(super) fn mark(
-        &mut self,
-        key: &Encoded,
-        before: bool,
-        after: bool,
-        wakers: &mut Vec<Waker>,
-    ) {
+    fn mark(&mut self, key: &Encoded, before: bool, after: bool, wakers: &mut Vec<Waker>) {
         for watcher in self.all.values_mut() {
             watcher.mark(key, before, after);
             wakers.extend(watcher.waker.take());
@@ -204,8 +223,16 @@ impl Watchers {
     }
 
     /// The next key whose state this watcher must be told. If there is none, `waker` is woken as soon as there is.
-    pub(super) fn next(&mut self, id: u64, waker: &Waker) -> Option<PendingChange> {
+    fn next<E>(
+        &mut self,
+        id: u64,
+        keys: &BTreeMap<Encoded, E>,
+        waker: &Waker,
+    ) -> Option<PendingChange> {
         let watcher = self.all.get_mut(&id)?;
+        if let Some(key) = watcher.next_untold(keys) {
+            return Some(PendingChange { key, was_there: false });
+        }
         let Some((_, key)) = watcher.order.pop_first() else {
             match &mut watcher.waker {
                 Some(known) => known.clone_from(waker),
@@ -218,12 +245,24 @@ impl Watchers {
     }
 
     /// Adds all tasks that wait to `wakers`.
-    pub(super) fn wake_all(&mut self, wakers: &mut Vec<Waker>) {
+    fn wake_all(&mut self, wakers: &mut Vec<Waker>) {
         wakers.extend(self.all.values_mut().filter_map(|watcher| watcher.waker.take()));
     }
 }
 
 impl Watcher {
+    /// The next key of those that were there at the beginning. Those that came later are in `changed`.
+    fn next_untold<E>(&mut self, keys: &BTreeMap<Encoded, E>) -> Option<Encoded> {
+        let mut rest = keys.range((self.untold.take()?, Bound::Unbounded));
+        let (key, _) = rest.find(|(key, _)| !self.changed.contains_key(*key))?;
+        self.untold = Some(Bound::Excluded(key.clone()));
+        Some(key.clone())
+    }
+
+    fn is_untold(&self, key: &Encoded) -> bool {
+        self.untold.as_ref().is_some_and(|from| (from.as_ref(), Bound::Unbounded).contains(&key))
+    }
+
     fn mark(&mut self, key: &Encoded, before: bool, after: bool) {
         match self.changed.get(key) {
             // It came and went since the watcher was last told.
@@ -233,6 +272,7 @@ impl Watcher {
             }
             Some(_) => {}
             None if !before && !after => {}
+            None if before && self.is_untold(key) => {}
             None => {
                 self.order.insert(self.next_place, key.clone());
                 self.changed.insert(key.clone(), (self.next_place, before));
@@ -246,42 +286,86 @@ impl Watcher {
 mod tests {
     use super::*;
 
+    type Table = ObjectTable<(), Vec<()>>;
+
     fn key(text: &str) -> Encoded {
         text.as_bytes().into()
     }
 
-    fn told(watchers: &mut Watchers, id: u64) -> Vec<Encoded> {
-        std::iter::from_fn(|| watchers.next(id, Waker::noop())).map(|changed| changed.key).collect()
+    fn set(table: &mut Table, name: &str, is_there: bool) {
+        table.edit(&(), &key(name), |entries| {
+            entries.resize(usize::from(is_there), ());
+            true
+        });
+    }
+
+    fn table(names: &[&str]) -> Table {
+        let mut table = Table::default();
+        names.iter().for_each(|name| set(&mut table, name, true));
+        table
+    }
+
+    /// The keys, each with whether it was told before.
+    fn told(table: &mut Table, id: u64) -> Vec<(Encoded, bool)> {
+        let changes = std::iter::from_fn(|| table.next_change(&(), id, Waker::noop()));
+        changes.map(|change| (change.key, change.was_there)).collect()
+    }
+
+    /// The number of keys that the watchers keep.
+    fn kept(table: &Table) -> usize {
+        let watchers = table.all.values().flat_map(|object| object.watchers.all.values());
+        watchers.map(|watcher| watcher.order.len().max(watcher.changed.len())).sum()
     }
 
     #[test]
     fn watcher_is_told_each_changed_key_once_in_order() {
-        let mut watchers = Watchers::default();
-        let id = watchers.add([key("a"), key("b")].iter());
-        for (name, before) in [("c", false), ("a", true), ("c", true)] {
-            watchers.mark(&key(name), before, true, &mut Vec::new());
+        let mut table = table(&["b", "c"]);
+        let id = table.watch(&(), None);
+        for name in ["d", "a", "b", "d"] {
+            set(&mut table, name, true);
         }
-        assert_eq!(told(&mut watchers, id), [key("a"), key("b"), key("c")]);
-        watchers.mark(&key("b"), true, false, &mut Vec::new());
-        assert_eq!(told(&mut watchers, id), [key("b")]);
-        assert_eq!(told(&mut watchers, id), []);
+        assert_eq!(told(&mut table, id), ["b", "c", "d", "a"].map(|name| (key(name), false)));
+        set(&mut table, "b", false);
+        assert_eq!(told(&mut table, id), [(key("b"), true)]);
+        assert_eq!(told(&mut table, id), []);
+    }
+
+    #[test]
+    fn watcher_is_told_what_changes_while_it_reads_the_first_keys() {
+        let mut table = table(&["a", "b", "c", "d", "e"]);
+        let id = table.watch(&(), None);
+        for name in ["a", "b"] {
+            assert_eq!(table.next_change(&(), id, Waker::noop()).map(|it| it.key), Some(key(name)));
+        }
+        let changes =
+            [("b", false), ("c", false), ("d", false), ("d", true), ("a", true), ("e", true)];
+        changes.into_iter().for_each(|(name, is_there)| set(&mut table, name, is_there));
+        let expected = [("e", false), ("b", true), ("d", false), ("a", true)];
+        assert_eq!(told(&mut table, id), expected.map(|(name, was_there)| (key(name), was_there)));
     }
 
     #[test]
     fn watcher_is_not_told_of_keys_that_came_and_went() {
-        let mut watchers = Watchers::default();
-        let id = watchers.add([key("old")].iter());
-        assert_eq!(told(&mut watchers, id), [key("old")]);
+        let mut table = table(&["old"]);
+        let id = table.watch(&(), None);
+        assert_eq!(told(&mut table, id), [(key("old"), false)]);
         for number in 0..10_000 {
-            let key = key(&number.to_string());
-            watchers.mark(&key, false, true, &mut Vec::new());
-            watchers.mark(&key, true, false, &mut Vec::new());
+            set(&mut table, &number.to_string(), true);
+            set(&mut table, &number.to_string(), false);
         }
-        let watcher = &watchers.all[&id];
-        assert_eq!((watcher.order.len(), watcher.changed.len()), (0, 0));
+        assert_eq!(kept(&table), 0);
         // It went and came back, so its value may have changed.
-        watchers.mark(&key("old"), true, false, &mut Vec::new());
-        watchers.mark(&key("old"), false, true, &mut Vec::new());
-        assert_eq!(told(&mut watchers, id), [key("old")]);
+        set(&mut table, "old", false);
+        set(&mut table, "old", true);
+        assert_eq!(told(&mut table, id), [(key("old"), true)]);
+    }
+
+    #[test]
+    fn watcher_copies_no_keys_when_it_begins() {
+        let mut table = Table::default();
+        (0..1000).for_each(|number| set(&mut table, &number.to_string(), true));
+        let id = table.watch(&(), None);
+        assert_eq!(kept(&table), 0);
+        assert_eq!(told(&mut table, id).len(), 1000);
     }
 }

@@ -11,7 +11,7 @@ use nebula::call::NodeRef;
 
 use super::encoded::{Encoded, KeyForms};
 use super::metrics::ExchangeStats;
-use super::objects::ObjectTable;
+use super::objects::{KeyEntries, ObjectTable};
 
 /// The state of one kind of objects: the rules, without a clock, tasks or a network.
 pub(super) trait ExchangeProtocol: Send + 'static {
@@ -23,15 +23,18 @@ pub(super) trait ExchangeProtocol: Send + 'static {
     /// The id of an object.
     type Id: Clone + Ord + Send + 'static;
     /// What an object has for a key.
-    type Entry;
+    type Entries: KeyEntries;
 
-    fn objects(&mut self) -> &mut ObjectTable<Self::Id, Self::Entry>;
+    fn objects(&mut self) -> &mut ObjectTable<Self::Id, Self::Entries>;
 
     /// The name of an object.
     fn name(id: &Self::Id) -> &str;
 
     /// What is shown for a key, and for those that are equal to it.
     fn values(&self, id: &Self::Id, keys: &KeyForms, key: &Encoded) -> Vec<Encoded>;
+
+    /// The first of the [`values`](Self::values) of exactly this key.
+    fn first_value(&self, id: &Self::Id, key: &Encoded) -> Option<Encoded>;
 
     fn peers(&mut self) -> &mut ExchangePeers<Self::PeerState>;
 

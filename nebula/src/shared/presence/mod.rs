@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `mod.rs` | what users call |
 //! | `state.rs` | the entries of all nodes, and the rules by which nodes exchange them |
+//! | `entries.rs` | the entries of one key |
 //! | `changes.rs` | the changes of this node, and those of others as they arrive |
 //! | `service.rs` | the service through which they are sent |
 
 mod changes;
+mod entries;
 mod service;
 #[cfg(test)]
 mod simulation;
@@ -22,9 +24,10 @@ use nebula::call::NodeRef;
 use nebula::codec::Wire;
 use nebula::pubsub::IntoKey;
 
+use self::entries::PresenceEntries;
 use self::service::{SERVICE, presence_hub};
-use self::state::{PresenceEntry, PresenceState};
-use super::encoded::{Encoded, KeyReader};
+use self::state::PresenceState;
+use super::encoded::{Encoded, KeyForms, KeyReader};
 use super::handle::private::OpenObject;
 use super::handle::{KeyChange, ObjectHandle, WatchedObject as _, impl_shared_object};
 use super::hub::ObjectHub;
@@ -78,29 +81,45 @@ impl<K: Wire, V: Wire> Presence<K, V> {
 
     /// The values of all entries with this key. Empty if there is none.
     pub fn get(&self, key: impl IntoKey<K>) -> Vec<V> {
-        let values = self.read(key, |entry| entry.value.clone());
-        values.iter().filter_map(|value| value.decode(&self.object.id)).collect()
+        let name = &self.object.id;
+        let values = self.read(key, |state, keys, key| state.values(name, keys, key));
+        values.iter().filter_map(|value| value.decode(name)).collect()
     }
 
     /// Whether there is an entry with this key.
     pub fn contains(&self, key: impl IntoKey<K>) -> bool {
-        !self.get(key).is_empty()
+        let Ok(key) = key.with_key(Encoded::key) else { return false };
+        let name = &self.object.id;
+        let is_read = |value: &Encoded| value.decode::<V>(name).is_some();
+        let first = self.object.with_equal_keys(|state, keys| {
+            keys.equal(&key).find_map(|key| state.first_value(name, key))
+        });
+        // The others are only looked at if the first one has another type.
+        let all = || self.object.with_equal_keys(|state, keys| state.values(name, keys, &key));
+        first.is_some_and(|first| is_read(&first) || all().iter().any(is_read))
     }
 
     /// The nodes that have entries with this key, this node included. A call to them reaches, for example,
     /// the connections of a user.
     pub fn nodes(&self, key: impl IntoKey<K>) -> Vec<NodeRef> {
-        let mut nodes = self.read(key, |entry| (*entry.node).clone());
+        let mut nodes = self.read(key, |state, keys, key| {
+            let objects = &state.table.objects;
+            let stored = keys.equal(key).filter_map(|key| objects.find(&*self.object.id, key));
+            stored.flat_map(PresenceEntries::nodes).map(|node| NodeRef::clone(node)).collect()
+        });
+        nodes.sort_by_key(|node| node.id);
         nodes.dedup_by_key(|node| node.id);
         nodes
     }
 
-    fn read<R>(&self, key: impl IntoKey<K>, read: impl Fn(&PresenceEntry) -> R) -> Vec<R> {
+    fn read<R>(
+        &self,
+        key: impl IntoKey<K>,
+        read: impl Fn(&PresenceState, &KeyForms, &Encoded) -> Vec<R>,
+    ) -> Vec<R> {
         // What cannot be encoded was never added.
         let Ok(key) = key.with_key(Encoded::key) else { return Vec::new() };
-        self.object.with_equal_keys(|state, keys| {
-            state.table.equal(&self.object.id, keys.equal(&key)).into_iter().map(&read).collect()
-        })
+        self.object.with_equal_keys(|state, keys| read(state, keys, &key))
     }
 
     /// The number of keys with at least one entry.
@@ -108,7 +127,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         let name = &self.object.id;
         self.object.with_keys(|state, keys| {
             let objects = &state.table.objects;
-            let is_stored = |key: &Encoded| !objects.get(&**name, key).is_empty();
+            let is_stored = |key: &Encoded| objects.find(&**name, key).is_some();
             keys.count(objects.count(&**name), is_stored)
         })
     }
@@ -123,7 +142,7 @@ impl<K: Wire, V: Wire> Presence<K, V> {
         let name = &self.object.id;
         let entries: Vec<_> = self.object.with_equal_keys(|state, keys| {
             let objects = &state.table.objects;
-            let is_stored = |key: &Encoded| !objects.get(&**name, key).is_empty();
+            let is_stored = |key: &Encoded| objects.find(&**name, key).is_some();
             let all = objects.keys(&**name).filter(|(key, _)| keys.is_first(key, is_stored));
             all.map(|(key, _)| (key.clone(), state.values(name, keys, key))).collect()
         });

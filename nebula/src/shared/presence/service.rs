@@ -8,9 +8,9 @@ use nebula::{Context, Node, NodeId, Service, api, service};
 
 use super::state::{Answer, Message, PresenceState};
 use crate::builtin::{StopHook, other_services_stopped, spawn};
-use crate::shared::SharedError;
 use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
 use crate::shared::hub::{ObjectHub, PeerClient};
+use crate::shared::{MAX_RECEIVED_BYTES, SharedError};
 
 /// The entries of a node. The first call starts the exchange with other nodes.
 pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
@@ -54,7 +54,7 @@ impl PresenceExchange for PresenceService {
         let Some(caller) = cx.caller() else { return Answer::Unknown };
         let (answer, has_lost) = self.0.with(|state| state.receive(caller.id, message));
         if answer == Answer::Full {
-            tracing::error!(node = %caller.name, "there is no room for the entries of this node");
+            tracing::error!(node = %caller.name, "there is no room for the entries of this node: a node keeps {MAX_RECEIVED_BYTES} bytes");
         }
         if has_lost {
             self.0.notify_changed();

@@ -14,6 +14,7 @@ use nebula::call::NodeRef;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Batch, OwnEntries, ReceivedEntries};
+use super::entries::{PresenceEntries, PresenceEntry};
 use crate::shared::encoded::{Encoded, KeyForms};
 use crate::shared::metrics::ExchangeStats;
 use crate::shared::objects::ObjectTable;
@@ -135,9 +136,9 @@ impl ExchangeProtocol for PresenceState {
     type Message = Message;
     type Answer = Answer;
     type Id = Arc<str>;
-    type Entry = PresenceEntry;
+    type Entries = PresenceEntries;
 
-    fn objects(&mut self) -> &mut ObjectTable<Arc<str>, PresenceEntry> {
+    fn objects(&mut self) -> &mut ObjectTable<Arc<str>, PresenceEntries> {
         &mut self.table.objects
     }
 
@@ -147,6 +148,10 @@ impl ExchangeProtocol for PresenceState {
 
     fn values(&self, id: &Arc<str>, keys: &KeyForms, key: &Encoded) -> Vec<Encoded> {
         self.table.equal(id, keys.equal(key)).into_iter().map(|entry| entry.value.clone()).collect()
+    }
+
+    fn first_value(&self, id: &Arc<str>, key: &Encoded) -> Option<Encoded> {
+        Some(self.table.objects.find(&**id, key)?.iter().next()?.value.clone())
     }
 
     fn peers(&mut self) -> &mut ExchangePeers<ReceivedEntries> {
@@ -206,20 +211,10 @@ const ENTRY_BYTES: usize = 32;
 /// The entries of all nodes.
 #[derive(Debug, Default)]
 pub(super) struct PresenceTable {
-    /// By the name of the object. The entries of a key are sorted by node and id, so that all nodes have the same
-    /// order.
-    pub(super) objects: ObjectTable<Arc<str>, PresenceEntry>,
+    /// By the name of the object.
+    pub(super) objects: ObjectTable<Arc<str>, PresenceEntries>,
     entries: usize,
     bytes: usize,
-}
-
-/// An entry of a node.
-#[derive(Clone, Debug)]
-pub(super) struct PresenceEntry {
-    pub(super) node: Arc<NodeRef>,
-    /// Its id among the entries of the node.
-    pub(super) id: u64,
-    pub(super) value: Encoded,
 }
 
 /// Where an entry is.
@@ -233,11 +228,6 @@ pub(super) struct EntryPlace {
 /// What an entry counts for in the limit of all entries.
 pub(super) fn cost(name: &str, key: &[u8], value: &[u8]) -> usize {
     ENTRY_BYTES + name.len() + key.len() + value.len()
-}
-
-/// The position of an entry among those of its key, or where it belongs.
-fn find(entries: &[PresenceEntry], node: &NodeRef, id: u64) -> Result<usize, usize> {
-    entries.binary_search_by_key(&(node.id, id), |entry| (entry.node.id, entry.id))
 }
 
 impl PresenceTable {
@@ -257,16 +247,16 @@ impl PresenceTable {
         name: &str,
         keys: impl Iterator<Item = &'k Encoded>,
     ) -> Vec<&PresenceEntry> {
-        let mut entries: Vec<_> = keys.flat_map(|key| self.objects.get(name, key)).collect();
-        entries.sort_by_key(|entry| (entry.node.id, entry.id));
+        let stored = keys.filter_map(|key| self.objects.find(name, key));
+        let mut entries: Vec<_> = stored.flat_map(PresenceEntries::iter).collect();
+        entries.sort_by_key(|entry| entry.full_id());
         entries
     }
 
     /// The value of an entry.
     pub(super) fn value(&self, place: &EntryPlace, node: &NodeRef) -> Option<&Encoded> {
-        let entries = self.objects.get(&*place.name, &place.key);
-        let at = find(entries, node, place.id).ok()?;
-        entries.get(at).map(|entry| &entry.value)
+        let entries = self.objects.find(&*place.name, &place.key)?;
+        entries.get((node.id, place.id)).map(|entry| &entry.value)
     }
 
     /// Adds an entry, or sets its value.
@@ -274,24 +264,14 @@ impl PresenceTable {
         let EntryPlace { id, name, key } = place;
         let Self { objects, entries: count, bytes } = self;
         objects.edit(name, key, |entries| {
-            match find(entries, node, *id) {
-                Ok(at) => {
-                    let Some(entry) = entries.get_mut(at).filter(|entry| entry.value != value)
-                    else {
-                        return false;
-                    };
-                    *bytes = *bytes - entry.value.len() + value.len();
-                    entry.value = value;
-                }
-                Err(at) => {
-                    *count += 1;
-                    *bytes += cost(name, key, &value);
-                    // Most keys have one entry only.
-                    entries.reserve_exact(1);
-                    entries.insert(at, PresenceEntry { node: Arc::clone(node), id: *id, value });
-                }
-            }
-            true
+            *bytes += cost(name, key, &value);
+            let entry = PresenceEntry { node: Arc::clone(node), id: *id, value: value.clone() };
+            let Some(old) = entries.insert(entry) else {
+                *count += 1;
+                return true;
+            };
+            *bytes -= cost(name, key, &old.value);
+            old.value != value
         });
     }
 
@@ -300,8 +280,7 @@ impl PresenceTable {
         let EntryPlace { id, name, key } = place;
         let Self { objects, entries: count, bytes } = self;
         objects.edit(name, key, |entries| {
-            let Ok(at) = find(entries, node, *id) else { return false };
-            let removed = entries.remove(at);
+            let Some(removed) = entries.remove((node.id, *id)) else { return false };
             *count -= 1;
             *bytes -= cost(name, key, &removed.value);
             true
@@ -311,8 +290,7 @@ impl PresenceTable {
     /// Removes those entries of a node that `keep` refuses.
     pub(super) fn retain(&mut self, node: &NodeRef, keep: impl Fn(&EntryPlace) -> bool) {
         let places = self.objects.iter().flat_map(|(name, key, entries)| {
-            let own = entries.iter().filter(|entry| entry.node.id == node.id);
-            own.map(move |entry| EntryPlace {
+            entries.of_node(node.id).map(move |entry| EntryPlace {
                 id: entry.id,
                 name: Arc::clone(name),
                 key: key.clone(),

@@ -15,9 +15,11 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
-use super::logic::replica::MergeError;
+use super::logic::exchange::ReplicatedState;
+use super::logic::merge::MergeError;
 use super::logic::versions::{Delta, DeltaBuilder, ObjectId, Removed, Seen, ValuePlace, Version};
 use super::service::{ReplicatedHub, SERVICE, finish};
+use super::steps::{STEP, repeat};
 use crate::builtin::{StopHook, run_in_task, spawn};
 use crate::shared::SharedError;
 use crate::shared::encoded::Encoded;
@@ -51,7 +53,7 @@ async fn begin(node: Node, dir: PathBuf) -> Result<(), SharedError> {
     });
     // The database may panic when it reads a damaged file.
     let (file, stored) = opened.await.map_err(|_| StoredFile::damaged(&dir))??;
-    hub.with(|state| state.merge(stored)).map_err(|error: MergeError| {
+    hub.merge(stored, true).await.map_err(|error: MergeError| {
         file.error(format_args!("its content was not loaded: {error:?}"))
     })?;
     // The service is started together with the hub.
@@ -106,26 +108,16 @@ impl DiskCopy {
     }
 
     async fn save_to(&self, saved: &mut SavedFile) -> Result<(), SharedError> {
-        let (changes, seen) = self.hub.with(|state| {
-            state.write_gathered();
-            let store = &mut state.replica.store;
-            if saved.seen.is_none() {
-                store.begin_saving();
-            }
-            let places = store.take_unsaved().into_iter();
-            let read = |place: super::logic::versions::ValuePlace| {
-                let versions = store.objects.get(&*place.object, &place.key).to_vec();
-                (place, versions)
-            };
-            let (values, seen) = (places.map(read).collect(), state.replica.seen().clone());
-            let last = |writer| saved.seen.as_ref().map_or(0, |seen| seen.last(writer));
-            let new = seen.iter().filter(|(writer, number)| last(*writer) < *number);
-            (UnsavedChanges { values, seen: new.collect() }, seen)
-        });
-        if changes.is_empty() && saved.seen.is_some() {
+        // Everything is written the next time if this does not come to its end.
+        let before = saved.seen.take();
+        let (values, seen) = self.take_unsaved(before.is_none()).await?;
+        let last = |writer| before.as_ref().map_or(0, |seen| seen.last(writer));
+        let new = seen.iter().filter(|(writer, number)| last(*writer) < *number);
+        let changes = UnsavedChanges { values, seen: new.collect() };
+        if changes.is_empty() && before.is_some() {
+            saved.seen = before;
             return Ok(());
         }
-        saved.seen = None;
         let (file, dir) = (saved.file.take(), self.dir.clone());
         let written = spawn_blocking(move || {
             let file = file.map_or_else(|| StoredFile::open(&dir), Ok)?;
@@ -144,6 +136,42 @@ impl DiskCopy {
         });
         *saved = SavedFile { file: Some(written?), seen: Some(seen) };
         Ok(())
+    }
+
+    /// The keys that have changed, or `all` keys, with their versions, and what the node has seen with them.
+    async fn take_unsaved(&self, all: bool) -> Result<(KeyVersions, Seen), SharedError> {
+        let merging = Arc::clone(&self.hub.merging).lock_owned().await;
+        let mut left = self.hub.with(|state| {
+            state.write_gathered();
+            if all {
+                state.replica.store.begin_saving();
+            }
+            state.replica.store.count_unsaved()
+        });
+        let (hub, is_short) = (Arc::clone(&self.hub.hub), left <= STEP);
+        let take = move || {
+            let (mut values, mut seen) = (Vec::new(), Seen::default());
+            // A key that changes again is taken again, so the last step leaves the state of one moment.
+            let mut step = |state: &mut ReplicatedState| {
+                left = left.saturating_sub(STEP);
+                values.extend(state.replica.store.take_unsaved(left));
+                if left == 0 {
+                    seen = state.replica.seen().clone();
+                }
+                left == 0
+            };
+            if !hub.with(&mut step) {
+                repeat(&hub, step);
+            }
+            drop(merging);
+            let mut latest = KeyVersions::new();
+            latest.extend(values);
+            (latest, seen)
+        };
+        match is_short {
+            true => Ok(take()),
+            false => spawn_blocking(take).await.map_err(|_| SharedError::NodeStopped),
+        }
     }
 
     async fn keep_saving(self: Arc<Self>) {
@@ -205,11 +233,13 @@ struct StoredFile {
     is_current: AtomicBool,
 }
 
+type KeyVersions = BTreeMap<ValuePlace, Vec<Version>>;
+
 /// What has changed in a node.
 #[derive(Clone, Default)]
 struct UnsavedChanges {
     /// The versions of the keys that have changed; none if the key is gone.
-    values: BTreeMap<ValuePlace, Vec<Version>>,
+    values: KeyVersions,
     /// The writers with new changes, and the numbers of their last ones.
     seen: BTreeMap<u64, u64>,
 }

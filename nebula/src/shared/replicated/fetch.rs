@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::logic::exchange::Answer;
-use super::logic::replica::MergeError;
+use super::logic::merge::MergeError;
 use super::logic::versions::{Delta, Seen};
 use super::service::{FirstPiece, ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
@@ -49,7 +49,7 @@ enum FetchError {
     Encoding(#[from] CodecError),
     #[error("the other node has ended the transfer")]
     Ended,
-    #[error("it has {0} bytes, which is too much")]
+    #[error("it has {0} bytes, more than {MAX_DELTA_BYTES}")]
     TooLong(u64),
     #[error("it was not merged: {0:?}")]
     Merge(MergeError),
@@ -63,6 +63,8 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
             "this node starts without the shared state of others, since none has sent it"
         );
     }
+    // A merge goes on after the timeout.
+    drop(hub.merging.lock().await);
     hub.with(|state| state.is_synced = true);
     hub.notify_progress();
     loop {
@@ -185,12 +187,10 @@ async fn fetch(
     // It may be long.
     let decoded = spawn_blocking(move || codec::decode::<Delta>(&all, Format::Cbor)).await;
     let delta = decoded.map_err(|_| FetchError::Ended)??;
-    hub.with(|state| {
-        state.merge(delta)?;
-        state.sources.fetched_all(from, is_synced);
-        Ok(())
-    })
-    .map_err(FetchError::Merge)?;
+    // Until it has started, a node promises nothing about what it shows.
+    let is_starting = hub.with(|state| !state.is_synced);
+    hub.merge(delta, is_starting).await.map_err(FetchError::Merge)?;
+    hub.with(|state| state.sources.fetched_all(from, is_synced));
     hub.notify_progress();
     Ok(is_synced)
 }
@@ -239,7 +239,7 @@ impl OutgoingTransfers {
 
 /// The first piece of what this node has seen after `since`, for another node.
 pub(super) async fn first_piece(hub: &ReplicatedHub, to: NodeId, since: &Seen) -> FirstPiece {
-    let (is_synced, delta) = hub.with(|state| (state.has_everything(), state.replica.delta(since)));
+    let Some((is_synced, delta)) = hub.copy(since).await else { return FirstPiece::default() };
     let Some(delta) = delta else { return FirstPiece { is_synced, ..FirstPiece::default() } };
     // It may be long.
     let encoded = spawn_blocking(move || {

@@ -6,6 +6,7 @@
 //! | `logic/` | the values of a node, and the rules by which nodes merge and exchange them |
 //! | `service.rs` | the service through which they do, and what a node gives to the others before it stops |
 //! | `fetch.rs` | how a node fetches what it lacks |
+//! | `steps.rs` | how it copies and merges much without keeping readers waiting |
 //! | `disk.rs` | a copy on disk |
 
 mod collections;
@@ -22,6 +23,7 @@ mod object;
 mod service;
 #[cfg(test)]
 mod simulation;
+mod steps;
 
 use nebula::Node;
 

@@ -9,7 +9,7 @@ use macula::directory::NodeStatus;
 use nebula::call::{CallError, NodeRef};
 use nebula::{Context, Node, NodeId, Service, api, service};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
 
 use super::fetch::{OutgoingTransfers, first_piece, keep_in_step};
@@ -30,9 +30,13 @@ pub(super) struct ReplicatedHub {
     /// Notified when something was added to a counter.
     pub(super) added: Notify,
     pub(super) transfers: OutgoingTransfers,
+    /// Locked during a copy for another node.
+    pub(super) copying: Arc<Mutex<()>>,
+    /// Locked during a merge, and by those who must not see a part of one.
+    pub(super) merging: Arc<Mutex<()>>,
     /// Whether there is a copy on disk. Locked while one begins.
     #[cfg(feature = "persist")]
-    pub(super) is_persisted: tokio::sync::Mutex<bool>,
+    pub(super) is_persisted: Mutex<bool>,
 }
 
 impl ReplicatedHub {
@@ -46,8 +50,10 @@ impl ReplicatedHub {
                 hub: Arc::new(ObjectHub::new(state, node, "replicated")),
                 added: Notify::new(),
                 transfers: OutgoingTransfers::default(),
+                copying: Arc::default(),
+                merging: Arc::default(),
                 #[cfg(feature = "persist")]
-                is_persisted: tokio::sync::Mutex::default(),
+                is_persisted: Mutex::default(),
             }
         });
         if is_new {
@@ -96,7 +102,9 @@ struct ReplicaService(Arc<ReplicatedHub>);
 impl ReplicaContract for ReplicaService {
     async fn exchange(&self, cx: &Context, message: Message) -> Answer {
         let Some(caller) = cx.caller() else { return Answer::Behind };
+        let merging = self.0.merging.lock().await;
         let answer = self.0.with(|state| state.receive(caller.id, message));
+        drop(merging);
         self.0.notify_progress();
         answer
     }

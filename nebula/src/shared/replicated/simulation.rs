@@ -8,7 +8,8 @@ use std::sync::Arc;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::logic::replica::{MergeError, Replica};
+use super::logic::merge::{Merge, MergeError};
+use super::logic::replica::Replica;
 use super::logic::store::read_number;
 use super::logic::versions::{
     ChangeId, Delta, DeltaBuilder, Kind, ObjectId, Removed, Seen, ValuePlace, Version,
@@ -113,6 +114,23 @@ impl World {
         self.check(to);
     }
 
+    /// A node fetches in steps, while the other one goes on writing and merging, and it goes on writing itself.
+    fn fetch_in_steps(&mut self, from: usize, to: usize) {
+        let (since, count) = (self.nodes[to].1.seen().clone(), self.rng.random_range(1..4));
+        let Some(mut copy) = self.nodes[from].1.begin_copy(&since) else { return };
+        while !self.nodes[from].1.copy_more(&mut copy, count) {
+            self.write(from);
+            self.arrive();
+        }
+        let mut merge = Merge::new(copy.into_delta(), self.nodes[to].1.seen()).unwrap();
+        self.nodes[to].1.begin_merge(&merge).unwrap();
+        while !self.nodes[to].1.merge_more(&mut merge, count) {
+            self.write(to);
+            self.send(to, from, true);
+        }
+        self.check(to);
+    }
+
     fn restart(&mut self, at: usize, has_disk: bool) {
         self.writers += 1;
         let (seen, versions) = if has_disk { self.stored[at].clone() } else { Stored::default() };
@@ -202,7 +220,8 @@ fn replicas_have_the_same_values_after_losses_partitions_and_restarts() {
                 14..28 => world.arrive(),
                 // Lost.
                 28..30 => drop(world.delayed.pop()),
-                other if at != to => world.send(at, to, other < 36),
+                38..40 if at != to => world.fetch_in_steps(at, to),
+                other if at != to => world.send(at, to, other < 35),
                 _ => {}
             }
             world.check(at);
@@ -233,6 +252,24 @@ fn replicas_agree_however_their_changes_are_exchanged() {
         let seen = world.settle();
         world.check_all_have(&seen);
     }
+}
+
+#[test]
+fn each_step_of_a_fetch_copies_and_merges_a_bounded_number_of_values() {
+    let (mut old, mut new) = (Replica::new(1), Replica::new(2));
+    for key in 0..1000_u64 {
+        let place = ValuePlace { object: object(Kind::MAP), key: key.to_le_bytes()[..].into() };
+        old.put(place, 0, [][..].into()).unwrap();
+    }
+    let mut copy = old.begin_copy(new.seen()).unwrap();
+    assert_eq!((1..).find(|_| old.copy_more(&mut copy, 100)), Some(10));
+    let mut merge = Merge::new(copy.into_delta(), new.seen()).unwrap();
+    new.begin_merge(&merge).unwrap();
+    for step in 1..=10 {
+        assert_eq!(new.merge_more(&mut merge, 100), step == 10);
+        assert_eq!(new.store.len(), step * 100);
+    }
+    assert_eq!(new.seen(), old.seen());
 }
 
 #[test]

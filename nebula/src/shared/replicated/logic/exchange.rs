@@ -12,8 +12,10 @@ use nebula::call::NodeRef;
 use serde::{Deserialize, Serialize};
 
 use super::leaving::{HandOverProgress, HandOverState, SyncSources};
-use super::replica::{MergeError, Replica};
+use super::merge::{MAX_COUNT, Merge, MergeError};
+use super::replica::Replica;
 use super::versions::{Delta, ObjectId, Seen, Version};
+use crate::shared::MAX_RECEIVED_BYTES;
 use crate::shared::encoded::{Encoded, KeyForms};
 use crate::shared::metrics::ExchangeStats;
 use crate::shared::objects::ObjectTable;
@@ -139,19 +141,31 @@ impl ReplicatedState {
 
     /// Merges what another node has seen.
     pub(crate) fn merge(&mut self, delta: Delta) -> Result<(), MergeError> {
-        let values = delta.values.len() as u64;
-        let merged = self.replica.merge(delta);
-        match merged {
-            Ok(()) => {
-                self.received += values;
-                self.counters.read(&self.replica);
-            }
-            Err(MergeError::Full) => {
-                tracing::error!("there is no room for the shared state of other nodes");
-            }
-            Err(MergeError::Behind) => {}
+        let mut merge = Merge::new(delta, self.replica.seen())?;
+        self.begin_merge(&merge)?;
+        self.merge_more(&mut merge, usize::MAX);
+        Ok(())
+    }
+
+    /// See [`Replica::begin_merge`].
+    pub(crate) fn begin_merge(&mut self, merge: &Merge) -> Result<(), MergeError> {
+        self.replica.begin_merge(merge).inspect_err(|_| {
+            tracing::error!(
+                "there is no room for the shared state of other nodes: a node keeps {MAX_RECEIVED_BYTES} \
+                 bytes and {MAX_COUNT} values"
+            );
+        })?;
+        self.received += merge.received as u64;
+        Ok(())
+    }
+
+    /// See [`Replica::merge_more`].
+    pub(crate) fn merge_more(&mut self, merge: &mut Merge, count: usize) -> bool {
+        let is_complete = self.replica.merge_more(merge, count);
+        if is_complete {
+            self.counters.read(&self.replica);
         }
-        merged
+        is_complete
     }
 
     /// Whether this node has what the others had when it started, as far as it can know.
@@ -190,9 +204,9 @@ impl ExchangeProtocol for ReplicatedState {
     type Message = Message;
     type Answer = Answer;
     type Id = Arc<ObjectId>;
-    type Entry = Version;
+    type Entries = Vec<Version>;
 
-    fn objects(&mut self) -> &mut ObjectTable<Arc<ObjectId>, Version> {
+    fn objects(&mut self) -> &mut ObjectTable<Arc<ObjectId>, Vec<Version>> {
         &mut self.replica.store.objects
     }
 
@@ -202,6 +216,10 @@ impl ExchangeProtocol for ReplicatedState {
 
     fn values(&self, id: &Arc<ObjectId>, keys: &KeyForms, key: &Encoded) -> Vec<Encoded> {
         self.replica.store.get_any(id, keys.readable(key)).into_iter().cloned().collect()
+    }
+
+    fn first_value(&self, id: &Arc<ObjectId>, key: &Encoded) -> Option<Encoded> {
+        self.replica.store.get(id, key).cloned()
     }
 
     fn peers(&mut self) -> &mut ExchangePeers<HandOverProgress> {

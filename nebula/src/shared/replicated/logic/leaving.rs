@@ -68,6 +68,9 @@ impl HandOverProgress {
         if !all.only_sends || !self.is_different || self.has(all) && confirmed == replica.last() {
             return None;
         }
+        if replica.is_merging {
+            return None;
+        }
         let mut since = self.seen.clone();
         since.add(replica.writer(), confirmed);
         let Some(delta) = replica.delta(&since) else {

@@ -3,8 +3,10 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+pub(super) mod copy;
 pub(super) mod exchange;
 mod leaving;
+pub(super) mod merge;
 pub(super) mod replica;
 pub(super) mod store;
 pub(super) mod versions;

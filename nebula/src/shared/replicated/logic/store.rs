@@ -1,6 +1,7 @@
 //! The values that a node has, found by object and key, and by the change that wrote them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,7 @@ const VALUE_BYTES: usize = 64;
 #[derive(Debug, Default)]
 pub(crate) struct VersionStore {
     /// A key has several versions if they were written without knowledge of each other.
-    pub(crate) objects: ObjectTable<Arc<ObjectId>, Version>,
+    pub(crate) objects: ObjectTable<Arc<ObjectId>, Vec<Version>>,
     /// Where each change has left a value.
     by_change: BTreeMap<ChangeId, ValuePlace>,
     /// The sums of counters.
@@ -24,6 +25,8 @@ pub(crate) struct VersionStore {
     bytes: usize,
     /// The places that have changed since the last [`take_unsaved`](Self::take_unsaved).
     unsaved: Option<BTreeSet<ValuePlace>>,
+    /// While a [copy](super::copy) is made: the values that were removed since its last step.
+    pub(super) removed: Option<Vec<(ValuePlace, Version)>>,
 }
 
 /// What a value counts for in the limit. Counters are free: their entries cannot be removed.
@@ -76,8 +79,14 @@ impl VersionStore {
     }
 
     /// The changes that have left a value.
+    #[cfg(test)]
     pub(crate) fn changes(&self) -> impl Iterator<Item = ChangeId> {
-        self.by_change.keys().copied()
+        self.changes_from(Bound::Unbounded)
+    }
+
+    /// The changes that have left a value, in order from this one on.
+    pub(crate) fn changes_from(&self, from: Bound<ChangeId>) -> impl Iterator<Item = ChangeId> {
+        self.by_change.range((from, Bound::Unbounded)).map(|(change, _)| *change)
     }
 
     /// The values that a writer has written after the change with this number, in order.
@@ -113,7 +122,11 @@ impl VersionStore {
             let at = versions.iter().position(|version| version.change == change);
             removed = at.map(|at| versions.swap_remove(at));
         });
-        self.bytes -= removed.map_or(0, |version| cost(&place, &version.value));
+        let Some(version) = removed else { return };
+        self.bytes -= cost(&place, &version.value);
+        if let Some(removed) = &mut self.removed {
+            removed.push((place, version));
+        }
     }
 
     /// Changes the versions of a key. Watchers are told if its value has changed.
@@ -150,10 +163,22 @@ impl VersionStore {
         self.unsaved = None;
     }
 
-    /// The places that have changed since the last call.
+    /// The number of places that have changed and were not taken.
     #[cfg(feature = "persist")]
-    pub(crate) fn take_unsaved(&mut self) -> BTreeSet<ValuePlace> {
-        self.unsaved.as_mut().map(std::mem::take).unwrap_or_default()
+    pub(crate) fn count_unsaved(&self) -> usize {
+        self.unsaved.as_ref().map_or(0, BTreeSet::len)
+    }
+
+    /// Takes places that have changed, with their versions, until only so many are left.
+    #[cfg(feature = "persist")]
+    pub(crate) fn take_unsaved(&mut self, left: usize) -> Vec<(ValuePlace, Vec<Version>)> {
+        let Some(unsaved) = &mut self.unsaved else { return Vec::new() };
+        let count = unsaved.len().saturating_sub(left);
+        let read = |place: ValuePlace| {
+            let versions = self.objects.get(&*place.object, &place.key).to_vec();
+            (place, versions)
+        };
+        std::iter::from_fn(|| unsaved.pop_first()).take(count).map(read).collect()
     }
 }
 
@@ -181,11 +206,14 @@ pub(crate) struct Removal {
     pub(crate) of: ChangeId,
 }
 
+/// The two changes of a removal, in either order.
+type Pair = (ChangeId, ChangeId);
+
 /// The removals that are remembered.
 #[derive(Debug, Default)]
 pub(crate) struct RemovalLog {
-    by: BTreeSet<(ChangeId, ChangeId)>,
-    of: BTreeSet<(ChangeId, ChangeId)>,
+    by: BTreeSet<Pair>,
+    of: BTreeSet<Pair>,
     /// From the oldest to the newest.
     order: VecDeque<Removal>,
     /// Of these changes, some removals may be forgotten: both of those they made, and of those that removed
@@ -217,17 +245,34 @@ impl RemovalLog {
         self.forgotten.add_all(seen);
     }
 
+    /// The end of a part of this range for which [`of_writer`](Self::of_writer) returns about `count` removals
+    /// of each kind.
+    pub(crate) fn end_of_part(&self, writer: u64, after: u64, until: u64, count: usize) -> u64 {
+        let end = |pairs: &BTreeSet<Pair>| {
+            pairs
+                .range(pairs_of(writer, after, until))
+                .nth(count)
+                .map_or(until, |(one, _)| one.number)
+        };
+        end(&self.by).min(end(&self.of))
+    }
+
     /// The removals by the changes of a writer in this range, and of their values. `None` if some may be
     /// forgotten.
     pub(crate) fn of_writer(&self, writer: u64, after: u64, until: u64) -> Option<Vec<Removal>> {
         if after < self.forgotten.last(writer) {
             return None;
         }
-        let least = ChangeId { writer: 0, number: 0 };
-        let range = (ChangeId { writer, number: after + 1 }, least)
-            ..(ChangeId { writer, number: until + 1 }, least);
-        let by = self.by.range(range.clone()).map(|&(by, of)| Removal { by, of });
+        let range = pairs_of(writer, after, until);
+        let by = self.by.range(range).map(|&(by, of)| Removal { by, of });
         let of = self.of.range(range).map(|&(of, by)| Removal { by, of });
         Some(by.chain(of).collect())
     }
+}
+
+/// The range of the pairs whose first change is one of this writer, after one number and up to another.
+fn pairs_of(writer: u64, after: u64, until: u64) -> (Bound<Pair>, Bound<Pair>) {
+    let greatest = ChangeId { writer: u64::MAX, number: u64::MAX };
+    let last_of = |number| (ChangeId { writer, number }, greatest);
+    (Bound::Excluded(last_of(after)), Bound::Included(last_of(until.max(after))))
 }

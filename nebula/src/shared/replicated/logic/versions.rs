@@ -131,15 +131,20 @@ pub(crate) struct Delta {
 pub(crate) const VALUE_BYTES: usize = 64;
 
 impl Delta {
-    /// About the length of its encoding.
-    pub(crate) fn bytes(&self) -> usize {
-        let values =
-            self.values.iter().map(|DeltaValue(_, key, .., value)| key.len() + value.len());
+    /// The number of its values and removals.
+    pub(crate) fn len(&self) -> usize {
         let removed = match &self.removed {
             Removed::These(removals) => removals.len(),
             Removed::AllBut(changes) => changes.len(),
         };
-        values.sum::<usize>() + VALUE_BYTES * (self.values.len() + removed)
+        self.values.len() + removed
+    }
+
+    /// About the length of its encoding.
+    pub(crate) fn bytes(&self) -> usize {
+        let values =
+            self.values.iter().map(|DeltaValue(_, key, .., value)| key.len() + value.len());
+        values.sum::<usize>() + VALUE_BYTES * self.len()
     }
 }
 
@@ -163,16 +168,16 @@ pub(crate) enum Removed {
 }
 
 /// Values for a delta, with each object once.
-#[derive(Default)]
-pub(crate) struct DeltaBuilder<'s> {
-    positions: BTreeMap<&'s ObjectId, u32>,
+#[derive(Debug, Default)]
+pub(crate) struct DeltaBuilder {
+    positions: BTreeMap<Arc<ObjectId>, u32>,
     values: Vec<DeltaValue>,
 }
 
-impl<'s> DeltaBuilder<'s> {
-    pub(crate) fn add(&mut self, place: &'s ValuePlace, version: &Version) {
+impl DeltaBuilder {
+    pub(crate) fn add(&mut self, place: &ValuePlace, version: &Version) {
         let next = self.positions.len() as u32;
-        let object = *self.positions.entry(&place.object).or_insert(next);
+        let object = *self.positions.entry(Arc::clone(&place.object)).or_insert(next);
         let Version { change, time, value } = version.clone();
         self.values.push(DeltaValue(object, place.key.clone(), change, time, value));
     }
@@ -180,7 +185,7 @@ impl<'s> DeltaBuilder<'s> {
     pub(crate) fn into_delta(self, since: Seen, until: Seen, removed: Removed) -> Delta {
         let mut objects: Vec<_> = self.positions.into_iter().collect();
         objects.sort_unstable_by_key(|(_, position)| *position);
-        let objects = objects.into_iter().map(|(object, _)| object.clone()).collect();
+        let objects = objects.into_iter().map(|(object, _)| Arc::unwrap_or_clone(object)).collect();
         Delta { since, until, objects, values: self.values, removed }
     }
 }

@@ -1,0 +1,170 @@
+//! The entries of one key.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds as _};
+use std::sync::Arc;
+
+use nebula::NodeId;
+use nebula::call::NodeRef;
+
+use crate::shared::encoded::Encoded;
+use crate::shared::objects::KeyEntries;
+
+/// Up to this number, the entries of a key are a list. A tree takes ten times the room for a single one.
+const MAX_FEW: usize = if cfg!(test) { 2 } else { 16 };
+
+/// An entry of a node.
+#[derive(Clone, Debug)]
+pub(super) struct PresenceEntry {
+    pub(super) node: Arc<NodeRef>,
+    /// Its id among the entries of the node.
+    pub(super) id: u64,
+    pub(super) value: Encoded,
+}
+
+/// The node and the id of an entry.
+pub(super) type EntryId = (NodeId, u64);
+
+impl PresenceEntry {
+    pub(super) fn full_id(&self) -> EntryId {
+        (self.node.id, self.id)
+    }
+}
+
+/// The entries of a key, sorted by node and id, so that all nodes have the same order.
+#[derive(Debug)]
+pub(super) enum PresenceEntries {
+    Few(Vec<PresenceEntry>),
+    Many(BTreeMap<EntryId, PresenceEntry>),
+}
+
+impl PresenceEntries {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &PresenceEntry> {
+        self.starting_at(Bound::Unbounded)
+    }
+
+    /// The entries of a node.
+    pub(super) fn of_node(&self, node: NodeId) -> impl Iterator<Item = &PresenceEntry> {
+        self.starting_at(Bound::Included((node, 0))).take_while(move |entry| entry.node.id == node)
+    }
+
+    /// The nodes that have entries.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Arc<NodeRef>> {
+        let next = |last: &&PresenceEntry| {
+            self.starting_at(Bound::Excluded((last.node.id, u64::MAX))).next()
+        };
+        std::iter::successors(self.iter().next(), next).map(|entry| &entry.node)
+    }
+
+    fn starting_at(&self, from: Bound<EntryId>) -> impl Iterator<Item = &PresenceEntry> {
+        let range = (from, Bound::Unbounded);
+        let (few, many) = match self {
+            Self::Few(few) => (&few[..], None),
+            Self::Many(many) => (&[][..], Some(many.range(range))),
+        };
+        let few = few.iter().filter(move |entry| range.contains(&entry.full_id()));
+        few.chain(many.into_iter().flatten().map(|(_, entry)| entry))
+    }
+
+    pub(super) fn get(&self, id: EntryId) -> Option<&PresenceEntry> {
+        match self {
+            Self::Few(few) => few.iter().find(|entry| entry.full_id() == id),
+            Self::Many(many) => many.get(&id),
+        }
+    }
+
+    /// Adds an entry. Returns the one that it replaces.
+    pub(super) fn insert(&mut self, entry: PresenceEntry) -> Option<PresenceEntry> {
+        let few = match self {
+            Self::Few(few) => few,
+            Self::Many(many) => return many.insert(entry.full_id(), entry),
+        };
+        match few.binary_search_by_key(&entry.full_id(), PresenceEntry::full_id) {
+            Ok(at) => return few.get_mut(at).map(|old| std::mem::replace(old, entry)),
+            Err(at) if few.len() < MAX_FEW => {
+                // Most keys have one entry only.
+                few.reserve_exact(1);
+                few.insert(at, entry);
+            }
+            Err(_) => {
+                let all = few.drain(..).chain([entry]);
+                *self = Self::Many(all.map(|entry| (entry.full_id(), entry)).collect());
+            }
+        }
+        None
+    }
+
+    pub(super) fn remove(&mut self, id: EntryId) -> Option<PresenceEntry> {
+        match self {
+            Self::Few(few) => few.extract_if(.., |entry| entry.full_id() == id).next(),
+            Self::Many(many) => many.remove(&id),
+        }
+    }
+}
+
+impl Default for PresenceEntries {
+    fn default() -> Self {
+        Self::Few(Vec::new())
+    }
+}
+
+impl KeyEntries for PresenceEntries {
+    fn is_empty(&self) -> bool {
+        match self {
+            Self::Few(few) => few.is_empty(),
+            Self::Many(many) => many.is_empty(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(number: u8) -> NodeId {
+        NodeId::from_bytes([number; 32])
+    }
+
+    fn entry(number: u8, id: u64) -> PresenceEntry {
+        let node = Arc::new(NodeRef { id: node(number), name: "any".into() });
+        PresenceEntry { node, id, value: [][..].into() }
+    }
+
+    /// The number of entries that have another address after a change.
+    fn moved(entries: &mut PresenceEntries, change: impl FnOnce(&mut PresenceEntries)) -> usize {
+        let address = |entry: &PresenceEntry| std::ptr::from_ref(entry).addr();
+        let before: BTreeMap<_, _> = entries.iter().map(|it| (it.full_id(), address(it))).collect();
+        change(entries);
+        let is_moved = |it: &&PresenceEntry| before.get(&it.full_id()) != Some(&address(it));
+        entries.iter().filter(is_moved).count()
+    }
+
+    #[test]
+    fn few_entries_move_when_one_of_many_comes_or_goes() {
+        let mut entries = PresenceEntries::default();
+        (0..10_000).for_each(|id| drop(entries.insert(entry(2, id))));
+        assert!(moved(&mut entries, |entries| drop(entries.remove((node(2), 0)))) < 50);
+        assert!(moved(&mut entries, |entries| drop(entries.insert(entry(1, 0)))) < 50);
+    }
+
+    #[test]
+    fn entries_are_sorted_and_found_by_node_whether_few_or_many() {
+        let mut entries = PresenceEntries::default();
+        let mut expected = Vec::new();
+        for (number, id) in [(2, u64::MAX), (1, 7), (2, 0), (3, 1), (1, 3)] {
+            assert!(entries.insert(entry(number, id)).is_none());
+            assert!(entries.insert(entry(number, id)).is_some());
+            expected.push((node(number), id));
+            expected.sort();
+            assert!(entries.iter().map(PresenceEntry::full_id).eq(expected.iter().copied()));
+            let of_second = expected.iter().copied().filter(|(of, _)| *of == node(2));
+            assert!(entries.of_node(node(2)).map(PresenceEntry::full_id).eq(of_second));
+            let mut nodes: Vec<_> = expected.iter().map(|(node, _)| *node).collect();
+            nodes.dedup();
+            assert!(entries.nodes().map(|node| node.id).eq(nodes));
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Copies what another node lacks, in steps between which the replica may change.
+//!
+//! Promise: the delta leads to the state at the beginning of the copy. Later changes are left out, and the store
+//! hands over the values that they remove.
+
+use std::collections::BTreeMap;
+
+use super::replica::Replica;
+use super::store::Removal;
+use super::versions::{ChangeId, Delta, DeltaBuilder, Removed, Seen, ValuePlace, Version};
+
+/// A delta that is being copied.
+#[derive(Debug)]
+pub(crate) struct DeltaCopy {
+    since: Seen,
+    until: Seen,
+    /// For each writer whose removals are not all copied: the number up to which they are.
+    next_removals: BTreeMap<u64, u64>,
+    /// The same for values.
+    next_values: BTreeMap<u64, u64>,
+    values: DeltaBuilder,
+    removed: Removed,
+}
+
+impl Replica {
+    /// All that this node has seen after `since`. `None` if that is nothing.
+    pub(crate) fn delta(&self, since: &Seen) -> Option<Delta> {
+        let mut copy = DeltaCopy::new(since, self.seen())?;
+        copy.copy_removals(self, usize::MAX);
+        copy.copy_values(self, usize::MAX);
+        Some(copy.into_delta())
+    }
+
+    /// Begins to copy the [`delta`](Self::delta). There must be no other copy, and no merge that has not ended.
+    pub(crate) fn begin_copy(&mut self, since: &Seen) -> Option<DeltaCopy> {
+        let copy = DeltaCopy::new(since, self.seen())?;
+        self.store.removed = Some(Vec::new());
+        Some(copy)
+    }
+
+    /// Copies about `count` removals and values. Returns whether the copy is complete.
+    pub(crate) fn copy_more(&mut self, copy: &mut DeltaCopy, count: usize) -> bool {
+        copy.copy_removals(self, count);
+        // Which values are needed depends on whether all removals are known.
+        if !copy.next_removals.is_empty() {
+            return false;
+        }
+        for (place, version) in self.store.removed.take().into_iter().flatten() {
+            let ChangeId { writer, number } = version.change;
+            let is_ahead = copy.next_values.get(&writer).is_some_and(|after| number > *after);
+            if is_ahead && copy.until.contains(version.change) {
+                copy.add(&place, &version);
+            }
+        }
+        copy.copy_values(self, count);
+        let is_complete = copy.next_values.is_empty();
+        self.store.removed = (!is_complete).then(Vec::new);
+        is_complete
+    }
+}
+
+impl DeltaCopy {
+    fn new(since: &Seen, seen: &Seen) -> Option<Self> {
+        let newer = seen.iter().filter(|&(writer, last)| last > since.last(writer));
+        let next: BTreeMap<_, _> = newer.map(|(writer, _)| (writer, since.last(writer))).collect();
+        (!next.is_empty()).then(|| Self {
+            since: since.clone(),
+            until: seen.clone(),
+            next_removals: next.clone(),
+            next_values: next,
+            values: DeltaBuilder::default(),
+            removed: Removed::These(Vec::new()),
+        })
+    }
+
+    pub(crate) fn into_delta(self) -> Delta {
+        self.values.into_delta(self.since, self.until, self.removed)
+    }
+
+    fn copy_removals(&mut self, replica: &Replica, mut count: usize) {
+        while count > 0
+            && let Removed::These(copied) = &mut self.removed
+            && let Some((writer, after)) = self.next_removals.pop_first()
+        {
+            let last = self.until.last(writer);
+            let end = replica.removals.end_of_part(writer, after, last, count);
+            let Some(removals) = replica.removals.of_writer(writer, after, end) else {
+                // Some are forgotten, so all values that exist are listed.
+                self.removed = Removed::AllBut(Vec::new());
+                self.next_removals.clear();
+                self.next_values = self.until.iter().map(|(writer, _)| (writer, 0)).collect();
+                return;
+            };
+            count = count.saturating_sub(removals.len());
+            let is_earlier =
+                |one: &Removal| self.until.contains(one.by) && self.until.contains(one.of);
+            copied.extend(removals.into_iter().filter(is_earlier));
+            if end < last {
+                self.next_removals.insert(writer, end);
+            }
+        }
+    }
+
+    fn copy_values(&mut self, replica: &Replica, mut count: usize) {
+        while let Some((writer, mut after)) = self.next_values.pop_first() {
+            for (place, version) in replica.store.written_after(writer, after) {
+                if !self.until.contains(version.change) {
+                    break;
+                }
+                if count == 0 {
+                    self.next_values.insert(writer, after);
+                    return;
+                }
+                self.add(place, version);
+                (after, count) = (version.change.number, count - 1);
+            }
+        }
+    }
+
+    fn add(&mut self, place: &ValuePlace, version: &Version) {
+        match &mut self.removed {
+            Removed::AllBut(others) if self.since.contains(version.change) => {
+                others.push(version.change);
+            }
+            _ => self.values.add(place, version),
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Merges what another node has seen, at once or in steps.
+//!
+//! Between two steps, this node may read and write. It must not merge anything else, begin a copy or save its values:
+//! it has some of the changes, and counts none of them as seen before the last step.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::vec;
+
+use super::replica::Replica;
+use super::store::{Removal, cost};
+use super::versions::{ChangeId, Delta, DeltaValue, Removed, Seen, ValuePlace, Version};
+use crate::shared::MAX_RECEIVED_BYTES;
+
+/// The limit for the number of values and writers together, which also counts what the limit in bytes does not.
+pub(super) const MAX_COUNT: usize = 4 << 20;
+
+/// Why a delta was not merged. Nothing has changed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum MergeError {
+    /// It builds on changes that were not seen here.
+    Behind,
+    /// There is no room for it.
+    Full,
+}
+
+/// What is left to merge of a delta.
+#[derive(Debug)]
+pub(crate) struct Merge {
+    until: Seen,
+    /// The values that are new.
+    values: vec::IntoIter<(ValuePlace, Version)>,
+    /// What they count for.
+    bytes: usize,
+    removals: Removals,
+    /// The number of all values of the delta.
+    pub(super) received: usize,
+}
+
+#[derive(Debug)]
+enum Removals {
+    These(vec::IntoIter<Removal>),
+    /// The values of the store are compared with those that still exist, from `next` on.
+    AllBut {
+        existing: BTreeSet<ChangeId>,
+        next: Bound<ChangeId>,
+    },
+}
+
+impl Merge {
+    /// Prepares a delta for a replica that has `seen` this.
+    pub(crate) fn new(delta: Delta, seen: &Seen) -> Result<Self, MergeError> {
+        let Delta { since, until, objects, values, removed } = delta;
+        let is_known = |change| seen.contains(change) || until.contains(change);
+        let has_all_seen = match &removed {
+            Removed::These(all) => all.iter().all(|one| is_known(one.by) && is_known(one.of)),
+            Removed::AllBut(_) => true,
+        };
+        if !has_all_seen || !seen.contains_all(&since) {
+            return Err(MergeError::Behind);
+        }
+        let received = values.len();
+        let objects: Vec<_> = objects.into_iter().map(Arc::new).collect();
+        let values =
+            values.into_iter().filter_map(|DeltaValue(object, key, change, time, value)| {
+                let object = Arc::clone(objects.get(object as usize)?);
+                Some((ValuePlace { object, key }, Version { change, time, value }))
+            });
+        let mut values: Vec<_> = values.collect();
+        let removals = match removed {
+            Removed::These(removals) => Removals::These(removals.into_iter()),
+            Removed::AllBut(others) => {
+                let sent = values.iter().map(|(_, version)| version.change);
+                let existing = others.into_iter().chain(sent).collect();
+                Removals::AllBut { existing, next: Bound::Unbounded }
+            }
+        };
+        values.retain(|(_, version)| !seen.contains(version.change));
+        let bytes = values.iter().map(|(place, version)| cost(place, &version.value)).sum();
+        Ok(Self { until, values: values.into_iter(), bytes, removals, received })
+    }
+}
+
+impl Replica {
+    /// Merges what another node has seen. It may be repeated.
+    #[cfg(test)]
+    pub(crate) fn merge(&mut self, delta: Delta) -> Result<(), MergeError> {
+        let mut merge = Merge::new(delta, self.seen())?;
+        self.begin_merge(&merge)?;
+        self.merge_more(&mut merge, usize::MAX);
+        Ok(())
+    }
+
+    /// Begins a merge, if there is room. It must then be completed.
+    pub(crate) fn begin_merge(&mut self, merge: &Merge) -> Result<(), MergeError> {
+        let count = self.store.len() + merge.values.len() + self.seen.len() + merge.until.len();
+        if self.store.bytes() + merge.bytes > MAX_RECEIVED_BYTES || count > MAX_COUNT {
+            return Err(MergeError::Full);
+        }
+        if matches!(merge.removals, Removals::AllBut { .. }) {
+            self.removals.forget(&merge.until);
+        }
+        self.is_merging = true;
+        Ok(())
+    }
+
+    /// Merges at most `count` values and as many removals. Returns whether the merge is complete.
+    pub(crate) fn merge_more(&mut self, merge: &mut Merge, count: usize) -> bool {
+        // First the new values, so that no watcher is told that a key has gone which was replaced.
+        for (ValuePlace { object, key }, version) in merge.values.by_ref().take(count) {
+            let object = self.store.objects.stored_id(&*object).unwrap_or(object);
+            self.store.add(ValuePlace { object, key }, version);
+        }
+        let is_complete = merge.values.len() == 0 && self.remove_more(merge, count);
+        if is_complete {
+            self.seen.add_all(&merge.until);
+            self.is_merging = false;
+        }
+        is_complete
+    }
+
+    /// Returns whether all is removed.
+    fn remove_more(&mut self, merge: &mut Merge, count: usize) -> bool {
+        match &mut merge.removals {
+            Removals::These(removals) => {
+                for removal in removals.by_ref().take(count) {
+                    self.store.remove(removal.of);
+                    self.removals.add(removal, self.store.len());
+                }
+                removals.len() == 0
+            }
+            Removals::AllBut { existing, next } => {
+                let stored: Vec<_> = self.store.changes_from(*next).take(count).collect();
+                for &change in &stored {
+                    if merge.until.contains(change) && !existing.contains(&change) {
+                        self.store.remove(change);
+                    }
+                    *next = Bound::Excluded(change);
+                }
+                // Otherwise it would follow a writer for as long as that writes.
+                if let Bound::Excluded(last) = next
+                    && !merge.until.contains(*last)
+                {
+                    last.number = u64::MAX;
+                }
+                stored.len() < count
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Copies and merges many values in steps, between which the application reads and writes.
+//!
+//! What is short takes one step in the task that asks. The rest runs on a thread of its own, which also goes on
+//! if that task is dropped.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+
+use super::logic::exchange::ReplicatedState;
+use super::logic::merge::{Merge, MergeError};
+use super::logic::versions::{Delta, Seen};
+use super::service::ReplicatedHub;
+use crate::shared::hub::ObjectHub;
+
+/// The number of values of one step.
+pub(super) const STEP: usize = 1024;
+/// The pause between two steps. The lock is not fair: without it, a thread that waits would not get it.
+const PAUSE: Duration = Duration::from_micros(50);
+
+/// Calls `step` with the state until it returns `true`, each time after a pause. This blocks the thread.
+pub(super) fn repeat(
+    hub: &ObjectHub<ReplicatedState>,
+    mut step: impl FnMut(&mut ReplicatedState) -> bool,
+) {
+    loop {
+        std::thread::sleep(PAUSE);
+        if hub.with(&mut step) {
+            return;
+        }
+    }
+}
+
+impl ReplicatedHub {
+    /// Whether this node has everything, and what it has seen after `since`. `None` if the runtime stops.
+    pub(super) async fn copy(&self, since: &Seen) -> Option<(bool, Option<Delta>)> {
+        let copying = Arc::clone(&self.copying).lock_owned().await;
+        let merging = self.merging.lock().await;
+        let (has_everything, copy) =
+            self.with(|state| (state.has_everything(), state.replica.begin_copy(since)));
+        drop(merging);
+        let Some(mut copy) = copy else { return Some((has_everything, None)) };
+        if !self.with(|state| state.replica.copy_more(&mut copy, STEP)) {
+            let hub = Arc::clone(&self.hub);
+            let rest = spawn_blocking(move || {
+                let _copying = copying;
+                repeat(&hub, |state| state.replica.copy_more(&mut copy, STEP));
+                copy
+            });
+            copy = rest.await.ok()?;
+        }
+        Some((has_everything, Some(copy.into_delta())))
+    }
+
+    /// Merges a delta. With `in_steps`, the application may see a part of it, in which a later change can come
+    /// before an earlier one.
+    pub(super) async fn merge(&self, delta: Delta, in_steps: bool) -> Result<(), MergeError> {
+        let merging = Arc::clone(&self.merging).lock_owned().await;
+        if delta.len() <= STEP {
+            return self.with(|state| state.merge(delta));
+        }
+        let (hub, count) = (Arc::clone(&self.hub), if in_steps { STEP } else { usize::MAX });
+        let merged = spawn_blocking(move || {
+            let _merging = merging;
+            let seen = hub.with(|state| state.replica.seen().clone());
+            let mut merge = Merge::new(delta, &seen)?;
+            hub.with(|state| state.begin_merge(&merge))?;
+            repeat(&hub, |state| state.merge_more(&mut merge, count));
+            Ok(())
+        });
+        // An error means that the runtime stops.
+        merged.await.unwrap_or(Err(MergeError::Behind))
+    }
+}

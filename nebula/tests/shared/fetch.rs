@@ -1,0 +1,54 @@
+//! A node that joins fetches many entries.
+
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Wake, Waker};
+
+use nebula::shared::{Key, Map};
+use nebula::testing::Cluster;
+
+const MAP: Key<Map<u64, u64>> = Key::new("map");
+const ENTRIES: u64 = 5000;
+
+/// Counts the entries when it is first woken, which is when the map can be read again.
+struct FirstLook(Map<u64, u64>, OnceLock<usize>);
+
+impl Wake for FirstLook {
+    fn wake(self: Arc<Self>) {
+        self.1.get_or_init(|| (0..ENTRIES).filter(|key| self.0.get(*key).is_some()).count());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_node_can_read_between_the_steps_of_its_first_merge() {
+    let mut cluster = Cluster::new(1);
+    let old = cluster.node("old").start().await.shared(MAP);
+    old.synced().await.unwrap();
+    (0..ENTRIES).for_each(|key| drop(old.insert(key, key).unwrap()));
+
+    let new = cluster.node("new").start().await.shared(MAP);
+    let (look, mut watch) = (Arc::new(FirstLook(new.clone(), OnceLock::new())), new.watch());
+    let waker = Waker::from(Arc::clone(&look));
+    assert!(pin!(watch.next()).poll(&mut Context::from_waker(&waker)).is_pending());
+    new.synced().await.unwrap();
+    assert_eq!(look.1.get(), Some(&1024));
+    assert_eq!(new.len() as u64, ENTRIES);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_entries_that_were_fetched_are_saved_and_loaded() {
+    let (mut cluster, dir) = (Cluster::new(2), tempfile::tempdir().unwrap());
+    let old = cluster.node("old").start().await;
+    (0..ENTRIES).for_each(|key| drop(old.shared(MAP).insert(key, key).unwrap()));
+    old.shared(MAP).synced().await.unwrap();
+    let new = cluster.node("new").start().await;
+    new.persist_shared(dir.path()).await.unwrap();
+    new.shared(MAP).synced().await.unwrap();
+    cluster.shutdown(&old).await.unwrap();
+    cluster.shutdown(&new).await.unwrap();
+
+    let new = cluster.restart(&new).await;
+    new.persist_shared(dir.path()).await.unwrap();
+    let map = new.shared(MAP);
+    assert!((0..ENTRIES).all(|key| map.get(key) == Some(key)));
+}
