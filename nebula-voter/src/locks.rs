@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use macula::sync::Mutex;
 use nebula::Context;
@@ -9,8 +10,9 @@ use nebula::lock::contract::{
     Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_WAIT, NAME_HEADER,
     NotLeading, SessionId,
 };
+use rand::seq::IteratorRandom as _;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::{VoterEngine, time_of_day};
 use crate::runs::KeptRun;
@@ -18,6 +20,10 @@ use crate::table::{ChangedLock, Command, LockTable, Outcome};
 
 /// The longest name of a node, in bytes.
 const MAX_NODE_NAME_BYTES: usize = 255;
+/// The most free locks that a node is told at once. They are chosen at random, so that nodes try different ones.
+const MAX_FREE_LOCKS: usize = 64;
+/// The pause of a call that waits for free locks, after another lock was given back.
+const FREE_LOCKS_PAUSE: Duration = Duration::from_millis(100);
 
 /// The service of a voter.
 pub(crate) struct LockService(pub(crate) Arc<VoterEngine>);
@@ -131,6 +137,24 @@ impl LockVoters for LockService {
         self.wait_for(AwaitedChange::Change(name.clone()), has_changed).await?;
         Ok(self.0.state.borrow().table.holder(&name))
     }
+
+    async fn free_locks(&self, names: Vec<String>) -> Result<Vec<String>, NotLeading> {
+        let free = |table: &LockTable| {
+            let free = names.iter().filter(|name| table.lock(name).is_none());
+            free.sample(&mut rand::rng(), MAX_FREE_LOCKS)
+        };
+        let wait = async {
+            loop {
+                self.wait_for(AwaitedChange::AnyFree, |table| !free(table).is_empty()).await?;
+                let free = free(&self.0.state.borrow().table);
+                if !free.is_empty() {
+                    return Ok(free.into_iter().cloned().collect());
+                }
+                sleep(FREE_LOCKS_PAUSE).await;
+            }
+        };
+        timeout(MAX_WAIT, wait).await.unwrap_or(Ok(Vec::new()))
+    }
 }
 
 fn time_of_day_ms() -> u64 {
@@ -144,6 +168,8 @@ pub(crate) enum AwaitedChange {
     Grant(Claim),
     /// The lock of this name has another holder.
     Change(String),
+    /// Some lock is given back, and nobody waits for it.
+    AnyFree,
 }
 
 /// The calls that wait at this voter. Only those are woken that a change is for: a lock may have a thousand of them.
@@ -164,9 +190,7 @@ impl LockWaiters {
         for ChangedLock { name, holder } in changed {
             // Dropping the senders wakes the receivers.
             calls.remove(&AwaitedChange::Change(name));
-            if let Some(holder) = holder {
-                calls.remove(&AwaitedChange::Grant(holder));
-            }
+            calls.remove(&holder.map_or(AwaitedChange::AnyFree, AwaitedChange::Grant));
         }
     }
 

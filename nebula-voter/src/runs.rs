@@ -6,10 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use nebula::lock::contract::JobRun;
+use nebula::lock::contract::{JobRun, MAX_COUNT};
 use serde::{Deserialize, Serialize};
-
-use crate::table::MAX_COUNT;
 
 /// A voter that has had everything within this time is up to date. The age of a run may be wrong by as much.
 const MAX_LAG: Duration = Duration::from_secs(5);

@@ -5,17 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use nebula::lock::contract::{Claim, HeldLockInfo, LockHolder, MAX_NAME_BYTES, SessionId};
+use nebula::lock::contract::{
+    Claim, HeldLockInfo, LockHolder, MAX_COUNT, MAX_NAME_BYTES, MAX_WAITING, SessionId,
+};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::runs::KeptRun;
 
-/// The maximum number of sessions, of locks, and of claims that wait for a lock.
-pub(crate) const MAX_COUNT: usize = 1000;
 /// The maximum number of nodes that are named among those that wait for a lock.
 const MAX_NAMED: usize = 16;
-/// The maximum number of claims that wait for any lock.
-const MAX_WAITING: usize = 10_000;
 
 /// A leader of the voters. The term alone would not do, since `openraft` 0.9 may elect two leaders in one.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -316,7 +314,7 @@ impl LockTable {
         let Some(session) = self.sessions.get_mut(&claim.session) else {
             return Outcome::NoSession;
         };
-        let waiting: usize = match wait {
+        let waiting: usize = match wait && self.locks.contains_key(name) {
             true => self.locks.values().map(|lock| lock.waiting.len()).sum(),
             false => 0,
         };

@@ -5,4 +5,5 @@ mod jobs;
 mod locks;
 mod repairs;
 mod singleton;
+mod standby;
 mod voters;

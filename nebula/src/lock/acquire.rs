@@ -15,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::contract::{Claim, ClaimState, LockHolder, MAX_NAME_BYTES};
 use super::session::{LocalClaim, LockHub, LockPurpose, SessionState, VoterSession};
+use super::standby::Turn;
 use super::{Lock, LockError};
 use crate::builtin::spawn;
 
@@ -140,26 +141,41 @@ async fn acquire(
     let hub = Arc::clone(&guard.hub);
     let mut warning = pin!(sleep(SAME_NAME_AFTER));
     let mut is_warned = !wait;
+    let (ticket, stands_by) = (guard.ticket, guard.purpose != LockPurpose::Lock);
+    // It is kept until the voters have answered, since a request that was given up may have taken the lock.
+    let mut turn = None;
     loop {
         let session = open_session(&hub, max_unavailable).await?;
-        let claim = guard.set_session(&session);
-        let acquire = hub.voters.ask(max_unavailable, |voters, to| {
-            voters.acquire(claim, guard.name.to_string(), wait).to(to).no_wait()
-        });
+        let acquire = async {
+            if stands_by && turn.is_none() {
+                turn = Some(hub.standby.turn(&guard.name).await);
+            }
+            let (claim, wait) =
+                (guard.set_session(&session), wait && !matches!(turn, Some(Turn::Try)));
+            let name = &guard.name;
+            let state = hub.voters.ask(max_unavailable, |voters, to| {
+                voters.acquire(claim, name.to_string(), wait).to(to).no_wait()
+            });
+            state.await
+        };
         let state = tokio::select! {
             state = acquire => state?,
             () = session.ended.cancelled() => continue,
             () = &mut warning, if !is_warned => {
                 is_warned = true;
-                hub.warn_of_same_name(claim.ticket);
+                hub.warn_of_same_name(ticket);
                 // The request can be repeated.
                 continue;
             }
         };
         match state {
             ClaimState::Held(token) if hub.is_held(&session) => return Ok(Ok(token)),
+            ClaimState::Taken(_) if stands_by => turn = None,
             ClaimState::Taken(holder) => return Ok(Err(holder)),
-            ClaimState::Full => return Err(LockError::Full),
+            ClaimState::Full => {
+                hub.refusals.explain(&hub.voters, &guard.name).await;
+                return Err(LockError::Full);
+            }
             ClaimState::Waiting(_) => {}
             // The next session queues again.
             ClaimState::Held(_) | ClaimState::NoSession => session.ended.cancel(),
@@ -195,6 +211,7 @@ pub(super) struct ClaimGuard {
     pub(super) hub: Arc<LockHub>,
     runtime: Handle,
     pub(super) name: Arc<str>,
+    purpose: LockPurpose,
     ticket: u64,
     /// The last session in which the lock was requested.
     pub(super) session: Option<Arc<VoterSession>>,
@@ -204,7 +221,7 @@ impl ClaimGuard {
     pub(super) fn new(node: &Node, name: Arc<str>, purpose: LockPurpose) -> Self {
         let hub = LockHub::of(node);
         let ticket = hub.add_claim(LocalClaim { name: Arc::clone(&name), purpose });
-        Self { hub, runtime: node.runtime().clone(), name, ticket, session: None }
+        Self { hub, runtime: node.runtime().clone(), name, purpose, ticket, session: None }
     }
 
     /// Records the lock session in which the lock is requested.

@@ -16,7 +16,11 @@ pub const SERVICE: &str = "nebula.locks";
 pub const NAME_HEADER: &str = "nebula-hidden-name";
 /// The maximum length of the name of a lock, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
-/// How long a call of [`LockVoters::acquire`] or [`LockVoters::changed_holder`] stays open.
+/// The maximum number of sessions, of locks, and of claims that wait for a lock.
+pub const MAX_COUNT: usize = 1000;
+/// The maximum number of claims that wait for any lock.
+pub const MAX_WAITING: usize = 10_000;
+/// How long a call that waits for a change, such as [`LockVoters::acquire`], stays open.
 pub const MAX_WAIT: Duration = Duration::from_secs(20);
 
 /// The duration of a lease. It begins when the node sends a renewal that is then answered.
@@ -164,4 +168,9 @@ pub trait LockVoters {
         name: String,
         known: Option<u64>,
     ) -> Result<Option<LockHolder>, NotLeading>;
+
+    /// Waits until nobody holds one of these locks, at most for [`MAX_WAIT`]. Returns some of those that are free.
+    /// Voters of older releases do not know this method.
+    #[api(idempotent, timeout = "25s", max_concurrent = 2_000)]
+    async fn free_locks(&self, names: Vec<String>) -> Result<Vec<String>, NotLeading>;
 }

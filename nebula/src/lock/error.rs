@@ -41,10 +41,10 @@ pub enum LockError {
         /// The node that held it at the end, if it is known.
         holder: Option<String>,
     },
-    /// There are too many locks, sessions, or nodes that wait for this lock.
+    /// There are too many locks, sessions, or nodes that wait for this lock. The log of the node says which.
     #[error(
         "there is no room for another lock: the voters keep 1000 locks and 1000 nodes, and 1000 waiting requests for \
-         each lock, or 10,000 for all of them"
+         each lock, or 10,000 for all of them; the log of this node says which limit was reached"
     )]
     Full,
     /// The service that ends the session with the node does not start.

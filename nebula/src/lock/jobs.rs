@@ -12,7 +12,7 @@ use nebula::{Node, Outcome};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::contract::{JobRun, LEASE_DURATION, SERVICE, time_of_day};
+use super::contract::{JobRun, LEASE_DURATION, time_of_day};
 use super::session::{LockHub, LockPurpose};
 use super::{Acquire, FencingToken, Lock, LockError};
 use crate::builtin::spawn;
@@ -169,18 +169,17 @@ impl LastRun {
 
 /// The last runs of the jobs of a cluster.
 pub(super) struct LastRunStore {
-    node: Node,
     shared: Map<String, u64>,
 }
 
 impl LastRunStore {
     pub(super) fn new(node: &Node) -> Self {
-        Self { node: node.clone(), shared: node.shared(LAST_RUNS) }
+        Self { shared: node.shared(LAST_RUNS) }
     }
 
     /// The last run of a job, if it has ever run.
     pub(super) async fn find(&self, hub: &LockHub, name: &str) -> Option<LastRun> {
-        let kept = match self.voters_keep_runs() {
+        let kept = match hub.voters.all_know("keep_run") {
             true => {
                 let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
                     voters.last_run(name.to_owned()).to(to).no_wait()
@@ -199,7 +198,7 @@ impl LastRunStore {
 
     /// Keeps a run of the job whose lock this is.
     pub(super) async fn keep(&self, hub: &LockHub, lock: &Lock, run: &LastRun) {
-        if let Some(claim) = lock.claim().filter(|_| self.voters_keep_runs()) {
+        if let Some(claim) = lock.claim().filter(|_| hub.voters.all_know("keep_run")) {
             let kept = hub.voters.ask(LEASE_DURATION, |voters, to| {
                 let ago = u64::try_from(run.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let run = JobRun { began: run.time_of_day, ago };
@@ -212,12 +211,6 @@ impl LastRunStore {
         if let Err(error) = self.shared.insert(lock.name(), run.time_of_day) {
             tracing::debug!(job = lock.name(), %error, "other nodes do not know of the last run");
         }
-    }
-
-    /// Whether all voters have a release that keeps runs.
-    fn voters_keep_runs(&self) -> bool {
-        let voters = self.node.cluster().instances(SERVICE);
-        voters.iter().all(|voter| voter.method("keep_run").is_some())
     }
 }
 

@@ -15,9 +15,11 @@ mod holder;
 mod jobs;
 #[doc(hidden)]
 pub mod lease;
+mod limits;
 mod session;
 #[doc(hidden)]
 pub mod singleton;
+mod standby;
 mod voters;
 
 use std::future::Future;

@@ -21,6 +21,8 @@ use super::LockError;
 use super::clock::LeaseClock;
 use super::contract::{Claim, EXPIRES_AFTER, LEASE_DURATION, NAME_HEADER, SessionId};
 use super::lease::Lease;
+use super::limits::{LockLimit, RefusalLog};
+use super::standby::Standby;
 use super::voters::VoterClient;
 use crate::builtin::{StopHook, other_services_stopped, spawn};
 
@@ -95,6 +97,8 @@ pub(super) enum SessionState {
 /// The locks of a node.
 pub(super) struct LockHub {
     pub(super) voters: VoterClient,
+    pub(super) standby: Standby,
+    pub(super) refusals: RefusalLog,
     clock: LeaseClock,
     next_ticket: AtomicU64,
     /// The locks that are wanted or held here, by their tickets.
@@ -116,6 +120,8 @@ impl LockHub {
             is_new = true;
             Self {
                 voters: VoterClient::new(node),
+                standby: Standby::new(),
+                refusals: RefusalLog::default(),
                 clock: LeaseClock::new(),
                 next_ticket: AtomicU64::new(0),
                 claims: watch::Sender::default(),
@@ -249,7 +255,12 @@ impl LockHub {
                 let ended = CancellationToken::new();
                 Ok(Arc::new(VoterSession { id, lease: Mutex::new(lease), ended }))
             }
-            false => Err(LockError::Full),
+            false => {
+                if self.refusals.is_due() {
+                    LockLimit::Nodes.log();
+                }
+                Err(LockError::Full)
+            }
         }
     }
 
@@ -380,6 +391,7 @@ pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
     let mut status = service.watch();
     tokio::select! {
         () = Arc::clone(&hub).keep_sessions() => {}
+        () = hub.standby.follow(&hub.voters) => {}
         // Without the stop hook, the node has crashed.
         _ = status.wait_for(|status| status.has_ended()) => {}
     }

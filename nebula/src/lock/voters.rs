@@ -36,6 +36,12 @@ impl VoterClient {
         self.node.mesh().is_hidden().then(|| self.node.name())
     }
 
+    /// Whether all voters have a release with this method.
+    pub(super) fn all_know(&self, method: &str) -> bool {
+        let voters = self.node.cluster().instances(SERVICE);
+        voters.iter().all(|voter| voter.method(method).is_some())
+    }
+
     /// Makes a call to the voter that leads. If it does not lead any more or does not answer, looks for another one for
     /// `limit`. Meanwhile the call may be made several times.
     pub(super) async fn ask<'c, T, C>(

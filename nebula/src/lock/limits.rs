@@ -1,0 +1,104 @@
+//! Says in the log which limit of the voters was reached. Their answer and [`LockError::Full`](super::LockError::Full)
+//! are the same for all of them.
+
+use std::fmt;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+use macula::text::Safe;
+use tokio::time::{Instant, timeout};
+
+use super::contract::{HeldLockInfo, MAX_COUNT, MAX_WAITING};
+use super::voters::VoterClient;
+
+/// A node logs one refusal in this time.
+const LOG_EVERY: Duration = Duration::from_secs(10);
+/// How long a request that was refused asks for the locks.
+const ASK_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// A limit of the voters.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) enum LockLimit<'n> {
+    Nodes,
+    Locks,
+    /// The requests that wait for the lock of this name.
+    Queue(&'n str),
+    AllQueues,
+}
+
+impl<'n> LockLimit<'n> {
+    /// The limit that has refused a request for this lock. `held` is a moment later, so the closest one counts.
+    fn reached(name: &'n str, held: &[HeldLockInfo]) -> Self {
+        let Some(lock) = held.iter().find(|lock| lock.name == name) else { return Self::Locks };
+        let all = held.iter().fold(0, |all, lock| lock.waiting.saturating_add(all));
+        match lock.waiting.saturating_mul((MAX_WAITING / MAX_COUNT) as u64) >= all {
+            true => Self::Queue(name),
+            false => Self::AllQueues,
+        }
+    }
+
+    pub(super) fn log(&self) {
+        tracing::warn!("a lock was refused at the limit of {self}");
+    }
+}
+
+impl fmt::Display for LockLimit<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Nodes => write!(f, "{MAX_COUNT} nodes that use locks"),
+            Self::Locks => {
+                write!(f, "{MAX_COUNT} locks that are held, jobs and singletons included")
+            }
+            Self::Queue(name) => write!(f, "{MAX_COUNT} requests that wait for `{}`", Safe(name)),
+            Self::AllQueues => write!(f, "{MAX_WAITING} requests that wait for all locks together"),
+        }
+    }
+}
+
+/// When a refusal was last logged.
+#[derive(Default)]
+pub(super) struct RefusalLog(Mutex<Option<Instant>>);
+
+impl RefusalLog {
+    /// Whether a refusal is to be logged now.
+    pub(super) fn is_due(&self) -> bool {
+        let mut last = self.0.lock();
+        let is_due = last.is_none_or(|last| last.elapsed() >= LOG_EVERY);
+        if is_due {
+            *last = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// Logs why there was no room for a request, if that is due.
+    pub(super) async fn explain(&self, voters: &VoterClient, name: &str) {
+        if self.is_due() {
+            let held = voters.ask(ASK_TIMEOUT, |voters, to| voters.held().to(to).no_wait());
+            if let Ok(Ok(held)) = timeout(ASK_TIMEOUT, held).await {
+                LockLimit::reached(name, &held).log();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::contract::LockHolder;
+    use super::*;
+
+    #[test]
+    fn refusal_is_explained_by_the_closest_limit() {
+        let held = |queues: &[u64]| -> Vec<_> {
+            let lock = |(number, waiting): (usize, &u64)| HeldLockInfo {
+                name: number.to_string(),
+                holder: LockHolder { node: "a".into(), token: 1 },
+                waiting: *waiting,
+                waiting_nodes: Vec::new(),
+            };
+            queues.iter().enumerate().map(lock).collect()
+        };
+        assert_eq!(LockLimit::reached("new", &held(&[0; 1000])), LockLimit::Locks);
+        assert_eq!(LockLimit::reached("0", &held(&[998, 1000, 7])), LockLimit::Queue("0"));
+        assert_eq!(LockLimit::reached("0", &held(&[500; 20])), LockLimit::AllQueues);
+    }
+}

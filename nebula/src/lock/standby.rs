@@ -1,0 +1,110 @@
+//! How jobs and singletons wait for their locks: [`Standby`].
+//!
+//! All nodes but one wait for each of them, for as long as they run. So that they leave room for other locks, a node
+//! queues only a few requests at the voters. For the others it asks with one call which locks are free.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
+use tokio::time::sleep;
+
+use super::contract::{LEASE_DURATION, MAX_COUNT, MAX_WAITING};
+use super::voters::VoterClient;
+
+/// The number of jobs and singletons of a node that wait in the queues of the voters.
+const MAX_QUEUED: usize = 8;
+const _: () = assert!(MAX_QUEUED * MAX_COUNT < MAX_WAITING);
+/// Names that are added within this time are asked for together.
+const GATHER: Duration = Duration::from_millis(20);
+/// The pause after the voters did not answer.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The jobs and singletons of a node that do not have their locks.
+pub(super) struct Standby {
+    places: Semaphore,
+    /// Those without a place, by the names of their locks.
+    outside: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<Turn<'static>>>>>,
+    added: Notify,
+}
+
+/// How a lock may be requested now.
+pub(super) enum Turn<'s> {
+    /// The request waits in the queue of the lock. It needs no place with voters that cannot say which locks are free.
+    Queue { _place: Option<SemaphorePermit<'s>> },
+    /// The lock was free a moment ago. The request does not wait if it is taken.
+    Try,
+}
+
+impl Standby {
+    pub(super) fn new() -> Self {
+        Self { places: Semaphore::new(MAX_QUEUED), outside: Mutex::default(), added: Notify::new() }
+    }
+
+    /// Waits until a job or a singleton may request its lock.
+    pub(super) async fn turn(&self, name: &Arc<str>) -> Turn<'_> {
+        let outside = async {
+            let (sender, turn) = oneshot::channel();
+            self.outside.lock().entry(Arc::clone(name)).or_default().push(sender);
+            self.added.notify_one();
+            turn.await
+        };
+        tokio::select! {
+            biased;
+            place = self.places.acquire() => Turn::Queue { _place: place.ok() },
+            Ok(turn) = outside => turn,
+        }
+    }
+
+    /// Asks the voters for the locks of those without a place, and never returns.
+    pub(super) async fn follow(&self, voters: &VoterClient) {
+        loop {
+            let names = self.names();
+            let gathered = async {
+                self.added.notified().await;
+                sleep(GATHER).await;
+            };
+            if names.is_empty() {
+                gathered.await;
+                continue;
+            }
+            if !voters.all_know("free_locks") {
+                self.give_turns(&names, || Turn::Queue { _place: None });
+                continue;
+            }
+            let free = voters.ask(LEASE_DURATION, |voters, to| {
+                voters.free_locks(names.clone()).to(to).no_wait()
+            });
+            tokio::select! {
+                () = gathered => {}
+                free = free => match free {
+                    Ok(free) => self.give_turns(&free, || Turn::Try),
+                    Err(error) => {
+                        tracing::debug!(%error, "it is not known which locks are free");
+                        sleep(PAUSE).await;
+                    }
+                },
+            }
+        }
+    }
+
+    /// The names for which somebody still waits outside.
+    fn names(&self) -> Vec<String> {
+        let mut outside = self.outside.lock();
+        outside.retain(|_, waiting| {
+            waiting.retain(|one| !one.is_closed());
+            !waiting.is_empty()
+        });
+        outside.keys().map(ToString::to_string).collect()
+    }
+
+    fn give_turns(&self, names: &[String], turn: impl Fn() -> Turn<'static>) {
+        let mut outside = self.outside.lock();
+        for waiting in names.iter().filter_map(|name| outside.remove(&**name)).flatten() {
+            // It may have got a place, or have been stopped.
+            let _ = waiting.send(turn());
+        }
+    }
+}
