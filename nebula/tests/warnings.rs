@@ -168,3 +168,14 @@ async fn withheld_status_is_logged_with_its_service_when_there_is_no_plugin() {
     NoToner.public();
     assert!(!take_lines("withheld")[0].contains("service="));
 }
+
+#[tokio::test(start_paused = true)]
+async fn file_with_too_many_values_is_named_in_a_warning() {
+    let node = cluster().node("a").start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("crowded.toml");
+    std::fs::write(&path, format!("list = [{}]", "1,".repeat(10_000))).unwrap();
+    node.serve(Service::new(mail::Empty).config_file(&path)).await.unwrap_err();
+    let lines = take_lines("it may have 10000");
+    assert!(lines.len() == 1 && lines[0].contains("crowded.toml"), "{lines:?}");
+}

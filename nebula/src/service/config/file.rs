@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, absolute};
 
-use macula::text::decode;
+use macula::text::{Safe, decode};
 
 use super::logic::error::ConfigError;
 use super::logic::given::LayerValues;
@@ -44,7 +44,12 @@ fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
         decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     };
     match text() {
-        Ok(text) => LayerValues::file(path, &text),
+        Ok(text) => LayerValues::file(path, &text).inspect_err(|error| {
+            // This error has no field for the path.
+            if let ConfigError::TooMany { .. } = error {
+                tracing::warn!(file = %Safe(&path.to_string_lossy()), "{error}");
+            }
+        }),
         Err(source) => {
             // A relative path depends on the working directory, so the error contains the absolute
             // one.
