@@ -2,6 +2,7 @@
 //! runs.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,11 @@ const ROUND: Duration = Duration::from_secs(1);
 const LOG_AFTER: Duration = Duration::from_millis(500);
 /// The interval at which seed files are read.
 const SEED_FILE_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of seeds and local nodes that a starting node dials first. Their member table usually
+/// shows that the others are members, and need no dial.
+const FIRST_ATTEMPTS: usize = 16;
+/// The time after which it dials the others if no member table has arrived.
+const FIRST_ATTEMPTS_TIME: Duration = Duration::from_millis(250);
 /// The number of silent seeds that operators are told.
 const NOTED_SEEDS: usize = 8;
 
@@ -107,6 +113,9 @@ impl JoinTask {
         let mut members = self.inner.events.subscribe();
         let mut introduced: watch::Receiver<bool> = self.inner.introduced.subscribe();
         let mut asking = FuturesUnordered::new();
+        // The number of first attempts that are left; `None` when all may begin.
+        let mut first = Some(FIRST_ATTEMPTS);
+        let mut first_over = pin!(tokio::time::sleep(FIRST_ATTEMPTS_TIME));
         loop {
             self.read_files().await;
             self.update_targets();
@@ -115,7 +124,12 @@ impl JoinTask {
             let round = tokio::time::sleep(ROUND);
             tokio::pin!(round);
             loop {
-                for target in self.begin(MAX_CONCURRENT_ATTEMPTS.saturating_sub(asking.len())) {
+                if *self.inner.introduced.borrow() {
+                    first = None;
+                }
+                let room = MAX_CONCURRENT_ATTEMPTS.saturating_sub(asking.len());
+                for target in self.begin(first.unwrap_or(room)) {
+                    first = first.map(|left| left - 1);
                     asking.push(self.ask(target));
                 }
                 self.publish_progress();
@@ -132,6 +146,7 @@ impl JoinTask {
                         break;
                     }
                     _ = introduced.changed() => break,
+                    () = &mut first_over, if first.is_some() => first = None,
                     () = &mut round => break,
                 }
             }
