@@ -130,6 +130,12 @@ impl NodeRecord {
         (self.incarnation, self.version)
     }
 
+    /// Returns a copy with other services.
+    pub(crate) fn with_services(&self, services: Vec<ServiceRecord>) -> Self {
+        let (name, tags, addrs) = (self.name.clone(), self.tags.clone(), self.addrs.clone());
+        Self { name, tags, addrs, services, ..*self }
+    }
+
     /// Encodes the part that is signed, if it is within the limits of this module.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, RecordError> {
         self.check()?;

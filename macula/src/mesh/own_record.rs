@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::shared_key::SharedKeyVerdict;
 use super::{Mesh, MeshInner};
-use crate::directory::record::{NodeRecord, RecordError, SignedRecord};
+use crate::directory::record::{NodeRecord, RecordError, ServiceRecord, SignedRecord};
 use crate::directory::{MAX_RECORD_BYTES, MAX_SERVICES};
 use crate::error::ServeError;
 use crate::membership::{MembershipInput, RecordVersionHint};
@@ -35,15 +35,17 @@ impl MeshInner {
         &self,
         change: impl FnOnce(&mut NodeRecord),
     ) -> Result<(), RecordError> {
-        self.try_update_record_then(change, || ())
+        self.try_update_record_then(None, change, || ())
     }
 
-    /// Like [`try_update_record`](Self::try_update_record), but calls `then` after the record has
-    /// been accepted and before it is published. The state of the node is locked meanwhile.
+    /// Like [`try_update_record`](Self::try_update_record), but also sets the `services`, and calls
+    /// `then` after the record has been accepted and before it is published. The state of the node
+    /// is locked meanwhile.
     ///
     /// The record would exceed a limit. Nothing has changed then, and `then` is not called.
-    pub(crate) fn try_update_record_then(
+    fn try_update_record_then(
         &self,
+        services: Option<Vec<ServiceRecord>>,
         change: impl FnOnce(&mut NodeRecord),
         then: impl FnOnce(),
     ) -> Result<(), RecordError> {
@@ -54,7 +56,8 @@ impl MeshInner {
         }
         let own = {
             let mut state = self.state();
-            let mut record = NodeRecord::clone(state.own.record());
+            let old = state.own.record();
+            let mut record = old.with_services(services.unwrap_or_else(|| old.services.clone()));
             change(&mut record);
             record.version += 1;
             let sealed =
@@ -191,21 +194,23 @@ impl MeshInner {
     ) -> Result<(), ServeError> {
         // The handler of a removed service belongs to the application, and may call this function
         // when it is dropped. So values that contain handlers are dropped after the lock.
-        let (mut services, next, mut before);
+        let (mut services, old, next, mut before);
         let _turn = self.changing_services.lock();
         services = self.server.services.load().services().to_vec();
         change(&mut services)?;
-        let grows = services.len() > self.server.services.load().services().len();
+        old = self.server.services.load_full();
+        let grows = services.len() > old.services().len();
         if grows && self.is_hidden {
             return Err(ServeError::Hidden);
         }
-        next = Arc::new(self.server.services.load().with(&services)?);
+        next = Arc::new(old.with(&services)?);
         if grows {
             self.has_room(&next)?;
         }
         before = None;
         let mut replace = || before = Some(self.server.services.swap(next.clone()));
-        if self.service_holds.load(Ordering::SeqCst) > 0 {
+        let is_same = advertised(&old).eq(advertised(&next));
+        if is_same || self.service_holds.load(Ordering::SeqCst) > 0 {
             replace();
             return Ok(());
         }
@@ -215,7 +220,7 @@ impl MeshInner {
             return Ok(());
         }
         // The service is available before it is published.
-        self.try_update_record_then(|record| record.services = records, replace)?;
+        self.try_update_record_then(Some(records), |_| (), replace)?;
         Ok(())
     }
 
@@ -228,8 +233,8 @@ impl MeshInner {
         {
             return Ok(());
         }
-        let mut record = NodeRecord::clone(self.state().own.record());
-        record.services = services.iter().map(|service| service.record()).collect();
+        let records = services.iter().map(|service| service.record()).collect();
+        let mut record = self.state().own.record().with_services(records);
         // This is the longest encoded version.
         record.version = u64::MAX;
         record.encode()?;
@@ -255,6 +260,13 @@ impl Drop for HeldServices {
             inner.update_record(|record| record.services = records);
         }
     }
+}
+
+/// The addresses of the services that the record lists. A service that changes gets another one.
+fn advertised(table: &ServiceTable) -> impl Iterator<Item = *const Service> {
+    let is_told =
+        |service: &&Arc<Service>| service.advertised || cfg!(mutant = "hidden_service_is_told");
+    table.services().iter().filter(is_told).map(Arc::as_ptr)
 }
 
 fn position(services: &[Arc<Service>], name: &str) -> Result<usize, ServeError> {

@@ -24,8 +24,8 @@ use crate::service::info::by_name::ContractRegistry;
 
 /// The interval in which the node samples its machine and refreshes the snapshot.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The pause after a refresh, for each node of the cluster: more than ten times the duration of the
-/// refresh.
+/// The pause after a refresh, for each node of the cluster, or for each service of a node if those
+/// are more: more than ten times the duration of the refresh.
 const PAUSE_PER_NODE: Duration = Duration::from_micros(20);
 /// The maximum number of remembered nodes.
 const REMEMBERED: usize = 16_384;
@@ -297,11 +297,18 @@ pub(crate) async fn follow(
         observer.refreshed(&mesh, live.nodes());
         // A refresh takes a while in a large cluster, so changes in quick succession are handled
         // together.
-        let pause = PAUSE_PER_NODE * u32::try_from(mesh.view().nodes().len()).unwrap_or(u32::MAX);
+        let pause = pause_after_refresh(&mesh.view());
         if pause >= Duration::from_millis(1) {
             tokio::time::sleep(pause.min(PERIOD)).await;
         }
     }
+}
+
+fn pause_after_refresh(view: &View) -> Duration {
+    let services =
+        view.nodes().iter().filter_map(|node| Some(node.record.as_ref()?.services.len()));
+    let size = services.fold(view.nodes().len(), usize::max);
+    PAUSE_PER_NODE * u32::try_from(size).unwrap_or(u32::MAX)
 }
 
 /// The facts of a node from its record and its last sample.
@@ -393,6 +400,7 @@ pub(crate) fn caller(record: &NodeRecord) -> Arc<Caller> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{api, service};
 
     #[test]
     fn snapshot_is_empty_before_the_first_refresh() {
@@ -414,6 +422,34 @@ mod tests {
             tokio::time::sleep(PERIOD + Duration::from_millis(1)).await;
         }
         assert_eq!(node.nodes().len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn snapshot_is_not_refreshed_for_each_of_many_services() {
+        let builder = crate::Node::builder("a").cookie("of this test");
+        let network = macula::MemoryNetwork::new(1);
+        let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
+        let (mut refreshed, mut refreshes) = (node.live().refreshed.subscribe(), 0);
+        for number in 0..200 {
+            let service = crate::Service::new(Nothing).name(format!("s{number}"));
+            node.serve(service).await.unwrap();
+            tokio::task::yield_now().await;
+            refreshes += usize::from(refreshed.has_changed().unwrap());
+            refreshed.mark_unchanged();
+        }
+        assert!(refreshes < 100, "{refreshes}");
+    }
+
+    #[service(global)]
+    trait Idle {
+        #[api]
+        async fn ping(&self);
+    }
+
+    struct Nothing;
+
+    impl Idle for Nothing {
+        async fn ping(&self) {}
     }
 
     #[test]
