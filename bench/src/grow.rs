@@ -1,5 +1,6 @@
 //! `-- grow`: measures how the CPU time of a call depends on its payload, the number of callers,
-//! the number of nodes that serve it, and the number of methods of a node.
+//! the number of nodes that serve it, and the number of methods of a node. The table of
+//! [`sizes`](crate::sizes) follows.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -66,7 +67,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
          in the median turn.\n\n{text}",
         turns.rounds, turns.millis,
     );
-    println!("{text}");
+    println!("{text}{}", crate::sizes::table(turns.rounds)?);
     Ok(())
 }
 

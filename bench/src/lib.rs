@@ -21,6 +21,7 @@ pub mod profile;
 pub mod report;
 pub mod role;
 pub mod sample;
+pub mod sizes;
 pub mod targets;
 pub mod views;
 
