@@ -24,7 +24,9 @@ async fn new_node_can_read_between_the_steps_of_its_first_merge() {
     let mut cluster = Cluster::new(1);
     let old = cluster.node("old").start().await.shared(MAP);
     old.synced().await.unwrap();
-    (0..ENTRIES).for_each(|key| drop(old.insert(key, key).unwrap()));
+    for key in 0..ENTRIES {
+        old.insert(key, key).unwrap();
+    }
 
     let new = cluster.node("new").start().await.shared(MAP);
     let (look, mut watch) = (Arc::new(FirstLook(new.clone(), OnceLock::new())), new.watch());
@@ -39,7 +41,9 @@ async fn new_node_can_read_between_the_steps_of_its_first_merge() {
 async fn many_entries_that_were_fetched_are_saved_and_loaded() {
     let (mut cluster, dir) = (Cluster::new(2), tempfile::tempdir().unwrap());
     let old = cluster.node("old").start().await;
-    (0..ENTRIES).for_each(|key| drop(old.shared(MAP).insert(key, key).unwrap()));
+    for key in 0..ENTRIES {
+        old.shared(MAP).insert(key, key).unwrap();
+    }
     old.shared(MAP).synced().await.unwrap();
     let new = cluster.node("new").start().await;
     new.persist_shared(dir.path()).await.unwrap();
