@@ -7,8 +7,8 @@ use std::time::Duration;
 use macula::sync::Mutex;
 use nebula::Context;
 use nebula::lock::contract::{
-    Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_WAIT, NAME_HEADER,
-    NotLeading, SessionId,
+    Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
+    NAME_HEADER, NotLeading, SessionId,
 };
 use rand::seq::IteratorRandom as _;
 use tokio::sync::oneshot;
@@ -140,7 +140,7 @@ impl LockVoters for LockService {
 
     async fn free_locks(&self, names: Vec<String>) -> Result<Vec<String>, NotLeading> {
         let free = |table: &LockTable| {
-            let free = names.iter().filter(|name| table.lock(name).is_none());
+            let free = names.iter().take(MAX_COUNT).filter(|name| table.lock(name).is_none());
             free.sample(&mut rand::rng(), MAX_FREE_LOCKS)
         };
         let wait = async {

@@ -141,13 +141,14 @@ async fn acquire(
     let hub = Arc::clone(&guard.hub);
     let mut warning = pin!(sleep(SAME_NAME_AFTER));
     let mut is_warned = !wait;
-    let (ticket, stands_by) = (guard.ticket, guard.purpose != LockPurpose::Lock);
+    // A singleton always queues: one that does not start on some nodes must get to each of the others.
+    let (ticket, is_job) = (guard.ticket, guard.purpose == LockPurpose::Job);
     // It is kept until the voters have answered, since a request that was given up may have taken the lock.
     let mut turn = None;
     loop {
         let session = open_session(&hub, max_unavailable).await?;
         let acquire = async {
-            if stands_by && turn.is_none() {
+            if is_job && turn.is_none() {
                 turn = Some(hub.standby.turn(&guard.name).await);
             }
             let (claim, wait) =
@@ -170,7 +171,7 @@ async fn acquire(
         };
         match state {
             ClaimState::Held(token) if hub.is_held(&session) => return Ok(Ok(token)),
-            ClaimState::Taken(_) if stands_by => turn = None,
+            ClaimState::Taken(_) if is_job => turn = None,
             ClaimState::Taken(holder) => return Ok(Err(holder)),
             ClaimState::Full => {
                 hub.refusals.explain(&hub.voters, &guard.name).await;

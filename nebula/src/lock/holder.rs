@@ -171,7 +171,8 @@ pub struct HeldLock {
     pub name: String,
     /// Who holds it.
     pub leader: Leader,
-    /// How many others wait for it.
+    /// How many others wait in its queue. A node queues for at most 8 recurring jobs, and takes the others
+    /// when they are free.
     pub waiting: u64,
     /// The names of the first 16 nodes that wait for it, in their order. Voters of older releases do not say them.
     pub waiting_nodes: Vec<String>,

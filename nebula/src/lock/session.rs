@@ -281,7 +281,10 @@ impl LockHub {
                 return true;
             }
             match timeout(self.remaining(session), self.renew(session)).await {
-                Ok(Ok(Some(claims))) => self.release_unwanted(session, claims),
+                Ok(Ok(Some(claims))) => {
+                    self.standby.note_claims(&claims);
+                    self.release_unwanted(session, claims);
+                }
                 Ok(Err(error)) => tracing::debug!(%error, "the session of locks is not renewed"),
                 Ok(Ok(None)) | Err(_) => {
                     let claims = self.claims.borrow();

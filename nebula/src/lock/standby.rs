@@ -1,4 +1,4 @@
-//! How jobs and singletons wait for their locks: [`Standby`].
+//! How recurring jobs wait for their locks: [`Standby`].
 //!
 //! All nodes but one wait for each of them, for as long as they run. So that they leave room for other locks, a node
 //! queues only a few requests at the voters. For the others it asks with one call which locks are free.
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::contract::{LEASE_DURATION, MAX_COUNT, MAX_WAITING};
 use super::voters::VoterClient;
 
-/// The number of jobs and singletons of a node that wait in the queues of the voters.
+/// The number of jobs of a node that wait in the queues of the voters.
 const MAX_QUEUED: usize = 8;
 const _: () = assert!(MAX_QUEUED * MAX_COUNT < MAX_WAITING);
 /// Names that are added within this time are asked for together.
@@ -22,11 +22,12 @@ const GATHER: Duration = Duration::from_millis(20);
 /// The pause after the voters did not answer.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The jobs and singletons of a node that do not have their locks.
+/// The jobs of a node that do not have their locks.
 pub(super) struct Standby {
+    /// One permit for each request that may queue.
     places: Semaphore,
-    /// Those without a place, by the names of their locks.
-    outside: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<Turn<'static>>>>>,
+    /// The jobs that have no permit, by the names of their locks.
+    unqueued: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<Turn<'static>>>>>,
     added: Notify,
 }
 
@@ -40,21 +41,25 @@ pub(super) enum Turn<'s> {
 
 impl Standby {
     pub(super) fn new() -> Self {
-        Self { places: Semaphore::new(MAX_QUEUED), outside: Mutex::default(), added: Notify::new() }
+        Self {
+            places: Semaphore::new(MAX_QUEUED),
+            unqueued: Mutex::default(),
+            added: Notify::new(),
+        }
     }
 
-    /// Waits until a job or a singleton may request its lock.
+    /// Waits until a job may request its lock.
     pub(super) async fn turn(&self, name: &Arc<str>) -> Turn<'_> {
-        let outside = async {
+        let unqueued = async {
             let (sender, turn) = oneshot::channel();
-            self.outside.lock().entry(Arc::clone(name)).or_default().push(sender);
+            self.unqueued.lock().entry(Arc::clone(name)).or_default().push(sender);
             self.added.notify_one();
             turn.await
         };
         tokio::select! {
             biased;
             place = self.places.acquire() => Turn::Queue { _place: place.ok() },
-            Ok(turn) = outside => turn,
+            Ok(turn) = unqueued => turn,
         }
     }
 
@@ -90,21 +95,51 @@ impl Standby {
         }
     }
 
-    /// The names for which somebody still waits outside.
+    /// Lets the jobs ask again whose locks the voters list for this node: a request that was given up has taken one.
+    pub(super) fn note_claims(&self, claims: &[(String, u64)]) {
+        self.give_turns(claims.iter().map(|(name, _)| name), || Turn::Try);
+    }
+
+    /// The names for which a job without a permit still waits.
     fn names(&self) -> Vec<String> {
-        let mut outside = self.outside.lock();
-        outside.retain(|_, waiting| {
+        let mut unqueued = self.unqueued.lock();
+        unqueued.retain(|_, waiting| {
             waiting.retain(|one| !one.is_closed());
             !waiting.is_empty()
         });
-        outside.keys().map(ToString::to_string).collect()
+        unqueued.keys().map(ToString::to_string).collect()
     }
 
-    fn give_turns(&self, names: &[String], turn: impl Fn() -> Turn<'static>) {
-        let mut outside = self.outside.lock();
-        for waiting in names.iter().filter_map(|name| outside.remove(&**name)).flatten() {
+    fn give_turns<'n>(
+        &self,
+        names: impl IntoIterator<Item = &'n String>,
+        turn: impl Fn() -> Turn<'static>,
+    ) {
+        let mut unqueued = self.unqueued.lock();
+        for waiting in names.into_iter().filter_map(|name| unqueued.remove(&**name)).flatten() {
             // It may have got a place, or have been stopped.
             let _ = waiting.send(turn());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[test]
+    fn unqueued_job_asks_again_when_the_voters_list_its_lock_for_this_node() {
+        let (standby, name) = (Standby::new(), Arc::from("report"));
+        let _queued = standby.places.try_acquire_many(MAX_QUEUED as u32).unwrap();
+        let mut turn = pin!(standby.turn(&name));
+        assert!(turn.as_mut().now_or_never().is_none());
+        standby.note_claims(&[("another".into(), 1)]);
+        assert!(turn.as_mut().now_or_never().is_none());
+        standby.note_claims(&[("report".into(), 2)]);
+        assert!(matches!(turn.now_or_never(), Some(Turn::Try)));
     }
 }

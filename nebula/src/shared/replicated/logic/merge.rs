@@ -138,7 +138,7 @@ impl Replica {
                     }
                     *next = Bound::Excluded(change);
                 }
-                // Otherwise it would follow a writer for as long as that writes.
+                // Skips the rest of this writer: it is newer than the delta, and may grow during the merge.
                 if let Bound::Excluded(last) = next
                     && !merge.until.contains(*last)
                 {
