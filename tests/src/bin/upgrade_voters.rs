@@ -7,12 +7,12 @@ use std::env;
 use std::error::Error;
 use std::fs;
 use std::path::Path;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use tests::lock_log::{LOCKS, LockHistory, VOTERS};
 use tests::lock_rules::check_grants;
 use tests::{PATIENCE, Process, Registers, Site};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
@@ -39,6 +39,32 @@ async fn restart(site: &Site, voter: Process) -> Process {
     site.serve_at(&name, addr).await
 }
 
+/// Old voters cannot say which locks are free, so a node must queue for more jobs than it does with new ones.
+async fn queue_for_all_jobs(site: &Site) -> Result<(), Box<dyn Error>> {
+    const JOBS: usize = 12;
+    let nodes = [site.node("jobs-1").start().await?, site.node("jobs-2").start().await?];
+    // The first node gets all locks, and the second one waits for all.
+    for (waiting, node) in (0..).zip(&nodes) {
+        for job in 0..JOBS {
+            node.every(format!("job-{job}"), Duration::from_secs(3600), |_| async {});
+        }
+        let count = async || {
+            let locks = node.cluster().held_locks().await.unwrap_or_default();
+            locks.iter().filter(|lock| lock.waiting == waiting).count()
+        };
+        let settled = async {
+            while count().await < JOBS {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(PATIENCE, settled).await.map_err(|_| "not all jobs are known to the old voters")?;
+    }
+    for node in nodes {
+        node.shutdown().await?;
+    }
+    Ok(())
+}
+
 /// Returns whether the lock was held all the time.
 async fn upgrade(dir: &Path, old: &Path, order: [usize; 3]) -> Result<bool, Box<dyn Error>> {
     let new = env::current_exe()?;
@@ -52,6 +78,9 @@ async fn upgrade(dir: &Path, old: &Path, order: [usize; 3]) -> Result<bool, Box<
         }
     };
     let mut voters: Vec<_> = old.serve_all(VOTERS).await.map(Some).into();
+    if order == ORDERS[0] {
+        queue_for_all_jobs(&old).await?;
+    }
     let clients = [old.serve("client-1").await, new_client.serve("client-2").await];
     let node = old.node("web").start().await?;
     let held = node.lock("held").timeout(PATIENCE).await?;
