@@ -123,6 +123,8 @@ async fn early_cancellation_is_kept_when_many_others_follow() {
 #[tokio::test(start_paused = true)]
 async fn request_number_tells_whether_the_request_has_its_own_stream() {
     let victim = Victim::new().await;
+    // On a faster path, the longer body would use the lane too.
+    victim.network.faults(|_| macula::Faults::none().delay(Duration::from_millis(20)));
     let (rude, mut lane) = RawPeer::member(&victim, 10).await;
     expect_open(&mut lane).await;
     for round in 0..3 {

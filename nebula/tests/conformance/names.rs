@@ -53,7 +53,7 @@ fn options(file: &str, constants: &[&str]) -> Names {
 
 /// The function of each macro, its page, the title of its table there, and its options.
 fn macros() -> [(&'static str, &'static str, &'static str, Names); 4] {
-    let of_status = options("status.rs", &["OF_CASE", "OF_FIELD", "OF_TYPE"]);
+    let of_status = options("status/attribute.rs", &["OF_CASE", "OF_FIELD", "OF_TYPE"]);
     [
         ("service", "services.md", "`#[service]`", options("model.rs", &["SERVICE"])),
         ("api", "services.md", "`#[api]`", options("model.rs", &["API"])),
