@@ -230,7 +230,7 @@ impl PeerLink {
     }
 
     /// Whether the peer takes [long](Headers::is_long) headers. Others close the connection at them.
-    pub(crate) const fn takes_long_headers(&self) -> bool {
+    pub(crate) fn takes_long_headers(&self) -> bool {
         self.version >= LONG_HEADERS_VERSION || cfg!(mutant = "long_headers_for_old_nodes")
     }
 
