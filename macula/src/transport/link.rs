@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use quinn::{Connection, RecvStream, SendStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -171,21 +170,13 @@ impl PeerLink {
         let (send, recv) = lane;
         self.items.set_limit(receiver.max_frame());
         let streams = TaskTracker::new();
-        let others = async {
-            tokio::select! {
-                biased;
-                violation = self.read_streams(&streams, receiver) => Some(violation),
-                () = self.read_datagrams(&**receiver) => None,
-                () = self.accept_items(&streams) => None,
-            }
-        };
-        // `FuturesUnordered` polls it only when it was woken itself, not for each message of the lane.
-        let others = FuturesUnordered::from_iter([others]).into_future();
         let violation = tokio::select! {
             // The end of the connection is noticed on the lane, and only after what has arrived:
             // the last messages of a peer that leaves may come together with it.
             biased;
-            (violation, _) = others => violation.flatten(),
+            violation = self.read_streams(&streams, receiver) => Some(violation),
+            () = self.read_datagrams(&**receiver) => None,
+            () = self.accept_items(&streams) => None,
             read = self.read_lane(recv, &**receiver) => read.err(),
             _ = self.lane.drive(send, || receiver.is_busy()) => None,
         };
