@@ -16,7 +16,7 @@ fn version_2_fits_the_contract_that_is_in_production() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_new_reaches_only_new_servers_when_the_caller_asks_for_it() {
+async fn call_reaches_only_new_servers_when_it_requires_the_new_version() {
     let mut cluster = Cluster::new(1);
     let _old = cluster.node("old").serve(v1::Tariff).start().await;
     let _new = cluster.node("new").serve(v2::Tariff).start().await;

@@ -13,7 +13,7 @@ use super::voters::VoterClient;
 
 /// A node logs one refusal in this time.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-/// How long a request that was refused asks for the locks.
+/// The timeout of the call that lists the held locks after a refusal.
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A limit of the voters.

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// What QUIC sends within this time counts as sent at once.
+/// Bytes that QUIC sends within this time count as sent at once.
 const AT_ONCE: Duration = Duration::from_millis(1);
 
 #[derive(Debug, Default)]
