@@ -18,6 +18,14 @@ pub enum StartError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// The [TCP port of a relay](crate::MeshBuilder::relay_tcp) is taken, not allowed or not of this machine.
+    #[error("cannot listen on {addr} for TCP: {source}; {}", tcp_remedy(source))]
+    BindTcp {
+        /// The address.
+        addr: SocketAddr,
+        /// The error of the operating system.
+        source: io::Error,
+    },
     /// The address that other nodes are told is not one of a node.
     #[error(
         "nobody can reach a node at {addr}: leave `advertise` out, or give the address and the port at which other \
@@ -62,6 +70,15 @@ pub enum StartError {
     /// The seeds.
     #[error(transparent)]
     Seed(#[from] SeedError),
+}
+
+fn tcp_remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => {
+            "ports below 1024 need root or, on Linux, the capability CAP_NET_BIND_SERVICE"
+        }
+        _ => "give `relay_tcp` another address, or end the program that has this one",
+    }
 }
 
 /// The reasons for which a node does not offer a service or does not change it. Nothing has changed

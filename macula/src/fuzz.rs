@@ -15,6 +15,9 @@ use crate::join::{Seed, local};
 use crate::membership::{Member, MemberClaim, MembershipInput, Packet, RecordVersionHint, feed};
 use crate::rpc::{Answer, Headers};
 use crate::transport::relay::frame::{NodeIdPrefix, RelayFrame};
+use crate::transport::tunnel::proxy::Proxy;
+use crate::transport::tunnel::stream::{complete_len, first_datagram, put_datagram};
+use crate::transport::tunnel::{TunnelId, http};
 use crate::wire::{FrameDecoder, Hello, Introduction, Message, ReplyStatus, Welcome, put_frame};
 
 /// A decoder that takes any bytes, checks the decoded value as far as possible, and panics if a
@@ -52,6 +55,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "identity", run: identity, samples: identities, memory: PEER },
     Target { name: "address", run: address, samples: addresses, memory: PEER },
     Target { name: "relay", run: relay, samples: relay_frames, memory: PEER },
+    Target { name: "tunnel", run: tunnel, samples: tunnel_starts, memory: (16, 64 << 10) },
 ];
 
 fn key() -> SecretKey {
@@ -85,6 +89,35 @@ fn relay_frames() -> Vec<Vec<u8>> {
         RelayFrame::AddrReply { token: link, addr: ([10, 0, 0, 1], 7000).into() },
     ];
     frames.iter().map(RelayFrame::encode).collect()
+}
+
+/// Reads the bytes as the datagrams of a tunnel, as the HTTP before them, and as the settings of a proxy.
+fn tunnel(bytes: &[u8]) {
+    if let Some(complete) = complete_len(bytes) {
+        let (mut left, mut again) = (&bytes[..complete], Vec::new());
+        while let Some((datagram, rest)) = first_datagram(left) {
+            put_datagram(&mut again, datagram);
+            left = rest;
+        }
+        assert_eq!(again, bytes[..complete]);
+    }
+    let text = String::from_utf8_lossy(bytes);
+    if let Some(id) = http::requested_tunnel(&text) {
+        assert_eq!(http::requested_tunnel(&http::upgrade_request("relay:443", id)), Some(id));
+    }
+    let _ = http::status(&text);
+    for host in ["relay", "10.0.0.1", "::1"] {
+        let _ = Proxy::for_host(host, &|_| Some(text.to_string()));
+    }
+}
+
+fn tunnel_starts() -> Vec<Vec<u8>> {
+    let request = http::upgrade_request("relay:443", TunnelId(7));
+    let texts =
+        [&request, "HTTP/1.1 200 OK\r\n\r\n", "http://me:a%20b@[::2]:3128/", "a,11.0.0.0/8"];
+    let mut datagrams = Vec::new();
+    [&b"one"[..], b"another"].iter().for_each(|datagram| put_datagram(&mut datagrams, datagram));
+    texts.into_iter().map(Vec::from).chain([datagrams]).collect()
 }
 
 /// Splits the bytes in two and pushes both halves.

@@ -59,6 +59,17 @@ impl Default for Limits {
 /// and does not read them is disconnected.
 pub(crate) const UNSENT_REPLIES: usize = 64;
 
+/// The number of TCP connections that a relay accepts.
+pub(crate) const TUNNELS: usize = 4096;
+/// The bytes of datagrams that wait for one TCP connection: 512 KiB.
+pub(crate) const TUNNEL_QUEUE: usize = 512 << 10;
+/// The number of reads of all TCP connections that wait for QUIC. Each has 24 KiB at most.
+pub(crate) const TUNNEL_READS: usize = 64;
+/// The longest datagram on a TCP connection: 8 KiB.
+pub(crate) const TUNNEL_DATAGRAM: u16 = 8 << 10;
+/// The most bytes of the HTTP request or response with which a TCP connection begins: 8 KiB.
+pub(crate) const TUNNEL_HEAD: usize = 8 << 10;
+
 /// A body of up to this length is always sent on the lane: 32 KiB.
 pub(crate) const LANE_THRESHOLD: usize = 32 << 10;
 /// A longer body is always sent on its own stream, so that it does not delay short ones: 96 KiB.

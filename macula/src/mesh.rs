@@ -8,6 +8,7 @@ mod directory_sync;
 mod hidden;
 mod join;
 mod nat_traversal;
+mod over_tcp;
 mod own_record;
 mod own_relays;
 mod reach;

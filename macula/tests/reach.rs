@@ -4,6 +4,8 @@
 mod common;
 #[path = "reach/filtered.rs"]
 mod filtered;
+#[path = "reach/tcp.rs"]
+mod tcp;
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -37,6 +39,17 @@ impl Handler for Echo {
         };
         Box::pin(async move { Ok(Answer { body, headers: Headers::new() }) })
     }
+}
+
+fn echo() -> Service {
+    Service::new(
+        "echo",
+        vec![
+            Method::new("echo", ECHO, KEY, Gate::new(64, 64)),
+            Method::new("length", LENGTH, KEY, Gate::new(64, 64)),
+        ],
+        Arc::new(Echo),
+    )
 }
 
 /// A network with relays, and two nodes behind NATs of their own.
@@ -96,17 +109,9 @@ impl World {
 
     /// Starts the node behind one of the NATs.
     async fn start_home(&self, number: usize) -> Mesh {
-        let service = Service::new(
-            "echo",
-            vec![
-                Method::new("echo", ECHO, KEY, Gate::new(64, 64)),
-                Method::new("length", LENGTH, KEY, Gate::new(64, 64)),
-            ],
-            Arc::new(Echo),
-        );
         let builder = self.builder(&format!("home-{number}"), home(number));
         let builder = builder.limits(self.limits.clone()).reach(Reach::Auto);
-        builder.service(service).start().await.unwrap()
+        builder.service(echo()).start().await.unwrap()
     }
 }
 

@@ -336,6 +336,9 @@ pub(crate) struct RelayCommand {
     /// The address at which all nodes reach it, if that is another one
     #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
     pub(crate) advertise: Option<SocketAddr>,
+    /// Also listen for TCP at this address, such as 0.0.0.0:443, for nodes in networks without UDP
+    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
+    pub(crate) tcp: Option<SocketAddr>,
     /// The most bytes per second that it passes on for one node
     #[arg(long, value_name = "BYTES")]
     pub(crate) limit: Option<u64>,

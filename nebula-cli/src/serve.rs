@@ -31,7 +31,10 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
     }
     let target = TargetCluster::find(options)?;
     let node = join("relay", &target, &relay.node, |builder| {
-        let builder = builder.listen(relay.listen).relay(limits);
+        let mut builder = builder.listen(relay.listen).relay(limits);
+        if let Some(addr) = relay.tcp {
+            builder = builder.relay_tcp(addr);
+        }
         match relay.advertise {
             Some(addr) => builder.advertise(addr),
             None => builder,

@@ -41,6 +41,9 @@ fn run([a, b]: [&str; 2], seeds: &str, script: &str) -> Figures {
 fn run_script([a, b]: [&str; 2], seeds: &str, script: &str) -> Vec<Figures> {
     let mut command = Command::new(NETWORK);
     command.args([a, b, script]).env("REACH", env!("CARGO_BIN_EXE_reach")).env("SEEDS", seeds);
+    for proxy in ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY", "NO_PROXY"] {
+        command.env_remove(proxy);
+    }
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let printed = String::from_utf8_lossy(&output.stdout);
@@ -142,6 +145,84 @@ fn calls_arrive_when_their_relay_is_known_by_its_second_address() {
         let lines = run_script(["hard", "hard"], "10.99.0.3:9443", script);
         assert_eq!((&*lines[0]["failed"], &*lines[0]["ends"]), ("0", "relayed"), "{lines:?}");
     }
+}
+
+/// Lets nothing but TCP to port 443 leave both networks.
+const ONLY_TCP: &str = r#"
+for nat in na nb; do
+  on $nat nft add rule ip filter cut iifname lan tcp dport 443 accept
+  on $nat nft add rule ip filter cut iifname lan "${VERDICT:-drop}"
+done
+"#;
+
+#[test]
+fn machines_with_only_tcp_use_all_parts_and_return_to_udp_when_it_passes() {
+    if !has_network() {
+        return;
+    }
+    let members = r#"
+        on r "$REACH" tcp-relay 10.99.0.1:9443 0.0.0.0:443 &
+        exec 3< <(on a "$REACH" member a b "$SEEDS" & on b "$REACH" member b a "$SEEDS")
+        both() { for _ in a b; do read -r -t 90 -u 3 line; echo "$line"; done; }
+        both
+        for nat in na nb; do on $nat nft flush chain ip filter cut; done
+        both
+    "#;
+    // The second firewall says that it refuses packets.
+    for verdict in ["drop", "reject"] {
+        let script = format!("VERDICT={verdict}\n{ONLY_TCP}{members}");
+        let lines = run_script(["easy", "easy"], "10.99.0.1:9443", &script);
+        let ways: Vec<_> = lines.iter().map(|line| [&*line["relay"], &*line["other"]]).collect();
+        assert_eq!(ways, [["tcp", "relayed"], ["tcp", "relayed"], ["udp"; 2], ["udp"; 2]]);
+        assert_ne!(lines[0]["token"], lines[1]["token"]);
+    }
+}
+
+#[test]
+fn calls_go_on_when_only_a_proxy_knows_the_relay_and_ends_each_connection() {
+    if !has_network() {
+        return;
+    }
+    let script = r#"
+        on na nft add rule ip filter cut drop
+        on a ip route del default
+        on r "$REACH" tcp-relay 10.99.0.1:9443 0.0.0.0:443 &
+        on na "$REACH" proxy 192.168.1.1:3128 10.99.0.1:443 &
+        on b "$REACH" serve "$SEEDS" &
+        sleep 1
+        https_proxy=http://till:se%40cret@192.168.1.1:3128 no_proxy= \
+            on a "$REACH" call relay.invalid:9443 7
+    "#;
+    let lines = run_script(["easy", "easy"], "10.99.0.1:9443", script);
+    assert_eq!((&*lines[0]["failed"], &*lines[0]["ends"]), ("0", "relayed"), "{lines:?}");
+}
+
+#[test]
+fn calls_arrive_when_nginx_has_port_443_of_the_relay() {
+    let has = |program: &str| Command::new(program).arg("-h").output().is_ok();
+    if !has_network() || !has("nginx") || !has("openssl") {
+        return println!("NOT TESTED: it also needs nginx and openssl");
+    }
+    // The `location` is that of docs/guide/relays.md.
+    let page = include_str!("../../docs/guide/relays.md");
+    let location = page.split("```nginx").nth(1).and_then(|it| it.split("```").next()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let config = format!(
+        "daemon off; master_process off; pid pid; error_log stderr; events {{}} http {{ access_log off; server {{
+         listen 443 ssl; ssl_protocols TLSv1.3; ssl_certificate cert; ssl_certificate_key key; {location} }} }}"
+    );
+    std::fs::write(dir.path().join("nginx.conf"), config).unwrap();
+    let script = r#"
+        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout key -out cert 2>/dev/null
+        on r nginx -e stderr -p "$PWD" -c nginx.conf &
+        on r "$REACH" tcp-relay 10.99.0.1:9443 127.0.0.1:8443 &
+        sleep 1
+        on b "$REACH" serve "$SEEDS" &
+        on a "$REACH" call "$SEEDS" 3
+    "#;
+    let script = format!("cd '{}'\n{ONLY_TCP}{script}", dir.path().display());
+    let lines = run_script(["easy", "easy"], "10.99.0.1:9443", &script);
+    assert_eq!((&*lines[0]["failed"], &*lines[0]["ends"]), ("0", "relayed"), "{lines:?}");
 }
 
 #[test]

@@ -1,13 +1,12 @@
 //! A relay for nodes behind NATs and firewalls. Run it on a machine that all of them can reach, with the address at
 //! which they do: `cargo run --release -p examples --bin relay -- 203.0.113.7:9443`. It prints what to set for the others.
-//! Ctrl-C ends it.
+//! Ctrl-C ends it. It also listens for TCP, for nodes in networks without UDP: at port 443 if it may, else at its own port.
 //!
 //! The realm is `default` unless `NODE__REALM` says another one. A second relay joins with `MACULA_SEEDS` set to the
 //! address of the first.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use nebula::RelayLimits;
 use nebula::prelude::*;
 
 #[tokio::main]
@@ -23,15 +22,19 @@ async fn main() -> nebula::Result<()> {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
+    let https = SocketAddr::new(listen, 443);
+    let has_https = !listen.is_loopback() && std::net::TcpListener::bind(https).is_ok();
+    let tcp = if has_https { https } else { SocketAddr::new(listen, address.port()) };
     let relay = Node::builder(format!("relay@{}", address.ip()))
         .listen(SocketAddr::new(listen, address.port()))
         .advertise(address)
-        .relay(RelayLimits::default())
+        .relay_tcp(tcp)
         .config_env("NODE")
         .start()
         .await?;
     println!(
         "relaying; start the other nodes with MACULA_SEEDS={address} and the cookie of this one"
     );
+    println!("nodes without UDP reach it at the TCP port {}", tcp.port());
     relay.run_until_signal().await
 }

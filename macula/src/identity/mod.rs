@@ -8,6 +8,7 @@ mod id;
 pub(crate) mod key;
 pub(crate) mod realm;
 pub(crate) mod tls;
+pub(crate) mod tunnel_tls;
 
 pub use cookie::{Cookie, CookieError, config_dir};
 pub use file::FileError;

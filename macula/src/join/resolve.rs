@@ -124,13 +124,9 @@ pub(crate) async fn look_up(
             SeedLocation::Service { service, host } => hosts(resolver, service, host, rng).await,
         }
     };
-    let host = match &seed.place {
-        SeedLocation::Address(_) => None,
-        SeedLocation::Host { host, .. } | SeedLocation::Service { host, .. } => Some(host.as_str()),
-    };
     let found = timeout(LOOKUP_TIMEOUT, found).await;
     let ResolvedSeed { addrs, is_complete } =
-        found.map_err(|_| timeout_error(resolver, host))??;
+        found.map_err(|_| timeout_error(resolver, seed.name()))??;
     let mut seen = SortedSet::new();
     let addrs = addrs.into_iter().filter(|addr| addr.port() > 0 && seen.insert(*addr));
     let addrs: Vec<_> = addrs.take(MAX_SEED_ADDRS).collect();

@@ -127,6 +127,23 @@ impl Seed {
         }
     }
 
+    /// The name of the host, unless the seed is an address.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match &self.place {
+            SeedLocation::Address(_) => None,
+            SeedLocation::Host { host, .. } | SeedLocation::Service { host, .. } => Some(host),
+        }
+    }
+
+    /// The port, unless DNS names another one.
+    pub(crate) const fn port(&self) -> u16 {
+        match &self.place {
+            SeedLocation::Address(addr) => addr.port(),
+            SeedLocation::Host { port, .. } => *port,
+            SeedLocation::Service { .. } => DEFAULT_PORT,
+        }
+    }
+
     /// Returns the address if the seed is written as one.
     pub(crate) fn literal(&self) -> Option<SocketAddr> {
         match self.place {

@@ -38,6 +38,7 @@ pub struct MeshBuilder {
     pub(crate) io: Io,
     pub(crate) reach: Option<Reach>,
     pub(crate) relay: Option<RelayLimits>,
+    pub(crate) relay_tcp: Option<SocketAddr>,
     pub(crate) hidden: bool,
     #[cfg(feature = "lan")]
     pub(crate) lan: bool,
@@ -79,6 +80,7 @@ impl MeshBuilder {
             io: Io::default(),
             reach: None,
             relay: None,
+            relay_tcp: None,
             hidden: false,
             #[cfg(feature = "lan")]
             lan: false,
@@ -255,6 +257,17 @@ impl MeshBuilder {
     /// configure the address to [listen](Self::listen) on, and the one to [advertise](Self::advertise) if that differs.
     pub fn relay(mut self, limits: RelayLimits) -> Self {
         self.relay = Some(limits);
+        self
+    }
+
+    /// Makes this node a [relay](Self::relay) that also listens for TCP, for nodes in networks that let no UDP pass. They
+    /// need no setting: when a seed or a relay does not answer over UDP, they try port 443 of its host, the port of the
+    /// seed, and the port that the relay announces. A relay takes 4096 connections.
+    ///
+    /// The start fails with [`StartError::BindTcp`] if the port is taken or not allowed.
+    pub fn relay_tcp(mut self, addr: SocketAddr) -> Self {
+        self.relay.get_or_insert_default();
+        self.relay_tcp = Some(addr);
         self
     }
 

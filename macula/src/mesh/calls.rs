@@ -1,7 +1,6 @@
 //! Sends calls to other nodes, counts those that arrive, and tells how a peer is reached.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
@@ -179,8 +178,8 @@ impl Mesh {
     pub fn path(&self, node: &NodeId) -> Option<PeerPath> {
         let channel = self.0.channel(node)?;
         if !channel.link.is_relayed {
-            let addr = channel.link.remote_addr();
-            return Some(PeerPath::Direct(SocketAddr::new(addr.ip().to_canonical(), addr.port())));
+            let path = if channel.link.is_tunnelled { PeerPath::Tcp } else { PeerPath::Direct };
+            return Some(path(self.0.endpoint.origin(channel.link.remote_addr())));
         }
         let socket = self.0.endpoint.relays.as_ref();
         let relay =

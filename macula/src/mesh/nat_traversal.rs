@@ -18,6 +18,7 @@ use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
 use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::tunnel::is_tunnel;
 
 /// The number of relays through which a node is dialled, one after another.
 const TRIED_RELAYS: usize = 3;
@@ -47,6 +48,10 @@ impl MeshInner {
         };
         let inner = Arc::clone(self);
         let mut direct = async move { inner.connect(addr, expected).await }.boxed();
+        let targets = self.relay_targets(&node, addr);
+        if !targets.is_empty() {
+            return self.dial_udp_or_tcp((addr, direct), &targets, expected).boxed().await;
+        }
         let direct_failed = CancellationToken::new();
         let mut through_relays = pin!(self.keep_dialling_through_relays(node, &direct_failed));
         tokio::select! {
@@ -75,7 +80,9 @@ impl MeshInner {
         node: NodeId,
         last: &CancellationToken,
     ) -> Option<Arc<Channel>> {
-        let _ = timeout(RELAY_DELAY, last.cancelled()).await;
+        if !self.reach.uses_tcp() {
+            let _ = timeout(RELAY_DELAY, last.cancelled()).await;
+        }
         let mut pause = RELAY_PAUSE;
         loop {
             // The node may have dialled this one meanwhile, and an attempt would change its route.
@@ -96,18 +103,20 @@ impl MeshInner {
         }
     }
 
-    /// Whether the peer may be dialled through relays: not if it is one itself, or may be one.
+    /// Whether the peer may be dialled through relays: not if it is one itself, or may be one, unless it is out of reach.
     fn may_use_relays(&self, node: &NodeId) -> bool {
         let view = self.view.load();
-        view.node(node).and_then(|node| node.record.as_deref()).is_some_and(|it| !it.is_relay())
+        let record = view.node(node).and_then(|node| node.record.as_deref());
+        record.is_some_and(|it| !it.is_relay() || self.reach.uses_tcp() && it.tcp_port().is_none())
     }
 
-    /// Whether the record of this node names relays.
+    /// Whether relays may be the only way to this node: its record names some, or UDP does not pass here.
     pub(super) fn has_relays(&self, node: &NodeId) -> bool {
         self.endpoint.relays.is_some() && self.reach.has_relayed_nodes() && {
             let view = self.view.load();
             let record = view.node(node).and_then(|node| node.record.as_deref());
             record.is_some_and(|record| relays_of(record).next().is_some())
+                || self.reach.uses_tcp() && self.may_use_relays(node)
         }
     }
 
@@ -180,6 +189,8 @@ impl MeshInner {
             (is_last, !is_named, channel.is_none(), spread(relay, prefix))
         };
         let mut relays: Vec<_> = self.known_relays().into_iter().collect();
+        relays
+            .retain(|(relay, _)| NodeIdPrefix::new(relay) != prefix && self.may_reach_relay(relay));
         relays.sort_by_cached_key(|(relay, _)| rank(relay));
         relays.truncate(TRIED_RELAYS);
         // A connected relay says at once if it lacks the node, while the way to another one may be filtered too.
@@ -218,7 +229,7 @@ impl MeshInner {
         let (link, peer) = (channel.link.token, channel.link.peer.id);
         self.spawn(async move {
             let seek = async {
-                let mut pause = PAUSE.0;
+                let (mut pause, mut uses_tcp) = (PAUSE.0, inner.reach.uses_tcp.subscribe());
                 loop {
                     let found = socket.probes.lock().begin(link, NodeIdPrefix::new(&peer));
                     if let Some(addr) = inner.probe_candidates(&channel, found).await
@@ -226,8 +237,10 @@ impl MeshInner {
                     {
                         return;
                     }
-                    sleep(pause).await;
-                    pause = (pause * 2).min(PAUSE.1);
+                    pause = match timeout(pause, uses_tcp.changed()).await {
+                        Ok(_) => PAUSE.0,
+                        Err(_) => (pause * 2).min(PAUSE.1),
+                    };
                 }
             };
             tokio::select! {
@@ -271,7 +284,8 @@ impl MeshInner {
             return;
         };
         let is_real = |addr: &&SocketAddr| {
-            !addr.ip().is_unspecified() && addr.port() != 0 && NodeIdPrefix::at(addr).is_none()
+            let is_made_up = NodeIdPrefix::at(addr).is_some() || is_tunnel(addr);
+            !addr.ip().is_unspecified() && addr.port() != 0 && !is_made_up
         };
         // Most addresses in other private networks have no route, and `quinn` would log a warning for each.
         let has_route =
@@ -298,17 +312,19 @@ impl MeshInner {
         timeout(self.limits.dial_timeout, is_direct).await.is_ok()
     }
 
-    /// Connects through a relay if the peer has one, since it does not answer by the present way. Does
-    /// nothing if that is being tried or has just failed.
-    pub(super) fn use_relay_again(self: &Arc<Self>, silent: &Arc<Channel>) {
-        let peer = silent.link.peer.id;
-        if !self.has_relays(&peer) {
-            return;
-        }
+    /// Dials a peer that does not answer by the present way, if there is another one: through a relay, or to a relay over
+    /// TCP. Does nothing if that is being tried or has just failed.
+    pub(super) fn try_another_way(self: &Arc<Self>, silent: &Arc<Channel>) {
+        let peer = silent.link.peer;
+        let addr = match self.may_tunnel_to(&peer.id) {
+            true => peer.addr,
+            false if self.has_relays(&peer.id) => NodeIdPrefix::new(&peer.id).addr(),
+            false => return,
+        };
         let mut pool = self.pool();
-        let is_current = pool.channel(&peer).is_some_and(|current| Arc::ptr_eq(current, silent));
-        if is_current && pool.may_dial(&peer, Instant::now()) {
-            self.begin_dial(&mut pool, peer, NodeIdPrefix::new(&peer).addr());
+        let is_current = pool.channel(&peer.id).is_some_and(|it| Arc::ptr_eq(it, silent));
+        if is_current && pool.may_dial(&peer.id, Instant::now()) {
+            self.begin_dial(&mut pool, peer.id, addr);
         }
     }
 }

@@ -14,10 +14,11 @@ use super::MeshInner;
 use super::reach::{ObservedAddr, needs_relay, relays_of, source_towards};
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
-use crate::membership::MembershipInput;
+use crate::membership::{Member, MembershipInput};
 use crate::rpc::channel::Channel;
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, SortedSet};
 use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::tunnel::is_tunnel;
 
 /// The number of relays to which a node keeps connections.
 const OWN_RELAYS: usize = 2;
@@ -73,7 +74,7 @@ impl MeshInner {
         if !self.endpoint.is_udp || !bound.ip().is_unspecified() {
             return Some(bound);
         }
-        Some(SocketAddr::new(source_towards(other)?, bound.port()))
+        Some(SocketAddr::new(source_towards(self.endpoint.origin(other))?, bound.port()))
     }
 
     /// Changes the address that this node advertises, if it has begun or ceased to need relays, or if its machine has
@@ -89,7 +90,9 @@ impl MeshInner {
             return;
         }
         if needs_relays {
-            tracing::info!(%seen, "this node is behind a NAT: others reach it through relays first");
+            if !is_tunnel(&seen) {
+                tracing::info!(%seen, "this node is behind a NAT: others reach it through relays first");
+            }
             self.change_addr(NodeIdPrefix::new(&me.id).addr()).await;
         } else {
             tracing::info!(addr = %seen, "others reach this node directly");
@@ -104,8 +107,10 @@ impl MeshInner {
     /// Asks relays for the address of this node again and again, and keeps the connections to them.
     pub(super) async fn keep_relays(self: Arc<Self>) {
         let mut changed = self.changed.subscribe();
+        let mut uses_tcp = self.reach.uses_tcp.subscribe();
         loop {
             changed.borrow_and_update();
+            uses_tcp.borrow_and_update();
             let known = self.known_relays();
             self.update_relays(&known).await;
             let others = async {
@@ -115,7 +120,10 @@ impl MeshInner {
                     }
                 }
             };
-            let _ = timeout(KEEP_ALIVE, others).await;
+            tokio::select! {
+                _ = timeout(KEEP_ALIVE, others) => {}
+                _ = uses_tcp.changed() => {}
+            }
         }
     }
 
@@ -127,10 +135,16 @@ impl MeshInner {
         relays.map(|node| (node.id, node.addr)).collect()
     }
 
+    /// Whether a relay is worth a dial: one without a TCP port is not, while this node needs TCP.
+    pub(super) fn may_reach_relay(&self, relay: &NodeId) -> bool {
+        !self.reach.uses_tcp() || self.tcp_port(relay).is_some() || self.answers_over_udp(relay)
+    }
+
     async fn update_relays(self: &Arc<Self>, known: &SortedMap<NodeId, SocketAddr>) {
         let (former, mut relays) = (self.reach.relays(), SortedMap::new());
         for (relay, addr) in self.choose_relays(known) {
-            let Ok(channel) = self.channel_to(relay, addr).await else { continue };
+            let dialled = self.channel_to(relay, addr).await.ok();
+            let Some(channel) = dialled.filter(|it| !it.link.is_relayed) else { continue };
             // A packet of QUIC, so that the relay follows if a NAT has given this node another address.
             channel.ping();
             let observed = match self.observed_by(&channel).await {
@@ -166,6 +180,7 @@ impl MeshInner {
             (!is_connected, spread(relay, NodeIdPrefix::new(&me)))
         };
         let mut relays: Vec<_> = known.iter().map(|(relay, addr)| (*relay, *addr)).collect();
+        relays.retain(|(relay, _)| self.may_reach_relay(relay));
         relays.sort_by_cached_key(|(relay, _)| rank(relay));
         relays.truncate(OWN_RELAYS);
         relays
@@ -205,12 +220,13 @@ impl MeshInner {
         needed
     }
 
-    /// Passes packets on to where those of a node come from at present: a NAT may give it another address.
+    /// Passes packets on to where those of a node come from at present: a NAT may give it another address. Dials
+    /// members for which packets have come, since their sender may have no other way.
     pub(super) async fn follow_relayed_nodes(self: Arc<Self>) {
         let Some(socket) = &self.endpoint.relays else { return };
         loop {
             // Nodes that only receive packets through this relay are noticed by the clock.
-            let is_all = timeout(FOLLOW_PERIOD, socket.moved.notified()).await.is_err();
+            let is_all = timeout(FOLLOW_PERIOD, socket.noted.notified()).await.is_err();
             // QUIC knows the new address when its next packet comes.
             sleep(FOLLOW_PAUSE).await;
             let moved = socket.table.lock().take_moved();
@@ -219,6 +235,24 @@ impl MeshInner {
                 // This takes the lock of the connection, whose packets need the table.
                 let addr = channel.link.peer_addr();
                 socket.table.lock().set_addr(channel.link.token, addr);
+            }
+            let missed = socket.table.lock().take_missed();
+            if !missed.is_empty() && !cfg!(mutant = "relay_dials_nobody") {
+                self.dial_members(&missed);
+            }
+        }
+    }
+
+    /// Dials those of these members that have an address, in the background.
+    fn dial_members(self: &Arc<Self>, nodes: &SortedSet<NodeIdPrefix>) {
+        let is_wanted = |member: &&Member| {
+            nodes.contains(&NodeIdPrefix::new(&member.id)) && !needs_relay(member)
+        };
+        let members: Vec<_> = self.state().alive.values().filter(is_wanted).copied().collect();
+        let mut pool = self.pool();
+        for member in members {
+            if pool.channel(&member.id).is_none() && pool.may_dial(&member.id, Instant::now()) {
+                self.begin_dial(&mut pool, member.id, member.addr);
             }
         }
     }

@@ -3,6 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tokio::sync::watch;
+
 use super::MeshInner;
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
@@ -12,6 +14,7 @@ use crate::membership::Member;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::sync::Mutex;
 use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::tunnel::{TCP_PORT_MARK, TunnelTarget, is_tunnel};
 
 /// Whether a node uses relays to reach others and to be reached.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -49,6 +52,9 @@ pub enum PeerPath {
     Direct(SocketAddr),
     /// Packets go through this relay, which cannot read them. `None` if it has just gone.
     Relayed(Option<NodeId>),
+    /// Packets go over a TCP connection to this address, which may be that of a proxy. One of the two nodes is a
+    /// [relay](crate::MeshBuilder::relay_tcp), and UDP does not pass between them.
+    Tcp(SocketAddr),
 }
 
 /// The relays of a node, and its addresses as far as it knows them.
@@ -56,6 +62,12 @@ pub enum PeerPath {
 pub(crate) struct Reachability {
     pub(super) may_need_relay: bool,
     pub(super) is_relay: bool,
+    /// The port at which this relay accepts tunnels.
+    tcp_port: Option<u16>,
+    /// This node reaches a relay through a tunnel.
+    pub(super) uses_tcp: watch::Sender<bool>,
+    /// Where the last tunnel to each relay went.
+    pub(super) tunnel_targets: Mutex<SortedMap<NodeId, TunnelTarget>>,
     /// Some nodes have relays. Read for each call.
     has_relayed_nodes: AtomicBool,
     /// The relays that this node is connected to, and its address as each of them sees it.
@@ -80,8 +92,18 @@ impl ObservedAddr {
 
 impl Reachability {
     /// A node may need relays unless its address was configured, or it uses none.
-    pub(super) fn new(may_need_relay: bool, is_relay: bool) -> Self {
-        Self { may_need_relay: may_need_relay && !is_relay, is_relay, ..Self::default() }
+    pub(super) fn new(may_need_relay: bool, is_relay: bool, tcp_port: Option<u16>) -> Self {
+        Self { may_need_relay: may_need_relay && !is_relay, is_relay, tcp_port, ..Self::default() }
+    }
+
+    pub(super) fn uses_tcp(&self) -> bool {
+        *self.uses_tcp.borrow()
+    }
+
+    /// Returns whether it has changed.
+    pub(super) fn set_uses_tcp(&self, now: bool) -> bool {
+        self.has_relayed_nodes.fetch_or(now, Ordering::Relaxed);
+        self.uses_tcp.send_if_modified(|before| std::mem::replace(before, now) != now)
     }
 
     /// A record has arrived.
@@ -111,19 +133,21 @@ impl Reachability {
     }
 
     /// The addresses in the record of this node: the one at which it is dialled, those in its own network if that is
-    /// another one, and those that name its relays.
+    /// another one, those that name its relays, and the one that names its TCP port.
     pub(crate) fn addrs(&self, me: &Member) -> Vec<SocketAddr> {
         let relays = self.relays();
         let own = self.own.lock().clone().into_iter().filter(|_| needs_relay(me));
         let itself = self.is_relay.then_some(&me.id);
         let named = relays.keys().chain(itself).map(|relay| NodeIdPrefix::new(relay).relay_addr());
-        [me.addr].into_iter().chain(own).chain(named).collect()
+        let tcp = self.tcp_port.map(|port| SocketAddr::new(TCP_PORT_MARK, port));
+        [me.addr].into_iter().chain(own).chain(named).chain(tcp).collect()
     }
 
     /// Where another node may reach this one directly.
     pub(super) fn candidates(&self, me: &Member) -> SortedSet<SocketAddr> {
         let relays = self.relays();
         let observed = relays.values().flat_map(|addr| [Some(addr.seen), addr.own]).flatten();
+        let observed = observed.filter(|addr| !is_tunnel(addr));
         observed.chain((!needs_relay(me)).then_some(me.addr)).collect()
     }
 }
@@ -158,6 +182,11 @@ impl NodeRecord {
     pub fn is_relay(&self) -> bool {
         self.addrs.contains(&NodeIdPrefix::new(&self.node).relay_addr())
     }
+
+    /// The port at which the node is a [relay over TCP](crate::MeshBuilder::relay_tcp), if it is one.
+    pub fn tcp_port(&self) -> Option<u16> {
+        self.addrs.iter().find(|addr| addr.ip() == TCP_PORT_MARK).map(SocketAddr::port)
+    }
 }
 
 impl MeshInner {
@@ -166,7 +195,8 @@ impl MeshInner {
     /// of its connection to that peer. Another peer may be in a network that the other nodes cannot
     /// reach, so it changes nothing unless the present address is only valid on this machine.
     pub(super) async fn settle_addr(&self, peer: SocketAddr, is_seed: bool) {
-        if peer.ip().to_canonical().is_loopback() || !self.is_addr_guess.load(Ordering::Acquire) {
+        let is_far = !peer.ip().to_canonical().is_loopback() && !is_tunnel(&peer);
+        if !is_far || !self.is_addr_guess.load(Ordering::Acquire) {
             return;
         }
         let _turn = self.settling_addr.lock().await;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
-use crate::identity::NodeId;
+use crate::identity::{Member, NodeId};
 use crate::join::Seed;
 use crate::join::attempt::{JoinAttemptResult, KnownAddrs, KnownMembers};
 use crate::join::resolve::{NameResolver, ResolvedSeed, look_up};
@@ -53,6 +54,13 @@ pub(crate) async fn dial_seed_addrs(
             known.keys().copied().collect()
         }
     };
+    if addrs.is_empty() {
+        match dial_seed_by_name(inner, seed).await {
+            Some(Ok(relay)) => result.answered.push((relay.addr, relay.id)),
+            Some(Err(error)) => reasons.push(format!("over TCP, {error}")),
+            None => {}
+        }
+    }
     let answered = |addr: &SocketAddr| known.get(addr).copied().flatten();
     let known_addrs: KnownAddrs = addrs.iter().map(|addr| (*addr, answered(addr))).collect();
     let live_nodes = inner.live_nodes(&known_addrs);
@@ -62,7 +70,7 @@ pub(crate) async fn dial_seed_addrs(
     let members: BTreeSet<_> = inner.state().alive.keys().copied().collect();
 
     // Once a node answers, the attempt does not wait for programs to start at other addresses.
-    let has_met = AtomicBool::new(false);
+    let has_met = Arc::new(AtomicBool::new(false));
     let mut dials = FuturesUnordered::new();
     loop {
         // Dials in progress are completed, because a connection may already exist on the other
@@ -70,8 +78,11 @@ pub(crate) async fn dial_seed_addrs(
         let next = if has_met.load(Ordering::Relaxed) { None } else { waiting.next() };
         let more = next.is_some();
         if let Some(addr) = next {
-            let has_met = &has_met;
-            dials.push(async move { (addr, dial_seed(inner, addr, has_met).await) });
+            let udp = dial_seed(Arc::clone(inner), addr, Arc::clone(&has_met)).boxed();
+            let targets = inner.seed_targets(seed.name(), Some(addr), addr.port());
+            dials.push(
+                async move { (addr, inner.dial_udp_or_tcp((addr, udp), &targets, None).await) },
+            );
         }
         let (addr, outcome) = tokio::select! {
             Some(done) = dials.next() => done,
@@ -96,12 +107,23 @@ pub(crate) async fn dial_seed_addrs(
     result
 }
 
+/// Asks a proxy for a seed whose name was not found, since some networks look up names only there. `None` without a proxy.
+async fn dial_seed_by_name(inner: &Arc<MeshInner>, seed: &Seed) -> Option<Result<Member, String>> {
+    let targets = inner.seed_targets(seed.name(), None, seed.port());
+    let dial = async {
+        let tunnel = inner.open_tunnel(&targets).await?;
+        let channel = inner.connect_through(tunnel, None).await;
+        channel.map(|channel| channel.link.peer).map_err(|error| error.to_string())
+    };
+    if targets.is_empty() { None } else { Some(dial.await) }
+}
+
 /// Dials an address of a seed. If no program listens there, one may be starting, for example when a
 /// whole cluster starts at once. So the dial is repeated until the dial timeout has passed.
 async fn dial_seed(
-    inner: &Arc<MeshInner>,
+    inner: Arc<MeshInner>,
     addr: SocketAddr,
-    has_met: &AtomicBool,
+    has_met: Arc<AtomicBool>,
 ) -> Result<Arc<Channel>, DialError> {
     let until = Instant::now() + inner.limits.dial_timeout;
     loop {

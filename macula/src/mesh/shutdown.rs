@@ -15,7 +15,7 @@ const REFUSAL_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration:
 /// The time that shutdown waits for peers to receive the goodbye message.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for the last packets of closed connections to be sent.
-const LAST_PACKETS: Duration = Duration::from_millis(100);
+pub(super) const LAST_PACKETS: Duration = Duration::from_millis(100);
 
 impl Mesh {
     /// Returns whether the node has begun to shut down.

@@ -40,6 +40,7 @@ use crate::sync::Mutex;
 use crate::text::Safe;
 use crate::transport::endpoint::{Endpoint, RelayConfig};
 use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::tunnel::TunnelListener;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::on_drop::OnDrop;
 
@@ -111,7 +112,6 @@ pub(crate) fn start(
         });
         // Nobody dials a hidden node, so its address need not be known.
         let is_dialled = builder.advertise.is_none() && !builder.hidden;
-        let reach = Reachability::new(uses_relays && is_dialled, is_relay);
         let bind = |addr| {
             // The endpoint is driven by the runtime in which it is created.
             let _entered = io.as_ref().map(|thread| thread.handle().enter());
@@ -122,6 +122,14 @@ pub(crate) fn start(
             addr: builder.listen.unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
             source,
         })?;
+        let listener = endpoint.tunnels.as_ref().zip(builder.relay_tcp).map(|(socket, addr)| {
+            let _entered = io.as_ref().map(|thread| thread.handle().enter());
+            let bind = |addr| TunnelListener::bind(socket, addr);
+            bind(addr).or_else(|error| bind(without_ipv6(addr).ok_or(error)?))
+        });
+        let listener = listener.transpose().inspect_err(|_| endpoint.close())?;
+        let tcp_port = listener.as_ref().map(|listener| listener.port);
+        let reach = Reachability::new(uses_relays && is_dialled, is_relay, tcp_port);
         let is_addr_guess = is_dialled && is_guess(bound, &seeds);
         let addr =
             builder.advertise.unwrap_or_else(|| reachable(bound, &seeds, builder.listen.is_some()));
@@ -183,6 +191,9 @@ pub(crate) fn start(
             published: Arc::default(),
         });
         launch(&inner, inputs);
+        if let Some(listener) = listener {
+            inner.spawn(inner.clone().accept_tunnels(listener));
+        }
         // The node stops at once if this future is dropped.
         let abort = OnDrop::new(|| inner.abort());
         let local_peers = local.then(|| {
@@ -258,15 +269,15 @@ fn launch(inner: &Arc<MeshInner>, inputs: mpsc::Receiver<MembershipInput>) {
 impl MeshInner {
     /// Runs a task until it completes or the node has stopped.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_boxed(task.boxed());
+        self.spawn_until(task.boxed(), self.stop.clone().cancelled_owned().boxed());
     }
 
-    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
-        let stop = self.stop.clone();
+    /// Runs a task until it or `end` completes.
+    pub(super) fn spawn_until(&self, task: BoxFuture<'static, ()>, end: BoxFuture<'static, ()>) {
         let task = async move {
             tokio::select! {
                 () = task => {}
-                () = stop.cancelled() => {}
+                () = end => {}
             }
         };
         match &self.io {

@@ -85,8 +85,7 @@ impl MeshInner {
     }
 
     fn keep_refusal(&self, addr: SocketAddr, reason: String) {
-        // A dual-stack socket returns IPv4 addresses as mapped IPv6 addresses.
-        let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
+        let addr = self.endpoint.origin(addr);
         if let Some(left_out) = self.may_log(LogTopic::Refused, LogSubject::Address(addr.ip())) {
             tracing::warn!(%addr, reason = %Safe(&reason), left_out, "a peer was refused");
         }
@@ -100,7 +99,7 @@ impl MeshInner {
     /// The IP address, or the name of the node if the address only stands for one.
     fn host_at(&self, addr: SocketAddr) -> String {
         let Some(prefix) = NodeIdPrefix::at(&addr) else {
-            return addr.ip().to_canonical().to_string();
+            return self.endpoint.origin(addr).ip().to_string();
         };
         let view = self.view.load();
         let node = view.nodes().iter().find(|node| NodeIdPrefix::new(&node.id) == prefix);

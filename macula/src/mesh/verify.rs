@@ -35,6 +35,9 @@ impl MeshInner {
         dead: bool,
         from: Option<NodeId>,
     ) -> bool {
+        if dead {
+            self.check_relays();
+        }
         let later = claimed.generation > known;
         let is_true = (!later || self.has_begun(&claimed, from).await)
             && !(dead

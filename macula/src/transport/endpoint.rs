@@ -21,6 +21,8 @@ use super::congestion::BoundedCubicFactory;
 use super::memory::MemoryNetworkRuntime;
 use super::relay::frame::NodeIdPrefix;
 use super::relay::socket::RelaySocket;
+use super::tunnel::is_tunnel;
+use super::tunnel::socket::TunnelSocket;
 use super::{CLOSE_DONE, MemoryNetwork};
 use crate::error::StartError;
 use crate::identity::NodeId;
@@ -53,6 +55,8 @@ pub(crate) struct Endpoint {
     pub(crate) is_udp: bool,
     /// None if this node uses no relays and is none.
     pub(crate) relays: Option<Arc<RelaySocket>>,
+    /// The socket below that of the relays.
+    pub(crate) tunnels: Option<Arc<TunnelSocket>>,
 }
 
 /// The relay settings of an endpoint.
@@ -143,12 +147,15 @@ impl Endpoint {
             Some(network) => network.bind(addr),
         };
         let socket = socket.map_err(bind)?;
-        let relays = match relays {
+        let tunnels = relays.map(|_| {
+            Arc::new(TunnelSocket::new(Arc::clone(&socket), memory.cloned(), limits.clone()))
+        });
+        let relays = match relays.zip(tunnels.clone()) {
             None => None,
-            Some(RelayConfig { me, bytes_per_second }) => {
+            Some((RelayConfig { me, bytes_per_second }, tunnels)) => {
                 // All packets of peers have a bit then that the frames for relays have not.
                 config.grease_quic_bit(false);
-                let socket = RelaySocket::new(Arc::clone(&socket), me, bytes_per_second);
+                let socket = RelaySocket::new(tunnels, me, bytes_per_second);
                 Some(Arc::new(socket.map_err(bind)?))
             }
         };
@@ -158,7 +165,7 @@ impl Endpoint {
         };
         let quinn = quinn::Endpoint::new_with_abstract_socket(config, accepts, socket, runtime)
             .map_err(bind)?;
-        Ok(Self { quinn, client, server, is_udp: memory.is_none(), relays })
+        Ok(Self { quinn, client, server, is_udp: memory.is_none(), relays, tunnels })
     }
 
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -179,6 +186,13 @@ impl Endpoint {
         unreachable_reason(own, addr)
     }
 
+    /// Where packets come from, as people know it: for a tunnel, the other end of its TCP connection.
+    pub(crate) fn origin(&self, addr: SocketAddr) -> SocketAddr {
+        let addr = self.tunnels.as_ref().and_then(|socket| socket.peer_at(addr)).unwrap_or(addr);
+        // A dual-stack socket returns IPv4 addresses as mapped IPv6 addresses.
+        SocketAddr::new(addr.ip().to_canonical(), addr.port())
+    }
+
     /// Starts a dial; `expected` is the node that must answer, or none if anyone of the realm may.
     pub(crate) fn connect(
         &self,
@@ -190,7 +204,7 @@ impl Endpoint {
 
     /// Resolves when the port refuses packets, which cannot always be detected.
     pub(crate) async fn refused_at(&self, addr: SocketAddr) {
-        match self.is_udp && NodeIdPrefix::at(&addr).is_none() {
+        match self.is_udp && NodeIdPrefix::at(&addr).is_none() && !is_tunnel(&addr) {
             true => PortProbe::until_refused(addr).await,
             false => std::future::pending().await,
         }

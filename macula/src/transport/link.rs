@@ -25,6 +25,7 @@ use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;
 use super::relay::frame::NodeIdPrefix;
+use super::tunnel::is_tunnel;
 use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;
@@ -70,6 +71,8 @@ pub(crate) struct PeerLink {
     is_udp: bool,
     /// The packets go through a relay.
     pub(crate) is_relayed: bool,
+    /// One of the two nodes is a relay, which the other one reaches over TCP.
+    pub(crate) is_tunnelled: bool,
     /// One of the two nodes is hidden.
     pub(crate) has_hidden_node: bool,
     /// The version of the protocol that both nodes speak.
@@ -152,6 +155,7 @@ impl PeerLink {
             arriving: AtomicUsize::new(0),
             trip_us: AtomicU64::new(micros(connection.rtt())),
             is_relayed: NodeIdPrefix::at(&connection.remote_address()).is_some(),
+            is_tunnelled: is_tunnel(&connection.remote_address()),
             has_hidden_node: has_hidden_node(&connection),
             version: admitted.version,
             connection,
@@ -233,7 +237,10 @@ impl PeerLink {
     /// Whether a probe of the peer's port can show that its process has ended: the packets come over UDP, and no relay
     /// or NAT is in between.
     pub(crate) fn accepts_port_probes(&self) -> bool {
-        self.is_udp && !self.is_relayed && NodeIdPrefix::at(&self.peer.addr).is_none()
+        self.is_udp
+            && !self.is_relayed
+            && !self.is_tunnelled
+            && NodeIdPrefix::at(&self.peer.addr).is_none()
     }
 
     /// Pushes an answer. It is dropped without an error if this node has closed the lane itself.

@@ -15,6 +15,7 @@
 mod delivery;
 mod fault;
 mod nat;
+mod streams;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::delivery::MemoryNetworkRuntime;
 use self::delivery::{Datagram, SocketInbox};
@@ -35,6 +37,8 @@ pub use self::fault::Faults;
 use self::fault::{ArrivalDelays, SimulatedPath};
 use self::nat::Nat;
 pub use self::nat::NatMapping;
+use self::streams::ListenerEntry;
+pub(crate) use self::streams::MemoryListener;
 use crate::reports::TrafficCount;
 use crate::sorted::{SortedMap, SortedSet};
 use crate::sync::Mutex;
@@ -61,6 +65,10 @@ struct MemoryNetworkState {
     next_port: u16,
     nats: Vec<Nat>,
     cuts: SortedSet<LinkDirection>,
+    without_udp: SortedSet<SocketAddr>,
+    listeners: SortedMap<SocketAddr, ListenerEntry>,
+    /// Ends the present TCP connections.
+    tcp_reset: CancellationToken,
     faults: Faults,
     /// The faults of directions that have their own.
     link_faults: SortedMap<LinkDirection, Faults>,
@@ -78,6 +86,9 @@ impl MemoryNetwork {
             next_port: FIRST_FREE_PORT,
             nats: Vec::new(),
             cuts: SortedSet::new(),
+            without_udp: SortedSet::new(),
+            listeners: SortedMap::new(),
+            tcp_reset: CancellationToken::new(),
             faults: Faults::none(),
             link_faults: SortedMap::new(),
             paths: BTreeMap::new(),
@@ -136,9 +147,12 @@ impl MemoryNetwork {
         self.state.lock().cuts.insert((from, to));
     }
 
-    /// Takes back every [`partition`](Self::partition) and [`cut`](Self::cut). Other faults stay.
+    /// Takes back every [`partition`](Self::partition), [`cut`](Self::cut) and [`block_udp`](Self::block_udp). Other
+    /// faults stay.
     pub fn heal(&self) {
-        self.state.lock().cuts.clear();
+        let mut state = self.state.lock();
+        state.cuts.clear();
+        state.without_udp.clear();
     }
 
     /// Drops this share of all datagrams, in place of every share set before, for single
@@ -277,7 +291,9 @@ impl MemoryNetworkState {
         let path =
             self.paths.entry(direction).or_insert_with(|| SimulatedPath::new(self.seed, from, to));
         let arrivals = path.next(&faults, bytes, Instant::now());
-        if self.cuts.contains(&direction) {
+        if self.cuts.contains(&direction)
+            || [from, to].iter().any(|it| self.without_udp.contains(it))
+        {
             return None;
         }
         Some((seen, self.inboxes.get(&to)?.clone(), arrivals))

@@ -9,6 +9,7 @@ mod lane;
 pub(crate) mod link;
 mod memory;
 pub(crate) mod relay;
+pub(crate) mod tunnel;
 #[cfg(target_os = "linux")]
 mod udp;
 
@@ -17,6 +18,7 @@ use std::time::Duration;
 use quinn::VarInt;
 
 use self::admission::AdmissionError;
+use crate::text::Safe;
 pub(crate) use lane::LaneClosed;
 pub use memory::{Faults, MemoryNetwork, NatMapping};
 
@@ -40,6 +42,8 @@ pub(crate) enum DialError {
     Refused(#[from] AdmissionError),
     #[error("the address cannot be dialled: {0}")]
     Address(String),
+    #[error("{udp}; over TCP, {}", Safe(tcp))]
+    NeitherUdpNorTcp { udp: Box<DialError>, tcp: String },
     #[error("earlier dials failed, and the next one is not due yet")]
     Backoff,
     #[error("no relay is known that could reach it")]

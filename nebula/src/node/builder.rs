@@ -119,6 +119,29 @@ impl NodeBuilder {
         self
     }
 
+    /// Makes this node a [relay](Self::relay) that also listens for TCP, for nodes in networks that let no UDP pass.
+    /// They need no setting: when a seed or a relay does not answer over UDP, they try port 443 of its host, the port of
+    /// the seed, and the port that the relay announces. The start fails if the port is taken or not allowed.
+    ///
+    /// ```no_run
+    /// use nebula::Node;
+    ///
+    /// # async fn start() -> nebula::Result<()> {
+    /// let relay = Node::builder("relay")
+    ///     .listen("0.0.0.0:9443".parse()?)
+    ///     .advertise("203.0.113.7:9443".parse()?)
+    ///     .relay_tcp("0.0.0.0:443".parse()?)
+    ///     .start()
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn relay_tcp(mut self, addr: SocketAddr) -> Self {
+        self.settings.relay.get_or_insert_default();
+        self.settings.relay_tcp = Some(addr);
+        self
+    }
+
     /// Sets whether the node is hidden, like a hidden node of Erlang: it sees the cluster and calls its services, but no
     /// other node lists it, calls it, or logs that it comes and goes. For tools and scripts. The default is false.
     ///

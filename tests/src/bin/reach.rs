@@ -3,6 +3,9 @@
 //! | arguments | what it does |
 //! |---|---|
 //! | `relay ADDRESS` | relays for the others, until it is killed |
+//! | `tcp-relay ADDRESS TCP_ADDRESS` | the same over TCP too; it is also the voter |
+//! | `member NAME OTHER SEEDS` | uses all parts together with the other member, and prints [two lines](member) |
+//! | `proxy ADDRESS RELAY` | an HTTP proxy that wants a login, and allows only one name, that of the relay |
 //! | `serve SEEDS` | serves, until it is killed |
 //! | `lan COOKIE SECONDS` | looks for others in the local network, and prints how long it took |
 //! | `call SEEDS SECONDS` | calls the server again and again, and prints one line of [figures](Figures) |
@@ -10,11 +13,16 @@
 //! SEEDS are addresses with commas between them.
 
 use std::error::Error;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use nebula::call::Path;
 use nebula::prelude::*;
-use nebula::{NodeBuilder, RelayLimits};
+use nebula::shared::{Key, Set};
+use nebula::{NodeBuilder, RelayLimits, event};
+use nebula_voter::Voter;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
 
 const COOKIE: &str = "the cookie of this test";
@@ -60,6 +68,17 @@ async fn main() -> Result<(), Box<dyn Error>> {
             let _node = node.relay(RelayLimits::default()).start().await?;
             std::future::pending().await
         }
+        ["tcp-relay", addr, tcp] => {
+            let node = builder("relay", "").listen(addr.parse()?).relay_tcp(tcp.parse()?);
+            let node = node.start().await?;
+            Voter::in_memory().start_on(&node).await?;
+            std::future::pending().await
+        }
+        ["member", name, other, seeds] => {
+            let node = builder(name, seeds).serve(EchoServer).start().await?;
+            member(&node, name, other).await
+        }
+        ["proxy", addr, relay] => proxy(addr, relay.parse()?).await,
         ["serve", seeds] => {
             let _node = builder("server", seeds).serve(EchoServer).start().await?;
             std::future::pending().await
@@ -83,10 +102,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             println!("{figures}");
             Ok(())
         }
-        _ => Err(
-            "write `relay ADDRESS`, `serve SEEDS`, `lan COOKIE SECONDS` or `call SEEDS SECONDS`"
-                .into(),
-        ),
+        _ => Err("the table at the top of tests/src/bin/reach.rs has the arguments".into()),
     }
 }
 
@@ -160,12 +176,81 @@ async fn call(node: &Node, began: Instant, time: Duration) -> nebula::Result<Fig
 
 /// The way to the server.
 fn path(node: &Node) -> Option<Path> {
-    let servers = node.mesh().view();
-    let server = servers.nodes().iter().find(|node| {
-        node.record.as_ref().is_some_and(|record| record.name.starts_with("server"))
-    })?;
-    match node.mesh().path(&server.id)? {
-        macula::PeerPath::Relayed(_) => Some(Path::Relayed),
-        _ => Some(Path::Direct),
+    Some(if way_to(node, "server")? == "relayed" { Path::Relayed } else { Path::Direct })
+}
+
+fn way_to(node: &Node, name: &str) -> Option<&'static str> {
+    let view = node.mesh().view();
+    let mut nodes = view.nodes().iter();
+    let peer =
+        nodes.find(|node| node.record.as_ref().is_some_and(|it| it.name.starts_with(name)))?;
+    Some(match node.mesh().path(&peer.id)? {
+        macula::PeerPath::Relayed(_) => "relayed",
+        macula::PeerPath::Tcp(_) => "tcp",
+        _ => "udp",
+    })
+}
+
+#[event]
+#[derive(Debug, serde::Deserialize, serde::Serialize)]
+struct Greeting(String);
+
+const GREETED: Key<Set<String>> = Key::new("greeted");
+
+/// Prints a line when a call, an event, shared state and a lock have worked, with the ways that they took. Then it calls
+/// until both ways are UDP, and prints another one.
+async fn member(node: &Node, name: &str, other: &str) -> Result<(), Box<dyn Error>> {
+    let mut greetings = node.subscribe::<Greeting>().await?;
+    let greeted = node.shared(GREETED);
+    let greet = async {
+        while !greeted.contains(name) {
+            node.publish(Greeting(name.to_owned())).await?;
+            sleep(50 * PAUSE).await;
+        }
+        Ok::<_, nebula::Error>(())
+    };
+    let listen = async {
+        while greetings.next().await.and_then(Result::ok).is_none_or(|it| it.0 != other) {}
+        greeted.insert(other.to_owned())?;
+        Ok::<_, nebula::Error>(())
+    };
+    tokio::try_join!(greet, listen)?;
+    let lock = node.lock("turn").await?;
+    let token = lock.token();
+    let client = EchoClient::new(node);
+    let other_node: nebula::Selector = format!("@{other}").parse()?;
+    let echo = || client.echo(vec![7; 64]).on(other_node.clone()).timeout(CALL_TIMEOUT * 4);
+    echo().await?;
+    lock.release().await;
+    let ways = || ["relay", other].map(|peer| way_to(node, peer).unwrap_or("none"));
+    println!("token={token} relay={} other={}", ways()[0], ways()[1]);
+    while ways() != ["udp"; 2] {
+        echo().await?;
+        sleep(10 * PAUSE).await;
+    }
+    println!("relay={} other={}", ways()[0], ways()[1]);
+    std::future::pending().await
+}
+
+/// Ends each connection after two seconds.
+async fn proxy(addr: &str, relay: SocketAddr) -> Result<(), Box<dyn Error>> {
+    let listener = TcpListener::bind(addr).await?;
+    loop {
+        let mut client = BufReader::new(listener.accept().await?.0);
+        tokio::spawn(async move {
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") && client.read_line(&mut head).await? > 0 {}
+            // The login is `till:se@cret`.
+            if !head.contains("Proxy-Authorization: Basic dGlsbDpzZUBjcmV0\r\n") {
+                return client.write_all(b"HTTP/1.1 407 Login\r\n\r\n").await;
+            }
+            if !head.starts_with("CONNECT relay.invalid:443 ") {
+                return client.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").await;
+            }
+            let mut server = TcpStream::connect(relay).await?;
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+            let copy = copy_bidirectional(&mut client, &mut server);
+            tokio::time::timeout(Duration::from_secs(2), copy).await?.map(drop)
+        });
     }
 }

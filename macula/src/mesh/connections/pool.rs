@@ -1,6 +1,6 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Bound;
@@ -239,8 +239,8 @@ impl ConnectionPool {
     ///
     /// When two nodes dial each other at the same time, both keep the connection that the node with
     /// the smaller id dialled. When one node dials twice at the same time, both keep the connection
-    /// with the smaller token. A direct connection is better than one through a relay that was made at the same time.
-    /// Otherwise the newer connection replaces the older one.
+    /// with the smaller token. Of two that were made at the same time, a direct one is better than one through a relay,
+    /// and UDP is better than TCP. Otherwise the newer connection replaces the older one.
     pub(crate) fn insert(&mut self, channel: Arc<Channel>) -> Option<Arc<Channel>> {
         let (me, link) = (self.me, &channel.link);
         let id = link.peer.id;
@@ -258,11 +258,11 @@ impl ConnectionPool {
                 return is_open && old.peer.generation > link.peer.generation;
             }
             let at_once = link.since.saturating_duration_since(old.since) < SIMULTANEOUS;
-            match (old.is_relayed, link.is_relayed) {
-                // The relay was dialled before there was a direct connection, or because that is silent.
-                (false, true) => return at_once && !is_silent,
-                (true, false) => return false,
-                _ => {}
+            match (old.is_relayed, old.is_tunnelled).cmp(&(link.is_relayed, link.is_tunnelled)) {
+                // The worse way was dialled before there was the better one, or because that is silent.
+                Ordering::Less => return at_once && !is_silent,
+                Ordering::Greater => return false,
+                Ordering::Equal => {}
             }
             match (preferred(old), preferred(link)) {
                 (true, false) => at_once,

@@ -31,15 +31,22 @@ impl MeshInner {
             let addr = link.0.peer_addr();
             socket.table.lock().add_link(link.0.token, NodeIdPrefix::new(&link.0.peer.id), addr);
         }
+        if let Some(socket) = self.endpoint.tunnels.as_ref().filter(|_| link.0.is_tunnelled) {
+            socket.admit(link.0.remote_addr());
+        }
         link
     }
 
     /// Adds a channel to the pool, and retires the one that it replaces.
-    pub(in crate::mesh) fn pool_channel(&self, channel: &Arc<Channel>) {
+    pub(in crate::mesh) fn pool_channel(self: &Arc<Self>, channel: &Arc<Channel>) {
         let replaced = self.pool().insert(channel.clone());
         if let Some(replaced) = replaced {
             let former = replaced.link.peer.generation < channel.link.peer.generation;
             self.retire(replaced, former);
+        }
+        self.note_tcp_use(channel);
+        if channel.link.is_tunnelled && channel.link.dialled {
+            self.return_to_udp(channel);
         }
     }
 
@@ -49,6 +56,7 @@ impl MeshInner {
         if let Some(socket) = &self.endpoint.relays {
             socket.table.lock().remove_link(channel.link.token);
         }
+        self.note_tcp_use(channel);
         tracing::debug!(peer = %channel.link.peer.id, "unlinked");
     }
 }
@@ -87,7 +95,7 @@ impl MeshInner {
                     PeerHealthChange::Ended => self.close_after_exit(channel),
                 }
                 if channel.is_silent() {
-                    self.use_relay_again(channel);
+                    self.try_another_way(channel);
                 }
                 lost |= matches!(change, PeerHealthChange::FellSilent | PeerHealthChange::Ended);
             }

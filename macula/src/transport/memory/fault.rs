@@ -140,6 +140,10 @@ impl Faults {
         Self { bandwidth: bytes_per_second, ..self }
     }
 
+    pub(super) const fn fixed_delay(&self) -> Duration {
+        self.delay
+    }
+
     /// Whether nothing at all passes.
     pub fn is_total(&self) -> bool {
         let never_good = !self.outages.bad.is_zero() && self.outages.good.is_none();

@@ -11,11 +11,13 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::frame::{LinkToken, NodeIdPrefix};
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
 /// forgotten.
 const MAX_ROUTES: usize = 8192;
+/// The number of nodes without a connection that a relay notes between two looks.
+const MAX_MISSED: usize = 64;
 
 /// The connections of a node that go through no relay, and the nodes that it reaches through relays.
 #[derive(Debug, Default)]
@@ -23,6 +25,8 @@ pub(crate) struct RelayTable {
     links: BTreeMap<LinkToken, DirectLink>,
     nodes: BTreeMap<NodeIdPrefix, DirectPeer>,
     moved: BTreeSet<LinkToken>,
+    /// Nodes for which packets have come, and to which there is no connection.
+    missed: SortedSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
     /// Increases with each use of a route.
     uses: u64,
@@ -104,6 +108,11 @@ impl RelayTable {
     /// The connections that were noted since the last call.
     pub(crate) fn take_moved(&mut self) -> BTreeSet<LinkToken> {
         std::mem::take(&mut self.moved)
+    }
+
+    /// The nodes that were [missed](Forwarding::NoRoute) since the last call.
+    pub(crate) fn take_missed(&mut self) -> SortedSet<NodeIdPrefix> {
+        std::mem::take(&mut self.missed)
     }
 
     /// A connection has ended.
@@ -201,7 +210,12 @@ impl RelayTable {
         if !quota.take(bytes, bytes_per_second, now) {
             return Forwarding::Drop;
         }
-        let Some((link, addr)) = target else { return Forwarding::NoRoute };
+        let Some((link, addr)) = target else {
+            if self.missed.len() < MAX_MISSED {
+                self.missed.insert(to);
+            }
+            return Forwarding::NoRoute;
+        };
         for node in [&from, &to] {
             if let Some(node) = self.nodes.get_mut(node) {
                 node.forwarded = Some(now);

@@ -33,6 +33,8 @@ struct SettingOverrides {
     advertise: Option<SocketAddr>,
     reach: Option<ReachName>,
     relay: Option<bool>,
+    #[serde(deserialize_with = "listen_addr")]
+    relay_tcp: Option<SocketAddr>,
     seeds: Option<StringList>,
     seed_files: Option<StringList>,
     local_discovery: Option<bool>,
@@ -154,7 +156,7 @@ impl NodeBuilder {
     /// Reads the configuration from this TOML file, which must exist when the node starts. It
     /// overrides the code, independent of the order of the builder calls. The keys are named like
     /// the methods of this builder: `tags`, `realm`, `identity`, `listen`, `advertise`,
-    /// `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `seeds`, `seed_files`,
+    /// `reach` (`"auto"` or `"direct"`), `relay` (`true` or `false`), `relay_tcp`, `seeds`, `seed_files`,
     /// `local_discovery`, `lan` (with the feature of that name), `runtime_dir`, `topology` (a
     /// file), `default_timeout`, `join_timeout`, `grace` and `limits`. The fields of
     /// [`Limits`](crate::Limits) are the keys of that table. Durations are written as `500ms`,
@@ -242,7 +244,8 @@ impl NodeSettings {
             ReachName::Direct => Reach::Direct,
         });
         set(&mut self.reach, reach);
-        if let Some(is_relay) = config.relay {
+        set(&mut self.relay_tcp, config.relay_tcp);
+        if let Some(is_relay) = config.relay.or(config.relay_tcp.map(|_| true)) {
             self.relay = is_relay.then(|| self.relay.unwrap_or_default());
         }
         set(&mut self.seeds, config.seeds.map(|list| list.0));

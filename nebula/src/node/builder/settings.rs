@@ -41,6 +41,7 @@ pub(crate) struct NodeSettings {
     pub(crate) advertise: Option<SocketAddr>,
     pub(crate) reach: Option<Reach>,
     pub(crate) relay: Option<RelayLimits>,
+    pub(crate) relay_tcp: Option<SocketAddr>,
     pub(crate) hidden: bool,
     pub(crate) seeds: Vec<String>,
     pub(crate) seed_files: Vec<PathBuf>,
@@ -118,6 +119,9 @@ impl NodeSettings {
         }
         if let Some(limits) = self.relay {
             mesh = mesh.relay(limits);
+            if let Some(addr) = self.relay_tcp {
+                mesh = mesh.relay_tcp(addr);
+            }
         }
         mesh = mesh.hidden(self.hidden);
         if let Some(dir) = &self.runtime_dir {

@@ -1,0 +1,144 @@
+//! Connections that stand for TCP in a network in memory.
+//!
+//! They belong to two sockets, and have the delay of the way between these. They lose nothing, and stall while that way is
+//! not open. They pass every NAT and firewall outwards.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::{LinkDirection, MemoryNetwork};
+
+/// The bytes that wait at each end of a connection.
+const BUFFER: usize = 64 << 10;
+/// The writes that are on their way in each direction.
+const WRITES_ON_THE_WAY: usize = 64;
+/// A stalled connection looks so often whether its way is open again.
+const STALL_CHECK: Duration = Duration::from_millis(100);
+
+/// A connection, and the socket that has made it.
+type Accepted = (DuplexStream, SocketAddr);
+
+/// Where the connections to an address go, and the socket to which it belongs.
+pub(super) type ListenerEntry = (mpsc::UnboundedSender<Accepted>, SocketAddr);
+
+/// Accepts connections until it is dropped.
+#[derive(Debug)]
+pub(crate) struct MemoryListener(mpsc::UnboundedReceiver<Accepted>);
+
+impl MemoryListener {
+    pub(crate) async fn accept(&mut self) -> Accepted {
+        match self.0.recv().await {
+            Some(accepted) => accepted,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl MemoryNetwork {
+    /// Lets the socket at `addr` send and receive no datagrams until [`heal`](Self::heal), as in a network that lets
+    /// only TCP through. Its node still reaches relays that have a [TCP port](crate::MeshBuilder::relay_tcp).
+    pub fn block_udp(&self, addr: SocketAddr) {
+        self.state.lock().without_udp.insert(addr);
+    }
+
+    /// Ends all TCP connections, as proxies do with long ones. New ones can be made.
+    pub fn reset_tcp(&self) {
+        std::mem::take(&mut self.state.lock().tcp_reset).cancel();
+    }
+
+    /// Listens at `addr` for the socket at `own`.
+    pub(crate) fn listen(&self, own: SocketAddr, addr: SocketAddr) -> io::Result<MemoryListener> {
+        let mut state = self.state.lock();
+        state.listeners.retain(|_, (sender, _)| !sender.is_closed());
+        let addr = if addr.ip().is_unspecified() { (own.ip(), addr.port()).into() } else { addr };
+        if state.listeners.contains_key(&addr) {
+            return Err(ErrorKind::AddrInUse.into());
+        }
+        let (sender, receiver) = mpsc::unbounded_channel();
+        state.listeners.insert(addr, (sender, own));
+        Ok(MemoryListener(receiver))
+    }
+
+    /// Connects the socket at `from` to the listener at `addr`.
+    pub(crate) async fn connect_stream(
+        &self,
+        from: SocketAddr,
+        addr: SocketAddr,
+    ) -> io::Result<DuplexStream> {
+        let listener = self.state.lock().listeners.get(&addr).cloned();
+        let (listener, to) = listener.ok_or(ErrorKind::ConnectionRefused)?;
+        for direction in [(from, to), (to, from)] {
+            self.until_open(direction).await;
+            self.travel(direction).await;
+        }
+        let ((near, near_end), (far, far_end)) = (duplex(BUFFER), duplex(BUFFER));
+        listener.send((far, from)).or(Err(ErrorKind::ConnectionRefused))?;
+        let ((near_reader, near_writer), (far_reader, far_writer)) =
+            (split(near_end), split(far_end));
+        let (network, reset) = (self.clone(), self.state.lock().tcp_reset.clone());
+        let pass_on = async move {
+            tokio::select! {
+                () = network.pass_on((from, to), near_reader, far_writer) => {}
+                () = network.pass_on((to, from), far_reader, near_writer) => {}
+                () = reset.cancelled() => {}
+            }
+        };
+        tokio::spawn(pass_on.boxed());
+        Ok(near)
+    }
+
+    fn delay_of(&self, direction: LinkDirection) -> Duration {
+        self.state.lock().faults_of(&direction).fixed_delay()
+    }
+
+    async fn travel(&self, direction: LinkDirection) {
+        let delay = self.delay_of(direction);
+        if !delay.is_zero() {
+            sleep(delay).await;
+        }
+    }
+
+    async fn until_open(&self, (from, to): LinkDirection) {
+        while !self.is_open(from, to) {
+            sleep(STALL_CHECK).await;
+        }
+    }
+
+    /// Passes on the bytes of one direction, up to their end.
+    async fn pass_on(
+        &self,
+        direction: LinkDirection,
+        mut reader: ReadHalf<DuplexStream>,
+        mut writer: WriteHalf<DuplexStream>,
+    ) {
+        let (sender, mut on_the_way) = mpsc::channel(WRITES_ON_THE_WAY);
+        let send = async move {
+            let mut bytes = Vec::new();
+            while let Ok(1..) = reader.read_buf(&mut bytes).await {
+                let due = Instant::now() + self.delay_of(direction);
+                let next = Vec::with_capacity(BUFFER.min(4 * bytes.len()));
+                if sender.send((due, std::mem::replace(&mut bytes, next))).await.is_err() {
+                    return;
+                }
+            }
+        };
+        let deliver = async move {
+            while let Some((due, bytes)) = on_the_way.recv().await {
+                if due > Instant::now() {
+                    sleep_until(due).await;
+                }
+                self.until_open(direction).await;
+                if writer.write_all(&bytes).await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::join!(send, deliver);
+    }
+}

@@ -1,0 +1,153 @@
+//! The TCP port of a relay: [`TunnelListener`].
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use socket2::{Domain, Socket, Type};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use super::http;
+use super::socket::{OpenTunnel, TunnelSocket};
+use super::stream::{ByteStream, TlsStream};
+use crate::error::StartError;
+use crate::identity::tunnel_tls;
+use crate::limits::TUNNELS;
+use crate::transport::memory::MemoryListener;
+
+/// The connections that wait in the system until they are accepted.
+const BACKLOG: i32 = 1024;
+/// The pause after a connection could not be accepted, as when the process has too many files.
+const ERROR_PAUSE: Duration = Duration::from_millis(100);
+
+/// Accepts the tunnels of other nodes.
+pub(crate) struct TunnelListener {
+    socket: Arc<TunnelSocket>,
+    listener: Listener,
+    tls: TlsAcceptor,
+    places: Arc<Semaphore>,
+    pub(crate) port: u16,
+}
+
+enum Listener {
+    Tcp(TcpListener),
+    Memory(MemoryListener),
+}
+
+impl TunnelListener {
+    /// Must be called within a runtime.
+    pub(crate) fn bind(socket: &Arc<TunnelSocket>, addr: SocketAddr) -> Result<Self, StartError> {
+        let bind = || match &socket.memory {
+            Some(network) => {
+                let own = quinn::AsyncUdpSocket::local_addr(&**socket)?;
+                Ok((addr.port(), Listener::Memory(network.listen(own, addr)?)))
+            }
+            None => {
+                let listener = tcp_listener(addr)?;
+                Ok((listener.local_addr()?.port(), Listener::Tcp(listener)))
+            }
+        };
+        let (port, listener) = bind().map_err(|source| StartError::BindTcp { addr, source })?;
+        let tls = tunnel_tls::server();
+        let tls = tls.map_err(|error| StartError::Crypto { reason: error.to_string() })?.into();
+        let places = Arc::new(Semaphore::new(TUNNELS));
+        Ok(Self { socket: Arc::clone(socket), listener, tls, places, port })
+    }
+
+    /// Returns the task that serves the next connection.
+    ///
+    /// # Errors
+    /// The connection was not accepted. Later ones may be.
+    pub(crate) async fn accept(&mut self) -> io::Result<BoxFuture<'static, ()>> {
+        let accepted = self.listener.accept().await;
+        if accepted.is_err() {
+            sleep(ERROR_PAUSE).await;
+        }
+        let (stream, peer) = accepted?;
+        let place = Arc::clone(&self.places).try_acquire_owned();
+        let place = place.map_err(|_| io::Error::other(format!("there are {TUNNELS} already")))?;
+        let (socket, tls) = (Arc::clone(&self.socket), self.tls.clone());
+        let serve = async move {
+            let (began, time) = (Instant::now(), socket.limits.admission_timeout);
+            // Boxed, so that an open tunnel does not keep the room for its handshake.
+            match timeout(time, upgrade(&socket, &tls, stream, peer).boxed()).await {
+                Ok(Ok((open, stream))) => {
+                    tokio::select! {
+                        () = open.serve(stream) => {}
+                        () = open.unneeded(time.saturating_sub(began.elapsed())) => {}
+                    }
+                }
+                Ok(Err(error)) => tracing::debug!(%peer, %error, "a TCP connection is no tunnel"),
+                Err(_) => tracing::debug!(%peer, "a TCP connection is too slow for a tunnel"),
+            }
+            drop(place);
+        };
+        Ok(serve.boxed())
+    }
+}
+
+impl Listener {
+    async fn accept(&mut self) -> io::Result<(Box<dyn ByteStream>, SocketAddr)> {
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, peer) = listener.accept().await?;
+                // It fails if the peer has gone already, which the first read shows.
+                let _ = stream.set_nodelay(true);
+                Ok((Box::new(stream), peer))
+            }
+            Self::Memory(listener) => {
+                let (stream, peer) = listener.accept().await;
+                Ok((Box::new(stream), peer))
+            }
+        }
+    }
+}
+
+fn tcp_listener(addr: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
+    if addr.is_ipv6() && addr.ip().is_unspecified() {
+        // Where it cannot be all addresses, it is those of IPv6.
+        let _ = socket.set_only_v6(false);
+    }
+    // A restart must not wait for old connections to be forgotten. On Windows it never does, and this would share the port.
+    socket.set_reuse_address(!cfg!(windows))?;
+    socket.set_nonblocking(true)?;
+    socket.bind(&addr.into())?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+async fn upgrade(
+    socket: &Arc<TunnelSocket>,
+    tls: &TlsAcceptor,
+    stream: Box<dyn ByteStream>,
+    peer: SocketAddr,
+) -> io::Result<(OpenTunnel, TlsStream)> {
+    let mut stream = TlsStream::from(tls.accept(stream).await?);
+    let Some(id) = http::requested_tunnel(&http::read_head(&mut stream).await?) else {
+        stream.write_all(http::UPGRADE_REQUIRED.as_bytes()).await?;
+        stream.shutdown().await?;
+        return Err(io::Error::other("it asks for something else"));
+    };
+    stream.write_all(http::SWITCHING.as_bytes()).await?;
+    stream.flush().await?;
+    Ok((socket.open(id, peer), stream))
+}
+
+impl OpenTunnel {
+    /// The tunnel of an admitted node outlasts its connection, since the node may make another one.
+    async fn serve(&self, stream: TlsStream) {
+        let error = self.carry(stream).await;
+        tracing::debug!(%error, "the TCP connection of a node has ended");
+        if self.tunnel.is_admitted() {
+            std::future::pending().await
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Opens a tunnel to a relay, and replaces its connection when that ends.
+
+use std::fmt;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use rustls::pki_types::ServerName;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_rustls::TlsConnector;
+
+use super::proxy::Proxy;
+use super::socket::{OpenTunnel, TunnelSocket};
+use super::stream::{ByteStream, TlsStream};
+use super::{TunnelId, http};
+use crate::identity::tunnel_tls;
+use crate::text::Safe;
+
+/// The least time from one connection of a tunnel to the next.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A TCP port at which a relay may listen.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct TunnelTarget {
+    /// The name or the IP address that proxies and TLS are told.
+    pub(crate) host: String,
+    /// The address that is dialled without a proxy. `None` if the name was not found: a proxy may know it.
+    pub(crate) ip: Option<IpAddr>,
+    pub(crate) port: u16,
+}
+
+impl TunnelTarget {
+    pub(crate) fn at(ip: IpAddr, port: u16) -> Self {
+        let ip = ip.to_canonical();
+        Self { host: ip.to_string(), ip: Some(ip), port }
+    }
+}
+
+impl fmt::Display for TunnelTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+impl TunnelSocket {
+    /// Opens a tunnel. Returns its address, and the task that runs it for as long as it is needed.
+    ///
+    /// # Errors
+    /// No relay has answered within the dial timeout.
+    pub(crate) async fn dial(
+        self: &Arc<Self>,
+        target: &TunnelTarget,
+    ) -> io::Result<(SocketAddr, BoxFuture<'static, ()>)> {
+        let id = TunnelId(rand::random());
+        let (stream, peer) = self.connect(target, id).await?;
+        let (open, target) = (self.open(id, peer), target.clone());
+        let addr = open.tunnel.addr;
+        let run = async move {
+            tokio::select! {
+                () = open.keep_connected(stream, &target, id) => {}
+                () = open.unneeded(open.socket.limits.admission_timeout) => {}
+            }
+        };
+        Ok((addr, run.boxed()))
+    }
+
+    /// Whether a proxy is asked for this host. It may find a name that this machine does not.
+    pub(crate) fn has_proxy(&self, host: &str) -> bool {
+        !matches!(self.proxy(host), Ok(None))
+    }
+
+    fn proxy(&self, host: &str) -> io::Result<Option<Proxy>> {
+        let variable = |name: &str| std::env::var(name).ok().filter(|_| self.memory.is_none());
+        Proxy::for_host(host, &variable).map_err(io::Error::other)
+    }
+
+    /// Returns a stream on which datagrams follow, and the other end of its TCP connection.
+    fn connect<'a>(
+        &'a self,
+        target: &'a TunnelTarget,
+        id: TunnelId,
+    ) -> BoxFuture<'a, io::Result<(TlsStream, SocketAddr)>> {
+        let connect = async move {
+            let (stream, peer) = self.connect_tcp(target).await?;
+            let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
+            let tls = TlsConnector::from(tunnel_tls::client().map_err(io::Error::other)?);
+            let mut stream = TlsStream::from(tls.connect(name, stream).await?);
+            match ask(&mut stream, &http::upgrade_request(&target.to_string(), id)).await? {
+                101 => Ok((stream, peer)),
+                status => Err(io::Error::other(format!("it is no relay (HTTP status {status})"))),
+            }
+        };
+        let time = self.limits.dial_timeout;
+        let late = move || io::Error::other(format!("no answer within {time:?}"));
+        timeout(time, connect).map(move |done| done.unwrap_or_else(|_| Err(late()))).boxed()
+    }
+
+    async fn connect_tcp(
+        &self,
+        target: &TunnelTarget,
+    ) -> io::Result<(Box<dyn ByteStream>, SocketAddr)> {
+        let stream = match self.proxy(&target.host)? {
+            Some(proxy) => through_proxy(&proxy, target).await.map_err(|error| {
+                io::Error::other(format!("the proxy {}:{}: {error}", Safe(&proxy.host), proxy.port))
+            })?,
+            None => {
+                let ip = target.ip.ok_or_else(|| io::Error::other("its name was not found"))?;
+                let addr = SocketAddr::new(ip, target.port);
+                if let Some(network) = &self.memory {
+                    let own = quinn::AsyncUdpSocket::local_addr(self)?;
+                    return Ok((Box::new(network.connect_stream(own, addr).await?), addr));
+                }
+                TcpStream::connect(addr).await?
+            }
+        };
+        stream.set_nodelay(true)?;
+        let peer = stream.peer_addr()?;
+        Ok((Box::new(stream), peer))
+    }
+}
+
+async fn through_proxy(proxy: &Proxy, target: &TunnelTarget) -> io::Result<TcpStream> {
+    let mut stream = TcpStream::connect((proxy.host.as_str(), proxy.port)).await?;
+    let request = http::connect_request(&target.to_string(), proxy.credentials.as_deref());
+    match ask(&mut stream, &request).await? {
+        200..300 => Ok(stream),
+        407 => Err(io::Error::other(
+            "it wants a login or another one: write `http://user:password@host:port`",
+        )),
+        status => Err(io::Error::other(format!("it answers with the HTTP status {status}"))),
+    }
+}
+
+/// Sends a request, and returns the status of its response.
+async fn ask(stream: &mut dyn ByteStream, request: &str) -> io::Result<u16> {
+    stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
+    let head = http::read_head(stream).await?;
+    http::status(&head).ok_or_else(|| io::Error::other("it does not speak HTTP"))
+}
+
+impl OpenTunnel {
+    /// Proxies end long connections. QUIC goes on if a new one comes in time, since the address stays.
+    async fn keep_connected(&self, first: TlsStream, target: &TunnelTarget, id: TunnelId) {
+        let mut connected = Ok(first);
+        loop {
+            let next = Instant::now() + RECONNECT_INTERVAL;
+            let error = match connected {
+                Ok(stream) => self.carry(stream).await,
+                Err(error) => error,
+            };
+            tracing::debug!(%target, %error, "the TCP connection to a relay has ended");
+            if !self.tunnel.is_admitted() || cfg!(mutant = "tunnel_ends_with_its_connection") {
+                return;
+            }
+            sleep_until(next).await;
+            connected = self.socket.connect(target, id).await.map(|(stream, _)| stream);
+        }
+    }
+}

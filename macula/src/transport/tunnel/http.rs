@@ -1,0 +1,98 @@
+//! The HTTP with which a tunnel begins: `CONNECT` for a proxy, and an upgrade for the relay (RFC 9110, sections 9.3.6
+//! and 7.8). A reverse proxy can pass the upgrade on, so a relay can share its port with web sites.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::io;
+
+use tokio::io::AsyncReadExt;
+
+use super::TunnelId;
+use super::stream::ByteStream;
+use crate::limits::TUNNEL_HEAD;
+
+const PROTOCOL: &str = "macula/1";
+const ID_HEADER: &str = "Macula-Tunnel";
+
+pub(super) const SWITCHING: &str =
+    "HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: macula/1\r\n\r\n";
+/// The answer to any other request, such as that of a person who tries the port with `curl`.
+pub(super) const UPGRADE_REQUIRED: &str = "HTTP/1.1 426 Upgrade Required\r\nConnection: upgrade, close\r\n\
+    Upgrade: macula/1\r\nContent-Type: text/plain\r\nContent-Length: 17\r\n\r\nThis is a relay.\n";
+
+pub(crate) fn upgrade_request(authority: &str, id: TunnelId) -> String {
+    format!(
+        "GET /macula HTTP/1.1\r\nHost: {authority}\r\nConnection: upgrade\r\nUpgrade: {PROTOCOL}\r\n\
+         {ID_HEADER}: {:032x}\r\n\r\n",
+        id.0
+    )
+}
+
+/// `credentials` are in Base64.
+pub(super) fn connect_request(authority: &str, credentials: Option<&str>) -> String {
+    let login = credentials.map(|it| format!("Proxy-Authorization: Basic {it}\r\n"));
+    let login = login.unwrap_or_default();
+    format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{login}\r\n")
+}
+
+/// The tunnel for which a request asks, if it asks for one.
+pub(crate) fn requested_tunnel(head: &str) -> Option<TunnelId> {
+    let header = |wanted: &str| {
+        let mut headers = head.lines().skip(1).filter_map(|line| line.split_once(':'));
+        headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
+    };
+    let mut protocols = header("Upgrade")?.split(',');
+    protocols.find(|protocol| protocol.trim().eq_ignore_ascii_case(PROTOCOL))?;
+    u128::from_str_radix(header(ID_HEADER)?, 16).ok().map(TunnelId)
+}
+
+/// The status code of a response.
+pub(crate) fn status(head: &str) -> Option<u16> {
+    head.strip_prefix("HTTP/1.")?.split_ascii_whitespace().nth(1)?.parse().ok()
+}
+
+/// Reads a request or a response up to its empty line, and not a byte more.
+pub(super) async fn read_head(stream: &mut dyn ByteStream) -> io::Result<String> {
+    let mut head = Vec::new();
+    while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
+        if head.len() == TUNNEL_HEAD {
+            return Err(io::Error::other("its HTTP headers are too long"));
+        }
+        head.push(stream.read_u8().await?);
+    }
+    Ok(String::from_utf8_lossy(&head).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_names_its_tunnel_when_a_proxy_has_rewritten_it() {
+        let request = upgrade_request("relay.example.org:443", TunnelId(0xab));
+        assert_eq!(requested_tunnel(&request), Some(TunnelId(0xab)));
+        let rewritten = request.to_lowercase().replace("/macula ", "/ ").replace(": ", ":");
+        assert_eq!(requested_tunnel(&rewritten), Some(TunnelId(0xab)));
+        assert_eq!(requested_tunnel(&request.replace(PROTOCOL, "websocket")), None);
+        assert_eq!(requested_tunnel(&request.replace("ab\r", "xy\r")), None);
+    }
+
+    #[test]
+    fn status_is_read_when_it_has_a_reason_or_none() {
+        assert_eq!(status(SWITCHING), Some(101));
+        assert_eq!(status("HTTP/1.0 200\n\n"), Some(200));
+        assert_eq!(status("SSH-2.0 200\r\n\r\n"), None);
+        let (head, body) = UPGRADE_REQUIRED.split_once("\r\n\r\n").unwrap();
+        assert!(head.ends_with(&format!("Content-Length: {}", body.len())));
+    }
+
+    #[tokio::test]
+    async fn head_is_read_to_its_end_and_refused_when_it_has_none() {
+        let mut stream = io::Cursor::new(format!("{SWITCHING}rest").into_bytes());
+        assert_eq!(read_head(&mut stream).await.unwrap(), SWITCHING);
+        assert_eq!(stream.position(), SWITCHING.len() as u64);
+        let mut endless = io::Cursor::new(vec![b'a'; 2 * TUNNEL_HEAD]);
+        assert!(read_head(&mut endless).await.is_err());
+        assert_eq!(endless.position(), TUNNEL_HEAD as u64);
+    }
+}

@@ -1,0 +1,95 @@
+//! Carries the datagrams of a tunnel on a stream, each behind its length.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind};
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::task::{Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+
+use super::socket::OpenTunnel;
+use crate::limits::TUNNEL_DATAGRAM;
+
+/// The most bytes of a record of TLS.
+const READ_BYTES: usize = 16 << 10;
+
+/// A connection of TCP, or of a network in memory.
+pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
+
+pub(crate) type TlsStream = tokio_rustls::TlsStream<Box<dyn ByteStream>>;
+
+/// Appends a datagram with its length. One that no tunnel carries is lost.
+pub(crate) fn put_datagram(out: &mut Vec<u8>, datagram: &[u8]) {
+    if let Ok(len @ 1..=TUNNEL_DATAGRAM) = u16::try_from(datagram.len()) {
+        out.extend_from_slice(&len.to_le_bytes());
+        out.extend_from_slice(datagram);
+    }
+}
+
+/// The first datagram and what follows it, if it is complete.
+pub(crate) fn first_datagram(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u16::from_le_bytes(*len).into())
+}
+
+/// The number of bytes that the complete datagrams at the beginning take. `None` if a length is not allowed.
+pub(crate) fn complete_len(bytes: &[u8]) -> Option<usize> {
+    let mut left = bytes;
+    while let Some(len) = left.first_chunk() {
+        if !(1..=TUNNEL_DATAGRAM).contains(&u16::from_le_bytes(*len)) {
+            return None;
+        }
+        let Some((_, rest)) = first_datagram(left) else { break };
+        left = rest;
+    }
+    Some(bytes.len() - left.len())
+}
+
+impl OpenTunnel {
+    /// Passes datagrams on in both directions, and returns why the stream has ended.
+    pub(super) async fn carry(&self, stream: TlsStream) -> io::Error {
+        let (reader, writer) = tokio::io::split(stream);
+        let Err(error) = tokio::select! {
+            biased;
+            ended = self.write(writer) => ended,
+            ended = self.read(reader) => ended,
+        };
+        error
+    }
+
+    async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
+        loop {
+            writer.write_all(&self.tunnel.take_unsent().await).await?;
+            writer.flush().await?;
+        }
+    }
+
+    async fn read(&self, mut reader: impl AsyncRead + Unpin) -> io::Result<Infallible> {
+        let mut received = Vec::new();
+        loop {
+            // The buffer is on the stack, so that an idle tunnel has none.
+            let read = poll_fn(|cx| {
+                let mut room = [MaybeUninit::uninit(); READ_BYTES];
+                let mut buf = ReadBuf::uninit(&mut room);
+                ready!(Pin::new(&mut reader).poll_read(cx, &mut buf))?;
+                received.extend_from_slice(buf.filled());
+                Poll::Ready(io::Result::Ok(buf.filled().len()))
+            });
+            if read.await? == 0 {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
+            let complete = complete_len(&received).ok_or(ErrorKind::InvalidData)?;
+            if complete > 0 {
+                let rest = received.split_off(complete);
+                let arrival = (self.tunnel.addr, std::mem::replace(&mut received, rest).into());
+                self.socket.arrivals.send(arrival).await.or(Err(ErrorKind::BrokenPipe))?;
+            }
+        }
+    }
+}
