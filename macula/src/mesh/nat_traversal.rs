@@ -136,28 +136,43 @@ impl MeshInner {
                 0 | 1 => inner.limits.dial_timeout,
                 _ => inner.limits.dial_timeout / 2,
             };
-            let mut failed = DialError::NoRelay;
-            for (relay, addr) in relays {
-                let attempt = async {
-                    inner.channel_to(relay, addr).await?;
-                    let refused = socket.table.lock().set_route(node, NodeIdPrefix::new(&relay));
-                    tokio::select! {
-                        dialled = inner.connect(node.addr(), expected) => dialled,
-                        Ok(()) = refused => Err(DialError::NotAtRelay),
+            let through_relays = || async {
+                let mut failed = DialError::NoRelay;
+                for (relay, addr) in relays.iter().copied() {
+                    let attempt = async {
+                        inner.channel_to(relay, addr).await?;
+                        let refused =
+                            socket.table.lock().set_route(node, NodeIdPrefix::new(&relay));
+                        tokio::select! {
+                            dialled = inner.connect(node.addr(), expected) => dialled,
+                            Ok(()) = refused => Err(DialError::NotAtRelay),
+                        }
+                    };
+                    match timeout(time, attempt).await {
+                        Ok(Ok(channel)) => return Ok(channel),
+                        Ok(Err(error)) => failed = error,
+                        Err(_) => failed = DialError::Timeout(time),
                     }
-                };
-                match timeout(time, attempt).await {
-                    Ok(Ok(channel)) => return Ok(channel),
-                    Ok(Err(error)) => failed = error,
-                    Err(_) => failed = DialError::Timeout(time),
                 }
-            }
-            for addr in in_own_network {
-                if let Ok(Ok(channel)) = timeout(time, inner.connect(addr, expected)).await {
-                    return Ok(channel);
+                Err(failed)
+            };
+            let failed = match through_relays().await {
+                Err(failed) if !in_own_network.is_empty() => failed,
+                dialled => return dialled,
+            };
+            let nearby = async {
+                for addr in in_own_network {
+                    if let Ok(Ok(channel)) = timeout(time, inner.connect(addr, expected)).await {
+                        return Ok(channel);
+                    }
                 }
+                Err(failed)
+            };
+            // The node may have found a new way to its relay meanwhile.
+            tokio::select! {
+                dialled = nearby => dialled,
+                Ok(channel) = through_relays() => Ok(channel),
             }
-            Err(failed)
         })
     }
 

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -29,6 +30,8 @@ const TCP_DELAY: Duration = Duration::from_millis(500);
 const UDP_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// The time for the answer to such a try.
 const UDP_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for the acknowledgement of a packet, beyond two round trips.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(300);
 
 type Dialled = Result<Arc<Channel>, DialError>;
 
@@ -245,11 +248,22 @@ impl MeshInner {
         self.spawn(closed.run_until_cancelled_owned(seek).map(drop));
     }
 
-    /// Pings the relays that have a TCP port. When a member does not answer, the network may have stopped to pass UDP.
-    pub(super) fn check_relays(&self) {
-        if self.tunnels().is_some() {
-            let relays = self.known_relays().into_keys().filter(|it| self.tcp_port(it).is_some());
-            relays.filter_map(|relay| self.channel(&relay)).for_each(|relay| relay.check_peer());
+    /// Pings the relays that have a TCP port if the packet that is about to be sent on this channel is not acknowledged. So a
+    /// node without calls notices that UDP no longer passes before the others give it up. One packet is watched at a time.
+    pub(super) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
+        if !self.reach.has_tcp_relays.load(Relaxed) || self.tunnels().is_none() {
+            return;
         }
+        let Ok(turn) = Arc::clone(&self.reach.watching_packet).try_lock_owned() else { return };
+        let (inner, link) = (Arc::clone(self), Arc::clone(&channel.link));
+        let received = link.packets_received();
+        self.spawn(async move {
+            sleep(ACKNOWLEDGEMENT_TIMEOUT + 2 * link.last_round_trip()).await;
+            if link.packets_received() == received {
+                let relays = inner.known_relays().into_keys().filter(|it| inner.may_tunnel_to(it));
+                relays.filter_map(|it| inner.channel(&it)).for_each(|relay| relay.check_peer());
+            }
+            drop(turn);
+        });
     }
 }

@@ -1,6 +1,7 @@
 //! How others reach a node: the addresses that it listens on and advertises, and its relays.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
@@ -66,6 +67,10 @@ pub(crate) struct Reachability {
     tcp_port: Option<u16>,
     /// This node reaches a relay through a tunnel.
     pub(super) uses_tcp: watch::Sender<bool>,
+    /// Some relay has had a TCP port.
+    pub(super) has_tcp_relays: AtomicBool,
+    /// Held while a packet is watched for its acknowledgement.
+    pub(super) watching_packet: Arc<tokio::sync::Mutex<()>>,
     /// Where the last tunnel to each relay went.
     pub(super) tunnel_targets: Mutex<SortedMap<NodeId, TunnelTarget>>,
     /// Some nodes have relays. Read for each call.
@@ -111,6 +116,7 @@ impl Reachability {
         if relays_of(record).next().is_some() {
             self.has_relayed_nodes.store(true, Ordering::Relaxed);
         }
+        self.has_tcp_relays.fetch_or(record.tcp_port().is_some(), Ordering::Relaxed);
     }
 
     /// Whether some nodes may have relays.

@@ -35,9 +35,6 @@ impl MeshInner {
         dead: bool,
         from: Option<NodeId>,
     ) -> bool {
-        if dead {
-            self.check_relays();
-        }
         let later = claimed.generation > known;
         let is_true = (!later || self.has_begun(&claimed, from).await)
             && !(dead

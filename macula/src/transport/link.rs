@@ -214,6 +214,11 @@ impl PeerLink {
         Duration::from_micros(self.trip_us.load(Ordering::Relaxed))
     }
 
+    /// The number of packets that have come, mere acknowledgements included.
+    pub(crate) fn packets_received(&self) -> u64 {
+        self.connection.stats().udp_rx.datagrams
+    }
+
     /// Where the packets of the peer come from. If they come through a relay, it is the address of the node.
     pub(crate) fn remote_addr(&self) -> SocketAddr {
         self.connection.remote_address()

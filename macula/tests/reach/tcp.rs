@@ -89,7 +89,7 @@ async fn nodes_change_to_tcp_and_back_when_udp_fails_for_a_while() {
         let mut events = world.relays[0].watch_members();
         blocked.iter().for_each(|node| world.network.block_udp(home(*node)));
         let silence = call_for(15 * SECOND, &a, &b).await;
-        assert!(silence < 6 * SECOND, "{blocked:?}: {silence:?}");
+        assert!(silence < 5 * SECOND, "{blocked:?}: {silence:?}");
         assert!(blocked.iter().all(|node| is_tcp([&a, &b][*node], &world.relays[0])));
 
         world.network.heal();
@@ -191,25 +191,32 @@ async fn tool_without_udp_calls_a_relay_without_tcp_and_a_node_that_no_relay_is_
 #[tokio::test(start_paused = true)]
 async fn relay_dials_a_member_when_packets_for_it_come() {
     let mut world = world(8, &[]).await;
-    let public = addr("198.51.100.9:7000");
     let mut limits = Limits::default();
     (limits.kept_connections, limits.unused_connection_time) = (0, 3 * SECOND);
     let relay = world.builder("relay", relay_addr(0)).limits(limits).relay_tcp(addr("0.0.0.0:443"));
     let relay = relay.start().await.unwrap();
     world.seeds.push(relay.addr().to_string());
-    let node = world.builder("public", public).advertise(public).reach(Reach::Auto);
-    let node = node.service(echo()).start().await.unwrap();
+    let mut nodes = Vec::new();
+    for public in (10..18).map(relay_addr) {
+        let node = world.builder(&public.to_string(), public).advertise(public).reach(Reach::Auto);
+        nodes.push(node.service(echo()).start().await.unwrap());
+    }
     world.network.block_udp(home(0));
     let tool = world.builder("tool", home(0)).reach(Reach::Auto).hidden(true);
-    let tool = tool.start().await.unwrap();
-    let began = Instant::now();
-    while relay.path(&node.id()).is_some() {
-        assert!(began.elapsed() < PATIENCE, "the relay keeps its connection");
-        sleep(DELAY).await;
+    let (tool, began) = (tool.start().await.unwrap(), Instant::now());
+    // The relay ends unused connections, and makes others for the membership.
+    while nodes.len() > 5 {
+        assert!(began.elapsed() < 10 * PATIENCE, "the relay keeps its connections");
+        let is_apart = |node: &Mesh| relay.path(&node.id()).or(node.path(&relay.id())).is_none();
+        let apart = nodes.iter().position(is_apart);
+        sleep(10 * DELAY).await;
+        if let Some(apart) = apart.filter(|apart| is_apart(&nodes[*apart])) {
+            let (node, began) = (nodes.swap_remove(apart), Instant::now());
+            call(&tool, &node).await;
+            assert!(began.elapsed() < SECOND / 4, "{:?}", began.elapsed());
+            world.relays.push(node);
+        }
     }
-    let began = Instant::now();
-    call(&tool, &node).await;
-    assert!(began.elapsed() < SECOND / 4, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]

@@ -125,6 +125,7 @@ impl MeshInner {
         let datagram = Bytes::from(datagram);
         self.traffic.membership.add(datagram.len());
         if let Some(channel) = self.channel(&to.id) {
+            self.expect_acknowledgement(&channel);
             return channel.link.send_datagram(datagram);
         }
         // Nodes that are not members are not dialled, because a peer may name any node and any
