@@ -63,6 +63,8 @@ pub(crate) const UNSENT_REPLIES: usize = 64;
 pub(crate) const TUNNELS: usize = 4096;
 /// The bytes of datagrams that wait for one TCP connection: 512 KiB.
 pub(crate) const TUNNEL_QUEUE: usize = 512 << 10;
+/// The same before its node is admitted, and while the connection is congested: 16 KiB.
+pub(crate) const SHORT_TUNNEL_QUEUE: usize = 16 << 10;
 /// The number of reads of all TCP connections that wait for QUIC. Each has 24 KiB at most.
 pub(crate) const TUNNEL_READS: usize = 64;
 /// The longest datagram on a TCP connection: 8 KiB.

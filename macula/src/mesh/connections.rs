@@ -151,7 +151,7 @@ impl MeshInner {
         peer: NodeId,
         addr: SocketAddr,
     ) -> Result<Arc<Channel>, DialError> {
-        let mut dial = {
+        let dial = {
             let mut pool = self.pool();
             match pool.route(&peer, addr, Instant::now()) {
                 PeerRoute::Connected(channel) => return Ok(channel),
@@ -160,8 +160,7 @@ impl MeshInner {
                 PeerRoute::None => self.begin_dial(&mut pool, peer, addr),
             }
         };
-        let outcome = dial.wait_for(Option::is_some).await;
-        outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(Err(DialError::Closed))
+        outcome_of(dial).await
     }
 
     /// Dials a peer in the background. Calls to it wait for the result, unless it has a connection that is not silent.
@@ -312,6 +311,11 @@ impl MeshInner {
         let present = self.channel(&peer.id).is_none_or(|now| Arc::ptr_eq(&now, channel));
         known.filter(|_| present).unwrap_or(peer)
     }
+}
+
+pub(super) async fn outcome_of(mut dial: PendingDial) -> Result<Arc<Channel>, DialError> {
+    let outcome = dial.wait_for(Option::is_some).await;
+    outcome.ok().and_then(|outcome| outcome.clone()).unwrap_or(Err(DialError::Closed))
 }
 
 fn close(connection: Option<Connection>, code: VarInt) {

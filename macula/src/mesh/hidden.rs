@@ -161,6 +161,7 @@ impl MeshInner {
     pub(super) fn serve_hidden_node(self: &Arc<Self>, link: (Arc<PeerLink>, LaneStream)) {
         let Ok(place) = self.hidden_peers.clone().try_acquire_owned() else {
             self.refused(link.0.remote_addr(), "too many hidden nodes at once".into());
+            self.unlink(&link.0);
             return link.0.close();
         };
         let messages = HiddenPeerHandler { node: Arc::clone(self), _place: place };

@@ -48,11 +48,18 @@ impl MeshInner {
         };
         let inner = Arc::clone(self);
         let mut direct = async move { inner.connect(addr, expected).await }.boxed();
+        let direct_failed = CancellationToken::new();
         let targets = self.relay_targets(&node, addr);
         if !targets.is_empty() {
-            return self.dial_udp_or_tcp((addr, direct), &targets, expected).boxed().await;
+            return match self.dial_udp_or_tcp((addr, direct), &targets, expected).await {
+                // This network may block its TCP port, and not that of another relay.
+                Err(error) if self.has_relays(&node) => {
+                    direct_failed.cancel();
+                    self.keep_dialling_through_relays(node, &direct_failed).await.ok_or(error)
+                }
+                dialled => dialled,
+            };
         }
-        let direct_failed = CancellationToken::new();
         let mut through_relays = pin!(self.keep_dialling_through_relays(node, &direct_failed));
         tokio::select! {
             biased;
@@ -103,11 +110,11 @@ impl MeshInner {
         }
     }
 
-    /// Whether the peer may be dialled through relays: not if it is one itself, or may be one, unless it is out of reach.
+    /// Whether the peer may be dialled through relays: its record is known, and it is no relay or this node lacks UDP.
     fn may_use_relays(&self, node: &NodeId) -> bool {
         let view = self.view.load();
         let record = view.node(node).and_then(|node| node.record.as_deref());
-        record.is_some_and(|it| !it.is_relay() || self.reach.uses_tcp() && it.tcp_port().is_none())
+        record.is_some_and(|it| !it.is_relay() || self.reach.uses_tcp())
     }
 
     /// Whether relays may be the only way to this node: its record names some, or UDP does not pass here.
@@ -140,7 +147,7 @@ impl MeshInner {
                 let mut failed = DialError::NoRelay;
                 for (relay, addr) in relays.iter().copied() {
                     let attempt = async {
-                        inner.channel_to(relay, addr).await?;
+                        inner.channel_to_relay(relay, addr).await?;
                         let refused =
                             socket.table.lock().set_route(node, NodeIdPrefix::new(&relay));
                         tokio::select! {
@@ -191,7 +198,7 @@ impl MeshInner {
             _ => &[],
         });
         let in_own_network = addrs.copied().filter(|addr| NodeIdPrefix::relay_at(addr).is_none());
-        // The connection through this relay has fallen silent, so it is the last one to try.
+        // The connection through this relay has fallen silent, so only silent relays are tried later.
         let silent = node.and_then(|node| self.channel(&node));
         let silent = silent.filter(|channel| channel.link.is_relayed && channel.is_silent());
         let silent =
@@ -200,8 +207,8 @@ impl MeshInner {
             let (channel, relay_prefix) = (self.channel(relay), NodeIdPrefix::new(relay));
             let is_silent = channel.as_ref().is_some_and(|channel| channel.is_silent());
             let is_named = named.contains(&relay_prefix);
-            let is_last = is_silent || Some(relay_prefix) == silent;
-            (is_last, !is_named, channel.is_none(), spread(relay, prefix))
+            let doubt = (is_silent, Some(relay_prefix) == silent);
+            (doubt, !is_named, channel.is_none(), spread(relay, prefix))
         };
         let mut relays: Vec<_> = self.known_relays().into_iter().collect();
         relays
@@ -210,8 +217,8 @@ impl MeshInner {
         relays.truncate(TRIED_RELAYS);
         // A connected relay says at once if it lacks the node, while the way to another one may be filtered too.
         relays.sort_by_cached_key(|(relay, _)| {
-            let (is_last, _, is_unconnected, _) = rank(relay);
-            (is_last, is_unconnected)
+            let (doubt, _, is_unconnected, _) = rank(relay);
+            (doubt, is_unconnected)
         });
         (relays, in_own_network.take(OWN_ADDRS).collect())
     }

@@ -4,7 +4,6 @@
 //! pool replaces one by the other as it does with relayed and direct ones.
 
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -12,9 +11,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::MeshInner;
+use super::connections::outcome_of;
 use super::reach::source_towards;
 use super::shutdown::LAST_PACKETS;
 use crate::identity::NodeId;
@@ -26,6 +27,8 @@ use crate::util::log_throttle::{LogSubject, LogTopic};
 
 /// The time that UDP has before TCP is tried too.
 const TCP_DELAY: Duration = Duration::from_millis(500);
+/// The time that UDP has beyond that if a relay answers a probe: QUIC sends a lost first packet again after a second.
+const RESEND_TIME: Duration = Duration::from_secs(1);
 /// The pause before a node that uses TCP tries UDP again. It doubles each time, up to the second value.
 const UDP_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// The time for the answer to such a try.
@@ -36,8 +39,8 @@ const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(300);
 type Dialled = Result<Arc<Channel>, DialError>;
 
 impl MeshInner {
-    /// The socket with which this node may open tunnels. A relay has none, since all must reach it over UDP.
-    fn tunnels(&self) -> Option<&Arc<TunnelSocket>> {
+    /// The socket of the tunnels, if this node may dial some. A relay only accepts them.
+    fn dialling_socket(&self) -> Option<&Arc<TunnelSocket>> {
         self.endpoint.tunnels.as_ref().filter(|_| !self.reach.is_relay)
     }
 
@@ -49,7 +52,7 @@ impl MeshInner {
         addr: Option<SocketAddr>,
         port: u16,
     ) -> Vec<TunnelTarget> {
-        let Some(tunnels) = self.tunnels() else { return Vec::new() };
+        let Some(tunnels) = self.dialling_socket() else { return Vec::new() };
         let mut target = match (addr, name) {
             (Some(addr), _) if addr.ip().to_canonical().is_loopback() => return Vec::new(),
             (Some(addr), _) => TunnelTarget::at(addr.ip(), port),
@@ -72,7 +75,7 @@ impl MeshInner {
     /// The TCP ports of the node at this address, if it is a relay that has one. A container may publish it as that of
     /// HTTPS, and a proxy may allow only the name under which it was reached before.
     pub(super) fn relay_targets(&self, node: &NodeId, addr: SocketAddr) -> Vec<TunnelTarget> {
-        let Some(port) = self.tunnels().and_then(|_| self.tcp_port(node)) else {
+        let Some(port) = self.dialling_socket().and_then(|_| self.tcp_port(node)) else {
             return Vec::new();
         };
         let mut targets = Vec::from_iter(self.reach.tunnel_targets.lock().get(node).cloned());
@@ -89,7 +92,7 @@ impl MeshInner {
     }
 
     pub(super) fn may_tunnel_to(&self, node: &NodeId) -> bool {
-        self.tunnels().is_some() && self.tcp_port(node).is_some()
+        self.dialling_socket().is_some() && self.tcp_port(node).is_some()
     }
 
     pub(super) fn answers_over_udp(&self, node: &NodeId) -> bool {
@@ -97,8 +100,9 @@ impl MeshInner {
         self.channel(node).is_some_and(|channel| is_udp(&channel) && !channel.is_silent())
     }
 
-    /// Returns the result of `udp`, the dial of `addr`. If that is slow or fails, dials through a tunnel to one of the
-    /// targets too. A dial that loses goes on, since the peer may have chosen it.
+    /// Returns the result of `udp`, the dial of `addr`. If that is slow or fails, dials the targets over TCP too.
+    ///
+    /// The slower handshake is completed in the background, since the peer may already prefer that connection.
     pub(super) async fn dial_udp_or_tcp(
         self: &Arc<Self>,
         (addr, mut udp): (SocketAddr, BoxFuture<'static, Dialled>),
@@ -108,40 +112,45 @@ impl MeshInner {
         if targets.is_empty() {
             return udp.await;
         }
-        let is_answer = |error: &_| matches!(error, DialError::Refused(_) | DialError::OwnAddress);
-        let mut tunnel = pin!(async {
-            if !self.reach.uses_tcp() {
-                sleep(TCP_DELAY).await;
-            }
-            let asked = self.ask_over_udp(addr);
-            (self.open_tunnel(targets).await, asked.now_or_never().is_some())
-        });
-        let (tunnel, udp_error) = tokio::select! {
+        let tcp = self.wait_for_udp(addr).then(|()| self.dial_tcp(targets, expected));
+        let mut tcp = tcp.boxed();
+        let (udp, tcp) = tokio::select! {
             biased;
             dialled = &mut udp => match dialled {
-                Err(error) if !is_answer(&error) => (tunnel.await.0, error),
+                Err(udp) if !udp.has_reached_a_node() => match tcp.await {
+                    Ok(channel) => return Ok(channel),
+                    Err(tcp) => (udp, tcp),
+                },
                 dialled => return dialled,
             },
-            (tunnel, udp_passes) = &mut tunnel => match tunnel {
-                // If small datagrams pass, the handshake may only have lost one.
-                Ok(tunnel) if !udp_passes || cfg!(mutant = "tcp_after_one_lost_packet") => {
+            dialled = &mut tcp => match dialled {
+                Ok(channel) => {
                     self.spawn(udp.map(drop));
-                    return self.connect_through(tunnel, expected).await;
+                    return Ok(channel);
                 }
-                tunnel => match udp.await {
-                    Err(error) if !is_answer(&error) => (tunnel, error),
+                Err(tcp) => match udp.await {
+                    Err(udp) if !udp.has_reached_a_node() => (udp, tcp),
                     dialled => return dialled,
                 },
             },
         };
-        match tunnel {
-            Ok(tunnel) => self.connect_through(tunnel, expected).await,
-            Err(tcp) => Err(DialError::NeitherUdpNorTcp { udp: udp_error.into(), tcp }),
+        Err(DialError::NeitherUdpNorTcp { udp: udp.into(), tcp })
+    }
+
+    /// Gives a handshake over UDP its head start.
+    async fn wait_for_udp(&self, addr: SocketAddr) {
+        if self.reach.uses_tcp() {
+            return;
+        }
+        sleep(TCP_DELAY / 2).await;
+        let udp_passes = timeout(TCP_DELAY / 2, self.probe_udp(addr)).await.is_ok();
+        if udp_passes && !cfg!(mutant = "tcp_after_one_lost_packet") {
+            sleep(RESEND_TIME).await;
         }
     }
 
-    /// Asks a relay for an answer over UDP. Resolves if one comes.
-    fn ask_over_udp(&self, addr: SocketAddr) -> impl Future<Output = ()> + use<> {
+    /// Sends a small datagram to a relay. Resolves if it answers.
+    fn probe_udp(&self, addr: SocketAddr) -> impl Future<Output = ()> + use<> {
         // `quinn` would log a warning for a datagram without a route.
         let has_route = !self.endpoint.is_udp || source_towards(addr).is_some();
         let socket = self.endpoint.relays.as_ref().filter(|_| has_route);
@@ -156,40 +165,51 @@ impl MeshInner {
         }
     }
 
-    /// Opens a tunnel to the first target that is a relay. Returns its address, or why each one has failed.
-    pub(super) async fn open_tunnel(
-        &self,
+    /// Connects through a tunnel to one of the targets. Returns why each one has failed otherwise.
+    pub(super) async fn dial_tcp(
+        self: &Arc<Self>,
         targets: &[TunnelTarget],
-    ) -> Result<(SocketAddr, TunnelTarget), String> {
+        expected: Option<NodeId>,
+    ) -> Result<Arc<Channel>, String> {
         let mut errors = vec![String::new(); targets.len()];
-        let dials = self.tunnels().into_iter().flat_map(|socket| {
+        let tunnels = self.dialling_socket().into_iter().flat_map(|socket| {
             let dials = targets.iter().enumerate();
             dials.map(|(at, target)| socket.dial(target).map(move |dialled| (at, dialled)).boxed())
         });
-        let mut dials: FuturesUnordered<_> = dials.collect();
-        while let Some((at, dialled)) = dials.next().await {
-            match dialled {
-                Ok((addr, run)) => {
-                    self.spawn_tunnel(run);
-                    return Ok((addr, targets[at].clone()));
-                }
-                Err(error) => errors[at] = format!("{}: {error}", targets[at]),
-            }
+        let mut tunnels: FuturesUnordered<_> = tunnels.collect();
+        while let Some((at, tunnel)) = tunnels.next().await {
+            let error = match tunnel {
+                Err(error) => error.to_string(),
+                // Another relay than the expected one may be at this port.
+                Ok((addr, run)) => match self.connect_in_tunnel(addr, run, expected).await {
+                    Err(error) => error.to_string(),
+                    Ok(channel) => {
+                        let relays = self.known_relays();
+                        let mut last = self.reach.tunnel_targets.lock();
+                        last.retain(|relay, _| relays.contains_key(relay));
+                        last.insert(channel.link.peer.id, targets[at].clone());
+                        return Ok(channel);
+                    }
+                },
+            };
+            errors[at] = format!("{}: {error}", targets[at]);
         }
         Err(errors.join(", "))
     }
 
-    pub(super) async fn connect_through(
+    /// Runs a new tunnel, and the handshake in it. Both go on if the future is dropped.
+    async fn connect_in_tunnel(
         self: &Arc<Self>,
-        (addr, target): (SocketAddr, TunnelTarget),
+        addr: SocketAddr,
+        run: BoxFuture<'static, ()>,
         expected: Option<NodeId>,
     ) -> Dialled {
-        let channel = self.connect(addr, expected).await?;
-        let relays = self.known_relays();
-        let mut targets = self.reach.tunnel_targets.lock();
-        targets.retain(|relay, _| relays.contains_key(relay));
-        targets.insert(channel.link.peer.id, target);
-        Ok(channel)
+        self.spawn_tunnel(run);
+        let (inner, (done, dial)) = (Arc::clone(self), watch::channel(None));
+        self.spawn(
+            async move { drop(done.send_replace(Some(inner.connect(addr, expected).await))) },
+        );
+        outcome_of(dial).await
     }
 
     /// A tunnel outlasts the other tasks, for the packets with which connections end.
@@ -214,14 +234,20 @@ impl MeshInner {
 
     /// Notes whether this node uses TCP, after a connection has come or gone.
     pub(super) fn note_tcp_use(&self, changed: &Channel) {
-        if self.tunnels().is_none() || !changed.link.is_tunnelled && !self.reach.uses_tcp() {
+        if self.dialling_socket().is_none() || !changed.link.is_tunnelled && !self.reach.uses_tcp()
+        {
             return;
         }
-        // Under the lock, so that the last look counts.
+        // The pool stays locked, so that an older result cannot replace a newer one.
         let pool = self.pool();
         let uses_tcp = pool.channels().any(|channel| channel.link.is_tunnelled);
-        if self.reach.set_uses_tcp(uses_tcp) && uses_tcp {
+        if !self.reach.set_uses_tcp(uses_tcp) {
+            return;
+        }
+        if uses_tcp {
             tracing::info!("UDP does not reach a relay: this node uses TCP until it does");
+        } else if !changed.link.is_tunnelled {
+            tracing::info!("UDP reaches a relay again");
         }
     }
 
@@ -233,14 +259,11 @@ impl MeshInner {
             let mut pause = UDP_PAUSE.0;
             while !cfg!(mutant = "tcp_for_ever") {
                 sleep(pause).await;
-                if inner.answers_over_udp(&relay.id) {
-                    return;
-                }
-                if timeout(UDP_ANSWER_TIMEOUT, inner.ask_over_udp(relay.addr)).await.is_ok()
-                    && inner.connect(relay.addr, Some(relay.id)).await.is_ok()
+                if inner.answers_over_udp(&relay.id)
+                    || timeout(UDP_ANSWER_TIMEOUT, inner.probe_udp(relay.addr)).await.is_ok()
+                        && inner.connect(relay.addr, Some(relay.id)).await.is_ok()
                 {
-                    let relay = inner.name_of(&relay.id);
-                    return tracing::info!(%relay, "UDP reaches a relay again");
+                    return;
                 }
                 pause = (pause * 2).min(UDP_PAUSE.1);
             }
@@ -248,13 +271,15 @@ impl MeshInner {
         self.spawn(closed.run_until_cancelled_owned(seek).map(drop));
     }
 
-    /// Pings the relays that have a TCP port if the packet that is about to be sent on this channel is not acknowledged. So a
-    /// node without calls notices that UDP no longer passes before the others give it up. One packet is watched at a time.
+    /// Pings the relays that have a TCP port if nothing acknowledges the packet that is about to be sent on this channel. So
+    /// a node without calls notices that UDP no longer passes before the others give it up.
     pub(super) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
-        if !self.reach.has_tcp_relays.load(Relaxed) || self.tunnels().is_none() {
+        if !self.reach.has_tcp_relays.load(Relaxed) || self.dialling_socket().is_none() {
             return;
         }
-        let Ok(turn) = Arc::clone(&self.reach.watching_packet).try_lock_owned() else { return };
+        if self.reach.expects_acknowledgement.swap(true, Relaxed) {
+            return;
+        }
         let (inner, link) = (Arc::clone(self), Arc::clone(&channel.link));
         let received = link.packets_received();
         self.spawn(async move {
@@ -263,7 +288,7 @@ impl MeshInner {
                 let relays = inner.known_relays().into_keys().filter(|it| inner.may_tunnel_to(it));
                 relays.filter_map(|it| inner.channel(&it)).for_each(|relay| relay.check_peer());
             }
-            drop(turn);
+            inner.reach.expects_acknowledgement.store(false, Relaxed);
         });
     }
 }

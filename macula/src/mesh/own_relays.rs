@@ -8,15 +8,17 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::MeshInner;
+use super::connections::outcome_of;
 use super::reach::{ObservedAddr, needs_relay, relays_of, source_towards};
 use crate::directory::NodeRecord;
 use crate::identity::NodeId;
-use crate::membership::{Member, MembershipInput};
+use crate::membership::MembershipInput;
 use crate::rpc::channel::Channel;
-use crate::sorted::{SortedMap, SortedSet};
+use crate::sorted::SortedMap;
+use crate::transport::DialError;
 use crate::transport::relay::frame::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
 
@@ -140,11 +142,28 @@ impl MeshInner {
         !self.reach.uses_tcp() || self.tcp_port(relay).is_some() || self.answers_over_udp(relay)
     }
 
+    /// Returns a channel on which a relay passes packets on. One that the relay has dialled through another relay is none.
+    pub(super) async fn channel_to_relay(
+        self: &Arc<Self>,
+        relay: NodeId,
+        addr: SocketAddr,
+    ) -> Result<Arc<Channel>, DialError> {
+        let mut channel = self.channel_to(relay, addr).await?;
+        if channel.link.is_relayed && !cfg!(mutant = "relay_through_a_relay") {
+            let dial = {
+                let mut pool = self.pool();
+                pool.may_dial(&relay, Instant::now())
+                    .then(|| self.begin_dial(&mut pool, relay, addr))
+            };
+            channel = outcome_of(dial.ok_or(DialError::Backoff)?).await?;
+        }
+        if channel.link.is_relayed { Err(DialError::NoRelay) } else { Ok(channel) }
+    }
+
     async fn update_relays(self: &Arc<Self>, known: &SortedMap<NodeId, SocketAddr>) {
         let (former, mut relays) = (self.reach.relays(), SortedMap::new());
         for (relay, addr) in self.choose_relays(known) {
-            let dialled = self.channel_to(relay, addr).await.ok();
-            let Some(channel) = dialled.filter(|it| !it.link.is_relayed) else { continue };
+            let Ok(channel) = self.channel_to_relay(relay, addr).await else { continue };
             // A packet of QUIC, so that the relay follows if a NAT has given this node another address.
             channel.ping();
             let observed = match self.observed_by(&channel).await {
@@ -176,8 +195,9 @@ impl MeshInner {
     fn choose_relays(&self, known: &SortedMap<NodeId, SocketAddr>) -> Vec<(NodeId, SocketAddr)> {
         let me = self.me().id;
         let rank = |relay: &NodeId| {
-            let is_connected = self.channel(relay).is_some_and(|channel| !channel.is_silent());
-            (!is_connected, spread(relay, NodeIdPrefix::new(&me)))
+            let channel = self.channel(relay).filter(|channel| !channel.is_silent());
+            let is_relayed = channel.as_ref().is_some_and(|channel| channel.link.is_relayed);
+            (is_relayed, channel.is_none(), spread(relay, NodeIdPrefix::new(&me)))
         };
         let mut relays: Vec<_> = known.iter().map(|(relay, addr)| (*relay, *addr)).collect();
         relays.retain(|(relay, _)| self.may_reach_relay(relay));
@@ -216,6 +236,8 @@ impl MeshInner {
             let served =
                 view.nodes().iter().filter(|node| node.record.as_deref().is_some_and(is_served));
             needed.extend(served.map(|node| node.id));
+            let tunnelled = self.channels().into_iter().filter(|it| it.link.is_tunnelled);
+            needed.extend(tunnelled.map(|channel| channel.link.peer.id));
         }
         needed
     }
@@ -224,36 +246,40 @@ impl MeshInner {
     /// members for which packets have come, since their sender may have no other way.
     pub(super) async fn follow_relayed_nodes(self: Arc<Self>) {
         let Some(socket) = &self.endpoint.relays else { return };
+        let mut look_at_all = Instant::now() + FOLLOW_PERIOD;
         loop {
             // Nodes that only receive packets through this relay are noticed by the clock.
-            let is_all = timeout(FOLLOW_PERIOD, socket.noted.notified()).await.is_err();
+            let _ = timeout_at(look_at_all, socket.table_has_news.notified()).await;
+            let is_all = Instant::now() >= look_at_all;
+            if is_all {
+                look_at_all = Instant::now() + FOLLOW_PERIOD;
+            }
             // QUIC knows the new address when its next packet comes.
             sleep(FOLLOW_PAUSE).await;
             let moved = socket.table.lock().take_moved();
-            let channels = self.channels();
+            let channels = if is_all || !moved.is_empty() { self.channels() } else { Vec::new() };
             for channel in channels.iter().filter(|it| is_all || moved.contains(&it.link.token)) {
                 // This takes the lock of the connection, whose packets need the table.
                 let addr = channel.link.peer_addr();
                 socket.table.lock().set_addr(channel.link.token, addr);
             }
-            let missed = socket.table.lock().take_missed();
-            if !missed.is_empty() && !cfg!(mutant = "relay_dials_nobody") {
-                self.dial_members(&missed);
+            let unconnected = socket.table.lock().take_unconnected();
+            if !cfg!(mutant = "relay_dials_nobody") {
+                unconnected.into_iter().for_each(|node| self.dial_member(node));
             }
         }
     }
 
-    /// Dials those of these members that have an address, in the background.
-    fn dial_members(self: &Arc<Self>, nodes: &SortedSet<NodeIdPrefix>) {
-        let is_wanted = |member: &&Member| {
-            nodes.contains(&NodeIdPrefix::new(&member.id)) && !needs_relay(member)
-        };
-        let members: Vec<_> = self.state().alive.values().filter(is_wanted).copied().collect();
+    /// Dials a node in the background, if it is a member that has an address.
+    fn dial_member(self: &Arc<Self>, node: NodeIdPrefix) {
+        let member = self.state().alive.range(node.first_id()..).next().map(|(_, member)| *member);
+        let member = member.filter(|it| NodeIdPrefix::new(&it.id) == node && !needs_relay(it));
         let mut pool = self.pool();
-        for member in members {
-            if pool.channel(&member.id).is_none() && pool.may_dial(&member.id, Instant::now()) {
-                self.begin_dial(&mut pool, member.id, member.addr);
-            }
+        if let Some(member) = member
+            && pool.channel(&member.id).is_none()
+            && pool.may_dial(&member.id, Instant::now())
+        {
+            self.begin_dial(&mut pool, member.id, member.addr);
         }
     }
 }

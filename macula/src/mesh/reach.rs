@@ -1,7 +1,6 @@
 //! How others reach a node: the addresses that it listens on and advertises, and its relays.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
@@ -69,8 +68,8 @@ pub(crate) struct Reachability {
     pub(super) uses_tcp: watch::Sender<bool>,
     /// Some relay has had a TCP port.
     pub(super) has_tcp_relays: AtomicBool,
-    /// Held while a packet is watched for its acknowledgement.
-    pub(super) watching_packet: Arc<tokio::sync::Mutex<()>>,
+    /// A packet is being watched for its acknowledgement. One at a time is enough.
+    pub(super) expects_acknowledgement: AtomicBool,
     /// Where the last tunnel to each relay went.
     pub(super) tunnel_targets: Mutex<SortedMap<NodeId, TunnelTarget>>,
     /// Some nodes have relays. Read for each call.

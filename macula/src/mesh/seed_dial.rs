@@ -110,12 +110,10 @@ pub(crate) async fn dial_seed_addrs(
 /// Asks a proxy for a seed whose name was not found, since some networks look up names only there. `None` without a proxy.
 async fn dial_seed_by_name(inner: &Arc<MeshInner>, seed: &Seed) -> Option<Result<Member, String>> {
     let targets = inner.seed_targets(seed.name(), None, seed.port());
-    let dial = async {
-        let tunnel = inner.open_tunnel(&targets).await?;
-        let channel = inner.connect_through(tunnel, None).await;
-        channel.map(|channel| channel.link.peer).map_err(|error| error.to_string())
-    };
-    if targets.is_empty() { None } else { Some(dial.await) }
+    if targets.is_empty() {
+        return None;
+    }
+    Some(inner.dial_tcp(&targets, None).await.map(|channel| channel.link.peer))
 }
 
 /// Dials an address of a seed. If no program listens there, one may be starting, for example when a

@@ -55,3 +55,10 @@ pub(crate) enum DialError {
     #[error("this node is shutting down")]
     Closed,
 }
+
+impl DialError {
+    /// Whether a node has answered, so that another way to it would end the same.
+    pub(crate) const fn has_reached_a_node(&self) -> bool {
+        matches!(self, Self::Refused(_) | Self::OwnAddress)
+    }
+}

@@ -163,12 +163,16 @@ async fn calls_go_on_over_tcp_when_each_relay_crashes_and_starts_again() {
     (0..2).for_each(|node| world.network.block_udp(home(node)));
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
     call(&a, &b).await;
+    call_for(SECOND, &a, &b).await;
     for number in 0..2 {
         world.network.unplug(relay_addr(number));
         world.relays[usize::from(number)].abort();
-        assert!(call_for(5 * SECOND, &a, &b).await < 2 * SECOND, "{number}");
+        let silence = call_for(5 * SECOND, &a, &b).await;
+        assert!(silence < 2 * SECOND, "{number} has crashed: {silence:?}");
         world.relays[usize::from(number)] = start_relay(&world, number, Some(443)).await;
-        assert!(call_for(20 * SECOND, &a, &b).await < 2 * SECOND, "{number}");
+        let silence = call_for(20 * SECOND, &a, &b).await;
+        assert!(silence < 2 * SECOND, "{number} is back: {silence:?}");
+        assert!([&a, &b].iter().all(|node| is_tcp(node, &world.relays[usize::from(number)])));
     }
 }
 
@@ -217,6 +221,38 @@ async fn relay_dials_a_member_when_packets_for_it_come() {
             world.relays.push(node);
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_calls_get_through_when_a_large_one_fills_a_slow_tcp_connection() {
+    let world = world(11, &[Some(443)]).await;
+    world.network.block_udp(home(0));
+    world.network.link_faults(home(0), relay_addr(0), |faults| faults.bandwidth(125_000));
+    let (node, relay) = (world.start_home(0).await, &world.relays[0]);
+    call(&node, relay).await;
+    let large = node.call_to(relay.id(), request(LENGTH, vec![7; 2 << 20]));
+    let (reply, silence) = tokio::join!(large, call_for(15 * SECOND, &node, relay));
+    assert!(silence < 3 * SECOND / 2, "{silence:?}");
+    assert_eq!(reply.result.unwrap(), (2 << 20).to_string());
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_reaches_a_relay_when_another_one_has_port_443_of_its_host_or_its_port_is_blocked() {
+    let world = world(12, &[Some(443)]).await;
+    let mut others = Vec::new();
+    for (at, tcp) in [("198.51.100.0:7001", "0.0.0.0:8443"), ("198.51.100.1:7000", "10.0.0.1:443")]
+    {
+        let relay = world.builder(at, addr(at)).service(echo()).relay_tcp(addr(tcp));
+        others.push(relay.start().await.unwrap());
+    }
+    world.network.link_delay(home(0), others[0].addr(), 3 * DELAY);
+    world.network.block_udp(home(0));
+    let tool = world.builder("tool", home(0)).reach(Reach::Auto).hidden(true);
+    let tool = tool.start().await.unwrap();
+    for relay in &others {
+        call(&tool, relay).await;
+    }
+    assert!(is_tcp(&tool, &others[0]) && tool.is_relayed(&others[1].id()));
 }
 
 #[tokio::test(start_paused = true)]

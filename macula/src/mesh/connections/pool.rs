@@ -252,13 +252,14 @@ impl ConnectionPool {
         peer.failures = 0;
         peer.not_before = None;
         let preferred = |link: &PeerLink| link.dialled == (me < id);
+        let detour = |link: &PeerLink| 2 * u8::from(link.is_relayed) + u8::from(link.is_tunnelled);
         let outranks = |old: &Channel| {
             let (is_open, is_silent, old) = (old.is_open(), old.is_silent(), &old.link);
             if !is_open || old.peer.generation != link.peer.generation {
                 return is_open && old.peer.generation > link.peer.generation;
             }
             let at_once = link.since.saturating_duration_since(old.since) < SIMULTANEOUS;
-            match (old.is_relayed, old.is_tunnelled).cmp(&(link.is_relayed, link.is_tunnelled)) {
+            match detour(old).cmp(&detour(link)) {
                 // The worse way was dialled before there was the better one, or because that is silent.
                 Ordering::Less => return at_once && !is_silent,
                 Ordering::Greater => return false,

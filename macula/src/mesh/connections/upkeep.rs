@@ -37,6 +37,16 @@ impl MeshInner {
         link
     }
 
+    /// Removes a link that has ended from the sockets.
+    pub(in crate::mesh) fn unlink(&self, link: &PeerLink) {
+        if let Some(socket) = &self.endpoint.relays {
+            socket.table.lock().remove_link(link.token);
+        }
+        if let Some(socket) = self.endpoint.tunnels.as_ref().filter(|_| link.is_tunnelled) {
+            socket.end(link.remote_addr());
+        }
+    }
+
     /// Adds a channel to the pool, and retires the one that it replaces.
     pub(in crate::mesh) fn pool_channel(self: &Arc<Self>, channel: &Arc<Channel>) {
         let replaced = self.pool().insert(channel.clone());
@@ -53,9 +63,7 @@ impl MeshInner {
     /// Forgets a channel whose connection has ended.
     pub(in crate::mesh) fn remove_channel(&self, channel: &Arc<Channel>) {
         self.pool().remove(channel);
-        if let Some(socket) = &self.endpoint.relays {
-            socket.table.lock().remove_link(channel.link.token);
-        }
+        self.unlink(&channel.link);
         self.note_tcp_use(channel);
         tracing::debug!(peer = %channel.link.peer.id, "unlinked");
     }

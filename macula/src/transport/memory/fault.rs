@@ -140,6 +140,12 @@ impl Faults {
         Self { bandwidth: bytes_per_second, ..self }
     }
 
+    /// The time that the bandwidth takes for so many bytes.
+    pub(super) fn sending_time(&self, bytes: usize) -> Duration {
+        let nanos = (bytes as u64).saturating_mul(1_000_000_000).checked_div(self.bandwidth);
+        Duration::from_nanos(nanos.unwrap_or_default())
+    }
+
     pub(super) const fn fixed_delay(&self) -> Duration {
         self.delay
     }

@@ -1,6 +1,6 @@
 //! Connections that stand for TCP in a network in memory.
 //!
-//! They belong to two sockets, and have the delay of the way between these. They lose nothing, and stall while that way is
+//! They belong to two sockets, and have the delay and the bandwidth of the way between these. They lose nothing, and stall while that way is
 //! not open. They pass every NAT and firewall outwards.
 
 use std::io::{self, ErrorKind};
@@ -15,9 +15,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{LinkDirection, MemoryNetwork};
 
 /// The bytes that wait at each end of a connection.
-const BUFFER: usize = 64 << 10;
-/// The writes that are on their way in each direction.
-const WRITES_ON_THE_WAY: usize = 64;
+const BUFFER: usize = 32 << 10;
+/// The most bytes that travel together, and how many such pieces are on their way in each direction.
+const SEGMENT: usize = 4 << 10;
+const SEGMENTS_ON_THE_WAY: usize = 256;
 /// A stalled connection looks so often whether its way is open again.
 const STALL_CHECK: Duration = Duration::from_millis(100);
 
@@ -117,13 +118,16 @@ impl MemoryNetwork {
         mut reader: ReadHalf<DuplexStream>,
         mut writer: WriteHalf<DuplexStream>,
     ) {
-        let (sender, mut on_the_way) = mpsc::channel(WRITES_ON_THE_WAY);
+        let (sender, mut on_the_way) = mpsc::channel(SEGMENTS_ON_THE_WAY);
         let send = async move {
-            let mut bytes = Vec::new();
-            while let Ok(1..) = reader.read_buf(&mut bytes).await {
+            let mut room = vec![0; SEGMENT];
+            while let Ok(len @ 1..) = reader.read(&mut room).await {
+                let sending = self.state.lock().faults_of(&direction).sending_time(len);
+                if !sending.is_zero() {
+                    sleep(sending).await;
+                }
                 let due = Instant::now() + self.delay_of(direction);
-                let next = Vec::with_capacity(BUFFER.min(4 * bytes.len()));
-                if sender.send((due, std::mem::replace(&mut bytes, next))).await.is_err() {
+                if sender.send((due, room[..len].to_vec())).await.is_err() {
                     return;
                 }
             }

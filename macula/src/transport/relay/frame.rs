@@ -155,6 +155,13 @@ impl NodeIdPrefix {
         Self(prefix)
     }
 
+    /// The smallest id that begins like this.
+    pub(crate) fn first_id(self) -> NodeId {
+        let mut id = [0; 32];
+        id.iter_mut().zip(self.0).for_each(|(to, from)| *to = from);
+        NodeId::from_bytes(id)
+    }
+
     /// The address that stands for the node.
     pub(crate) fn addr(self) -> SocketAddr {
         self.with_port(NODE_PORT)

@@ -45,7 +45,7 @@ pub(crate) struct RelaySocket {
     /// Packets that were not passed on, because a node sent too many or was not there.
     dropped: AtomicU64,
     /// Notified when packets of a node come from another address than before, or are for a node without a connection.
-    pub(crate) noted: Notify,
+    pub(crate) table_has_news: Notify,
 }
 
 impl RelaySocket {
@@ -65,7 +65,7 @@ impl RelaySocket {
             received: ReceivedPacketQueue::default(),
             forwarded: TrafficCounter::default(),
             dropped: AtomicU64::new(0),
-            noted: Notify::new(),
+            table_has_news: Notify::new(),
         })
     }
 
@@ -195,7 +195,7 @@ impl RelaySocket {
         let forwarding = {
             let mut table = self.table.lock();
             if table.note_addr(link, info.addr) {
-                self.noted.notify_one();
+                self.table_has_news.notify_one();
             }
             table.forward(link, to, packets.len(), bytes_per_second, Instant::now())
         };
@@ -203,7 +203,7 @@ impl RelaySocket {
             Forwarding::To { addr, link, from } => (addr, frame::from_relay(link, from)),
             Forwarding::NoRoute => {
                 self.dropped.fetch_add(count as u64, Relaxed);
-                self.noted.notify_one();
+                self.table_has_news.notify_one();
                 return self.send_frame(sender_of(info), &RelayFrame::NoRoute { link, to });
             }
             Forwarding::Drop => {

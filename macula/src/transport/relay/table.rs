@@ -16,8 +16,8 @@ use crate::sorted::{SortedMap, SortedSet};
 /// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
 /// forgotten.
 const MAX_ROUTES: usize = 8192;
-/// The number of nodes without a connection that a relay notes between two looks.
-const MAX_MISSED: usize = 64;
+/// The number of nodes without a connection that a relay notes until it dials them.
+const MAX_UNCONNECTED: usize = 64;
 
 /// The connections of a node that go through no relay, and the nodes that it reaches through relays.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(crate) struct RelayTable {
     nodes: BTreeMap<NodeIdPrefix, DirectPeer>,
     moved: BTreeSet<LinkToken>,
     /// Nodes for which packets have come, and to which there is no connection.
-    missed: SortedSet<NodeIdPrefix>,
+    unconnected: SortedSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
     /// Increases with each use of a route.
     uses: u64,
@@ -110,9 +110,9 @@ impl RelayTable {
         std::mem::take(&mut self.moved)
     }
 
-    /// The nodes that were [missed](Forwarding::NoRoute) since the last call.
-    pub(crate) fn take_missed(&mut self) -> SortedSet<NodeIdPrefix> {
-        std::mem::take(&mut self.missed)
+    /// The nodes to which there was [no route](Forwarding::NoRoute) since the last call.
+    pub(crate) fn take_unconnected(&mut self) -> SortedSet<NodeIdPrefix> {
+        std::mem::take(&mut self.unconnected)
     }
 
     /// A connection has ended.
@@ -211,8 +211,8 @@ impl RelayTable {
             return Forwarding::Drop;
         }
         let Some((link, addr)) = target else {
-            if self.missed.len() < MAX_MISSED {
-                self.missed.insert(to);
+            if self.unconnected.len() < MAX_UNCONNECTED {
+                self.unconnected.insert(to);
             }
             return Forwarding::NoRoute;
         };

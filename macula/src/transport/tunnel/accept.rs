@@ -10,13 +10,13 @@ use futures_util::future::BoxFuture;
 use socket2::{Domain, Socket, Type};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::http;
 use super::socket::{OpenTunnel, TunnelSocket};
-use super::stream::{ByteStream, TlsStream};
+use super::stream::{ByteStream, TlsStream, for_datagrams};
 use crate::error::StartError;
 use crate::identity::tunnel_tls;
 use crate::limits::TUNNELS;
@@ -32,7 +32,7 @@ pub(crate) struct TunnelListener {
     socket: Arc<TunnelSocket>,
     listener: Listener,
     tls: TlsAcceptor,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     pub(crate) port: u16,
 }
 
@@ -57,8 +57,8 @@ impl TunnelListener {
         let (port, listener) = bind().map_err(|source| StartError::BindTcp { addr, source })?;
         let tls = tunnel_tls::server();
         let tls = tls.map_err(|error| StartError::Crypto { reason: error.to_string() })?.into();
-        let places = Arc::new(Semaphore::new(TUNNELS));
-        Ok(Self { socket: Arc::clone(socket), listener, tls, places, port })
+        let permits = Arc::new(Semaphore::new(TUNNELS));
+        Ok(Self { socket: Arc::clone(socket), listener, tls, permits, port })
     }
 
     /// Returns the task that serves the next connection.
@@ -71,8 +71,9 @@ impl TunnelListener {
             sleep(ERROR_PAUSE).await;
         }
         let (stream, peer) = accepted?;
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        let place = place.map_err(|_| io::Error::other(format!("there are {TUNNELS} already")))?;
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit =
+            permit.map_err(|_| io::Error::other(format!("there are {TUNNELS} already")))?;
         let (socket, tls) = (Arc::clone(&self.socket), self.tls.clone());
         let serve = async move {
             let (began, time) = (Instant::now(), socket.limits.admission_timeout);
@@ -80,14 +81,13 @@ impl TunnelListener {
             match timeout(time, upgrade(&socket, &tls, stream, peer).boxed()).await {
                 Ok(Ok((open, stream))) => {
                     tokio::select! {
-                        () = open.serve(stream) => {}
-                        () = open.unneeded(time.saturating_sub(began.elapsed())) => {}
+                        () = open.serve(stream, permit) => {}
+                        () = open.until_unneeded(time.saturating_sub(began.elapsed())) => {}
                     }
                 }
                 Ok(Err(error)) => tracing::debug!(%peer, %error, "a TCP connection is no tunnel"),
                 Err(_) => tracing::debug!(%peer, "a TCP connection is too slow for a tunnel"),
             }
-            drop(place);
         };
         Ok(serve.boxed())
     }
@@ -98,9 +98,7 @@ impl Listener {
         match self {
             Self::Tcp(listener) => {
                 let (stream, peer) = listener.accept().await?;
-                // It fails if the peer has gone already, which the first read shows.
-                let _ = stream.set_nodelay(true);
-                Ok((Box::new(stream), peer))
+                Ok((for_datagrams(stream), peer))
             }
             Self::Memory(listener) => {
                 let (stream, peer) = listener.accept().await;
@@ -113,10 +111,10 @@ impl Listener {
 fn tcp_listener(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None)?;
     if addr.is_ipv6() && addr.ip().is_unspecified() {
-        // Where it cannot be all addresses, it is those of IPv6.
+        // `[::]` also accepts IPv4, where the system allows that.
         let _ = socket.set_only_v6(false);
     }
-    // A restart must not wait for old connections to be forgotten. On Windows it never does, and this would share the port.
+    // Lets a restarted relay have its port at once. Windows needs no such option, and would let two programs share the port.
     socket.set_reuse_address(!cfg!(windows))?;
     socket.set_nonblocking(true)?;
     socket.bind(&addr.into())?;
@@ -143,8 +141,9 @@ async fn upgrade(
 
 impl OpenTunnel {
     /// The tunnel of an admitted node outlasts its connection, since the node may make another one.
-    async fn serve(&self, stream: TlsStream) {
+    async fn serve(&self, stream: TlsStream, permit: OwnedSemaphorePermit) {
         let error = self.carry(stream).await;
+        drop(permit);
         tracing::debug!(%error, "the TCP connection of a node has ended");
         if self.tunnel.is_admitted() {
             std::future::pending().await

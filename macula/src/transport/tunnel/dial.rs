@@ -16,13 +16,14 @@ use tokio_rustls::TlsConnector;
 
 use super::proxy::Proxy;
 use super::socket::{OpenTunnel, TunnelSocket};
-use super::stream::{ByteStream, TlsStream};
+use super::stream::{ByteStream, TlsStream, for_datagrams};
 use super::{TunnelId, http};
 use crate::identity::tunnel_tls;
 use crate::text::Safe;
 
-/// The least time from one connection of a tunnel to the next.
-const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
+/// The least time from one connection of a tunnel to the next. It doubles with each failure, up to the second value.
+const RECONNECT_INTERVAL: (Duration, Duration) =
+    (Duration::from_millis(500), Duration::from_secs(4));
 
 /// A TCP port at which a relay may listen.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -66,7 +67,7 @@ impl TunnelSocket {
         let run = async move {
             tokio::select! {
                 () = open.keep_connected(stream, &target, id) => {}
-                () = open.unneeded(open.socket.limits.admission_timeout) => {}
+                () = open.until_unneeded(open.socket.limits.admission_timeout) => {}
             }
         };
         Ok((addr, run.boxed()))
@@ -93,7 +94,8 @@ impl TunnelSocket {
             let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
             let tls = TlsConnector::from(tunnel_tls::client().map_err(io::Error::other)?);
             let mut stream = TlsStream::from(tls.connect(name, stream).await?);
-            match ask(&mut stream, &http::upgrade_request(&target.to_string(), id)).await? {
+            match send_request(&mut stream, &http::upgrade_request(&target.to_string(), id)).await?
+            {
                 101 => Ok((stream, peer)),
                 status => Err(io::Error::other(format!("it is no relay (HTTP status {status})"))),
             }
@@ -107,31 +109,40 @@ impl TunnelSocket {
         &self,
         target: &TunnelTarget,
     ) -> io::Result<(Box<dyn ByteStream>, SocketAddr)> {
-        let stream = match self.proxy(&target.host)? {
-            Some(proxy) => through_proxy(&proxy, target).await.map_err(|error| {
-                io::Error::other(format!("the proxy {}:{}: {error}", Safe(&proxy.host), proxy.port))
-            })?,
-            None => {
-                let ip = target.ip.ok_or_else(|| io::Error::other("its name was not found"))?;
-                let addr = SocketAddr::new(ip, target.port);
-                if let Some(network) = &self.memory {
+        let direct = async {
+            let ip = target.ip.ok_or_else(|| io::Error::other("its name was not found"))?;
+            let addr = SocketAddr::new(ip, target.port);
+            let stream = match &self.memory {
+                None => for_datagrams(TcpStream::connect(addr).await?),
+                Some(network) => {
                     let own = quinn::AsyncUdpSocket::local_addr(self)?;
-                    return Ok((Box::new(network.connect_stream(own, addr).await?), addr));
+                    Box::new(network.connect_stream(own, addr).await?)
                 }
-                TcpStream::connect(addr).await?
-            }
+            };
+            Ok((stream, addr))
         };
-        stream.set_nodelay(true)?;
-        let peer = stream.peer_addr()?;
-        Ok((Box::new(stream), peer))
+        let failed = match self.proxy(&target.host) {
+            Ok(None) => return direct.await,
+            Ok(Some(proxy)) => match through_proxy(&proxy, target).await {
+                Ok((stream, peer)) => return Ok((for_datagrams(stream), peer)),
+                Err(error) => format!("the proxy {}:{}: {error}", Safe(&proxy.host), proxy.port),
+            },
+            Err(error) => error.to_string(),
+        };
+        // The variable may be meant for another network.
+        let direct = timeout(self.limits.dial_timeout / 2, direct).await;
+        direct.ok().and_then(Result::ok).ok_or_else(|| io::Error::other(failed))
     }
 }
 
-async fn through_proxy(proxy: &Proxy, target: &TunnelTarget) -> io::Result<TcpStream> {
+async fn through_proxy(
+    proxy: &Proxy,
+    target: &TunnelTarget,
+) -> io::Result<(TcpStream, SocketAddr)> {
     let mut stream = TcpStream::connect((proxy.host.as_str(), proxy.port)).await?;
     let request = http::connect_request(&target.to_string(), proxy.credentials.as_deref());
-    match ask(&mut stream, &request).await? {
-        200..300 => Ok(stream),
+    match send_request(&mut stream, &request).await? {
+        200..300 => stream.peer_addr().map(|peer| (stream, peer)),
         407 => Err(io::Error::other(
             "it wants a login or another one: write `http://user:password@host:port`",
         )),
@@ -140,7 +151,7 @@ async fn through_proxy(proxy: &Proxy, target: &TunnelTarget) -> io::Result<TcpSt
 }
 
 /// Sends a request, and returns the status of its response.
-async fn ask(stream: &mut dyn ByteStream, request: &str) -> io::Result<u16> {
+async fn send_request(stream: &mut dyn ByteStream, request: &str) -> io::Result<u16> {
     stream.write_all(request.as_bytes()).await?;
     stream.flush().await?;
     let head = http::read_head(stream).await?;
@@ -150,9 +161,13 @@ async fn ask(stream: &mut dyn ByteStream, request: &str) -> io::Result<u16> {
 impl OpenTunnel {
     /// Proxies end long connections. QUIC goes on if a new one comes in time, since the address stays.
     async fn keep_connected(&self, first: TlsStream, target: &TunnelTarget, id: TunnelId) {
-        let mut connected = Ok(first);
+        let (mut connected, mut interval) = (Ok(first), RECONNECT_INTERVAL.0);
         loop {
-            let next = Instant::now() + RECONNECT_INTERVAL;
+            interval = match connected {
+                Ok(_) => RECONNECT_INTERVAL.0,
+                Err(_) => (interval * 2).min(RECONNECT_INTERVAL.1),
+            };
+            let next = Instant::now() + interval;
             let error = match connected {
                 Ok(stream) => self.carry(stream).await,
                 Err(error) => error,

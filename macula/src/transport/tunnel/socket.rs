@@ -13,15 +13,18 @@ use bytes::{Buf, Bytes};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::stream::{first_datagram, put_datagram};
 use super::{TunnelId, is_tunnel};
-use crate::limits::{Limits, TUNNEL_QUEUE, TUNNEL_READS, UNADMITTED_WINDOW};
+use crate::limits::{Limits, SHORT_TUNNEL_QUEUE, TUNNEL_QUEUE, TUNNEL_READS};
 use crate::sorted::SortedMap;
 use crate::sync::Mutex;
 use crate::transport::MemoryNetwork;
+
+/// The time for the packets with which QUIC closes a connection.
+const LAST_PACKETS_TIME: Duration = Duration::from_millis(200);
 
 /// Whole datagrams with their lengths, and the tunnel through which they came.
 type Arrival = (SocketAddr, Bytes);
@@ -34,7 +37,7 @@ pub(crate) struct TunnelSocket {
     pub(super) memory: Option<MemoryNetwork>,
     pub(super) limits: Limits,
     tunnels: Mutex<SortedMap<SocketAddr, Arc<Tunnel>>>,
-    pub(super) arrivals: mpsc::Sender<Arrival>,
+    pub(super) to_inbox: mpsc::Sender<Arrival>,
     inbox: Mutex<Inbox>,
 }
 
@@ -58,8 +61,10 @@ pub(super) struct Tunnel {
     has_unsent: Notify,
     /// A node of the realm has proved itself through it.
     is_admitted: AtomicBool,
-    /// Something was sent since the last look.
-    is_used: AtomicBool,
+    /// The connection takes bytes more slowly than they come.
+    pub(super) is_congested: AtomicBool,
+    /// The connection of QUIC in it has ended.
+    ended: CancellationToken,
     /// Another connection has come with the same id.
     replaced: CancellationToken,
 }
@@ -77,35 +82,46 @@ impl TunnelSocket {
         memory: Option<MemoryNetwork>,
         limits: Limits,
     ) -> Self {
-        let (sender, arrivals) = mpsc::channel(TUNNEL_READS);
+        let (to_inbox, arrivals) = mpsc::channel(TUNNEL_READS);
         let inbox = Mutex::new(Inbox { arrivals, rest: None, is_turn_of_udp: false });
-        Self { udp, memory, limits, tunnels: Mutex::default(), arrivals: sender, inbox }
+        Self { udp, memory, limits, tunnels: Mutex::default(), to_inbox, inbox }
     }
 
     /// Adds a tunnel. It takes the place and the waiting datagrams of one with the same id.
     pub(super) fn open(self: &Arc<Self>, id: TunnelId, peer: SocketAddr) -> OpenTunnel {
-        let tunnel = Arc::new(Tunnel {
+        let mut tunnel = Tunnel {
             addr: id.addr(),
             peer,
             unsent: Mutex::default(),
             has_unsent: Notify::new(),
             is_admitted: AtomicBool::new(false),
-            is_used: AtomicBool::new(true),
+            is_congested: AtomicBool::new(false),
+            ended: CancellationToken::new(),
             replaced: CancellationToken::new(),
-        });
+        };
         let mut tunnels = self.tunnels.lock();
-        if let Some(former) = tunnels.insert(tunnel.addr, Arc::clone(&tunnel)) {
+        if let Some(former) = tunnels.get(&tunnel.addr) {
             former.replaced.cancel();
-            tunnel.is_admitted.store(former.is_admitted(), Relaxed);
-            *tunnel.unsent.lock() = std::mem::take(&mut *former.unsent.lock());
+            tunnel.is_admitted = AtomicBool::new(former.is_admitted());
+            tunnel.ended = former.ended.clone();
+            tunnel.unsent = Mutex::new(std::mem::take(&mut *former.unsent.lock()));
         }
+        let tunnel = Arc::new(tunnel);
+        tunnels.insert(tunnel.addr, Arc::clone(&tunnel));
         OpenTunnel { socket: Arc::clone(self), tunnel }
     }
 
-    /// Keeps the tunnel at this address as long as it is used, since a node of the realm is at its other end.
+    /// Keeps the tunnel at this address until [`end`](Self::end), since a node of the realm is at its other end.
     pub(crate) fn admit(&self, addr: SocketAddr) {
         if let Some(tunnel) = self.tunnels.lock().get(&addr) {
             tunnel.is_admitted.store(true, Relaxed);
+        }
+    }
+
+    /// Ends the tunnel at this address after its last packets.
+    pub(crate) fn end(&self, addr: SocketAddr) {
+        if let Some(tunnel) = self.tunnels.lock().get(&addr) {
+            tunnel.ended.cancel();
         }
     }
 
@@ -122,7 +138,10 @@ impl Tunnel {
 
     /// Queues datagrams. Those without room are lost, as at a router, so that QUIC sends more slowly.
     fn send(&self, transmit: &Transmit<'_>) {
-        let room = if self.is_admitted() { TUNNEL_QUEUE } else { UNADMITTED_WINDOW as usize };
+        let is_congested =
+            self.is_congested.load(Relaxed) && !cfg!(mutant = "long_queue_for_slow_tcp");
+        let room =
+            if self.is_admitted() && !is_congested { TUNNEL_QUEUE } else { SHORT_TUNNEL_QUEUE };
         let size = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         let mut unsent = self.unsent.lock();
         for datagram in transmit.contents.chunks(size) {
@@ -130,7 +149,6 @@ impl Tunnel {
                 put_datagram(&mut unsent, datagram);
             }
         }
-        self.is_used.store(true, Relaxed);
         self.has_unsent.notify_one();
     }
 
@@ -147,16 +165,17 @@ impl Tunnel {
 }
 
 impl OpenTunnel {
-    /// Resolves when nobody needs the tunnel: no peer was admitted within `time_to_admit`, QUIC sends nothing any more, or it was
-    /// replaced.
-    pub(super) async fn unneeded(&self, time_to_admit: Duration) {
-        let unused = async {
-            sleep(time_to_admit).await;
-            while self.tunnel.is_admitted() && self.tunnel.is_used.swap(false, Relaxed) {
-                sleep(self.socket.limits.idle_timeout).await;
+    /// Resolves when no peer was admitted within `time_to_admit`, or the tunnel was ended or replaced.
+    pub(super) async fn until_unneeded(&self, time_to_admit: Duration) {
+        let tunnel = &self.tunnel;
+        let unneeded = async {
+            let has_ended = timeout(time_to_admit, tunnel.ended.cancelled()).await.is_ok();
+            if has_ended || tunnel.is_admitted() {
+                tunnel.ended.cancelled().await;
+                sleep(LAST_PACKETS_TIME).await;
             }
         };
-        self.tunnel.replaced.run_until_cancelled(unused).await;
+        tunnel.replaced.run_until_cancelled(unneeded).await;
     }
 }
 

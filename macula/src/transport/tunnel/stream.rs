@@ -6,16 +6,26 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
 use std::mem::MaybeUninit;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::socket::OpenTunnel;
 use crate::limits::TUNNEL_DATAGRAM;
 
 /// The most bytes of a record of TLS.
 const READ_BYTES: usize = 16 << 10;
+/// A connection is congested when a write takes longer. TCP loses nothing, so QUIC would fill any queue before a slow
+/// line, and its pings would wait for seconds.
+const CONGESTION_TIME: Duration = Duration::from_millis(50);
+/// The most bytes that wait in the system before they are sent, for the same reason.
+#[cfg(target_os = "linux")]
+const UNSENT_IN_SYSTEM: u32 = 32 << 10;
 
 /// A connection of TCP, or of a network in memory.
 pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -23,6 +33,14 @@ pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
 pub(crate) type TlsStream = tokio_rustls::TlsStream<Box<dyn ByteStream>>;
+
+/// Sets a TCP connection up for datagrams. Errors are ignored: they mean that the peer has gone, which the first read shows.
+pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
+    let _ = stream.set_nodelay(true);
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_IN_SYSTEM);
+    Box::new(stream)
+}
 
 /// Appends a datagram with its length. One that no tunnel carries is lost.
 pub(crate) fn put_datagram(out: &mut Vec<u8>, datagram: &[u8]) {
@@ -65,8 +83,17 @@ impl OpenTunnel {
 
     async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<Infallible> {
         loop {
-            writer.write_all(&self.tunnel.take_unsent().await).await?;
-            writer.flush().await?;
+            let datagrams = self.tunnel.take_unsent().await;
+            let mut write = pin!(async {
+                writer.write_all(&datagrams).await?;
+                writer.flush().await
+            });
+            let in_time = timeout(CONGESTION_TIME, &mut write).await;
+            self.tunnel.is_congested.store(in_time.is_err(), Relaxed);
+            match in_time {
+                Ok(written) => written?,
+                Err(_) => write.await?,
+            }
         }
     }
 
@@ -88,7 +115,7 @@ impl OpenTunnel {
             if complete > 0 {
                 let rest = received.split_off(complete);
                 let arrival = (self.tunnel.addr, std::mem::replace(&mut received, rest).into());
-                self.socket.arrivals.send(arrival).await.or(Err(ErrorKind::BrokenPipe))?;
+                self.socket.to_inbox.send(arrival).await.or(Err(ErrorKind::BrokenPipe))?;
             }
         }
     }

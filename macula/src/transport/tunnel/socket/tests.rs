@@ -1,6 +1,6 @@
 use std::future::poll_fn;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::*;
 use crate::limits::TUNNEL_DATAGRAM;
@@ -83,7 +83,7 @@ async fn udp_is_read_in_turn_when_a_tunnel_has_much() {
 async fn datagrams_are_lost_when_the_queue_is_full() {
     let (relay, node) = pair(&MemoryNetwork::new(1));
     let addr = dial(&node).await.unwrap();
-    for room in [UNADMITTED_WINDOW as usize, TUNNEL_QUEUE] {
+    for room in [SHORT_TUNNEL_QUEUE, TUNNEL_QUEUE] {
         send(&relay, addr, &vec![1; 2 * TUNNEL_QUEUE], 1022);
         assert_eq!(receive(&node).await.len(), room / 1024);
         relay.admit(addr);
@@ -91,7 +91,7 @@ async fn datagrams_are_lost_when_the_queue_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn tunnel_ends_when_nobody_is_admitted_or_nothing_is_sent() {
+async fn tunnel_ends_when_nobody_is_admitted_or_its_connection_has_ended() {
     let (relay, node) = pair(&MemoryNetwork::new(1));
     let limits = Limits::default();
     let began = Instant::now();
@@ -100,13 +100,13 @@ async fn tunnel_ends_when_nobody_is_admitted_or_nothing_is_sent() {
     relay.admit(member);
     let are_open = |addr| [&relay, &node].map(|socket| socket.peer_at(addr).is_some());
     while began.elapsed() < 3 * limits.idle_timeout {
-        send(&node, member, b"ping", 4);
-        send(&relay, member, b"pong", 4);
         send(&node, stranger, b"ping", 4);
         sleep(limits.admission_timeout + Duration::from_secs(1)).await;
         assert_eq!((are_open(stranger), are_open(member)), ([false; 2], [true; 2]));
     }
-    sleep(2 * limits.idle_timeout).await;
+    node.end(member);
+    relay.end(member);
+    sleep(2 * LAST_PACKETS_TIME).await;
     assert_eq!(are_open(member), [false; 2]);
 }
 
