@@ -19,6 +19,8 @@
 #[path = "fuzz.rs"]
 pub mod __fuzz;
 pub mod directory;
+#[doc(hidden)]
+pub mod disk;
 mod error;
 pub mod identity;
 mod incidents;

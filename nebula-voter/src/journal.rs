@@ -14,6 +14,7 @@ use std::io::{Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use macula::disk;
 use serde::{Deserialize, Serialize};
 
 /// The first bytes of the file.
@@ -73,7 +74,7 @@ impl Journal {
     ///
     /// The file cannot be used, is damaged, or another process uses it.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let (disk, bytes) = DiskFile::open(path)?;
+        let (disk, bytes) = DiskFile::open(path, cfg!(windows))?;
         Self::read(disk, &bytes)
     }
 }
@@ -185,16 +186,27 @@ pub(crate) trait JournalDisk: Send + 'static {
 pub(crate) struct DiskFile {
     path: PathBuf,
     file: File,
+    /// An empty file that is locked instead of `file`.
+    lock_beside: Option<File>,
 }
 
 impl DiskFile {
     /// Opens a file, or creates it. Returns its content too.
-    pub(crate) fn open(path: &Path) -> io::Result<(Self, Vec<u8>)> {
-        let mut file = lock(path)?;
+    ///
+    /// Windows needs `locks_beside`, since not all of its file systems replace a file that is open. Elsewhere the file
+    /// itself is locked, as earlier releases expect.
+    fn open(path: &Path, locks_beside: bool) -> io::Result<(Self, Vec<u8>)> {
+        let (lock_beside, mut file) = match locks_beside {
+            true => {
+                let beside = lock(&path.with_extension("lock"))?;
+                (Some(beside), options().create(true).open(path)?)
+            }
+            false => (None, lock(path)?),
+        };
         let mut content = Vec::new();
         file.read_to_end(&mut content)?;
         sync_directory(path)?;
-        Ok((Self { path: path.to_owned(), file }, content))
+        Ok((Self { path: path.to_owned(), file, lock_beside }, content))
     }
 }
 
@@ -212,14 +224,19 @@ impl JournalDisk for DiskFile {
         // An earlier attempt may have left one.
         let _ = fs::remove_file(&new_path);
         let mut file = options().create_new(true).open(&new_path)?;
-        // Locked before it has the name that others open.
-        file.try_lock().map_err(io::Error::other)?;
         file.write_all(content)?;
         file.sync_all()?;
-        fs::rename(&new_path, &self.path)?;
-        sync_directory(&self.path)?;
-        self.file = file;
-        Ok(())
+        if self.lock_beside.is_some() {
+            // Closes the old file.
+            self.file = file;
+            disk::rename(&new_path, &self.path)?;
+        } else {
+            // Locked before it has the name that others open.
+            file.try_lock().map_err(io::Error::other)?;
+            disk::rename(&new_path, &self.path)?;
+            self.file = file;
+        }
+        sync_directory(&self.path)
     }
 }
 
@@ -227,7 +244,7 @@ impl JournalDisk for DiskFile {
 fn lock(path: &Path) -> io::Result<File> {
     let began = Instant::now();
     loop {
-        let file = options().read(true).create(true).open(path)?;
+        let file = options().create(true).open(path)?;
         // Another file may have got the name before this one was locked.
         if file.try_lock().is_ok() && is_at(&file, path)? {
             return Ok(file);
@@ -248,7 +265,7 @@ fn is_at(file: &File, path: &Path) -> io::Result<bool> {
     Ok((open.dev(), open.ino()) == (named.dev(), named.ino()))
 }
 
-/// Other systems do not replace a file that is open.
+/// The file that is locked there is never replaced.
 #[cfg(not(unix))]
 fn is_at(_: &File, _: &Path) -> io::Result<bool> {
     Ok(true)
@@ -256,22 +273,16 @@ fn is_at(_: &File, _: &Path) -> io::Result<bool> {
 
 fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.append(true);
+    // Windows does not lock a file that is only open for appending.
+    options.read(true).append(true);
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     options
 }
 
-/// Other systems do not open directories.
-#[cfg(not(unix))]
-fn sync_directory(_: &Path) -> io::Result<()> {
-    Ok(())
-}
-
-#[cfg(unix)]
 fn sync_directory(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
+    disk::sync_directory(parent.unwrap_or(Path::new(".")))
 }
 
 #[cfg(test)]
@@ -423,6 +434,19 @@ mod tests {
             assert!(error.contains(says), "{at}: {error}");
         }
         assert!(Journal::read(ForgetfulDisk::default(), b"notes of somebody").is_err());
+    }
+
+    #[test]
+    fn file_with_a_lock_beside_it_keeps_its_content_and_the_lock_when_it_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("votes");
+        let (mut file, _) = DiskFile::open(&path, true).unwrap();
+        file.append(b"old").unwrap();
+        file.replace(b"new").unwrap();
+        file.append(b" and more").unwrap();
+        assert!(File::open(path.with_extension("lock")).unwrap().try_lock().is_err());
+        drop(file);
+        assert_eq!(DiskFile::open(&path, true).unwrap().1, b"new and more");
     }
 
     #[test]

@@ -4,10 +4,12 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
+use crate::disk;
+
 /// A small file that only its owner may access. It is created with mode 0600 in a directory with
 /// mode 0700. Other processes see the complete file or none.
 ///
-/// On systems without Unix permissions the modes are neither set nor checked.
+/// On Windows it has the access rights of its directory, which are not checked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PrivateFile<'a> {
     path: &'a Path,
@@ -121,7 +123,7 @@ impl<'a> PrivateFile<'a> {
         let _ = lock.lock();
         match fs::symlink_metadata(self.path) {
             Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
-            Err(_) => fs::rename(temporary, self.path),
+            Err(_) => disk::rename(temporary, self.path),
         }
     }
 
@@ -129,7 +131,7 @@ impl<'a> PrivateFile<'a> {
     /// content.
     pub(crate) fn replace(self, content: &[u8]) -> Result<(), FileError> {
         let temporary = self.write_temporary(content)?;
-        if let Err(error) = fs::rename(&temporary, self.path) {
+        if let Err(error) = disk::rename(&temporary, self.path) {
             let _ = fs::remove_file(&temporary);
             return Err(failed("replace", self.path, error));
         }
@@ -163,14 +165,10 @@ impl<'a> PrivateFile<'a> {
         Ok(temporary)
     }
 
-    /// Makes a new file name durable after a power failure. Only Unix can open a directory for
-    /// that.
+    /// Makes a new file name durable after a power failure.
     fn sync_directory(self) -> Result<(), FileError> {
-        #[cfg(unix)]
-        File::open(self.directory())
-            .and_then(|directory| directory.sync_all())
-            .map_err(|error| failed("sync", self.directory(), error))?;
-        Ok(())
+        disk::sync_directory(self.directory())
+            .map_err(|error| failed("sync", self.directory(), error))
     }
 }
 
@@ -229,13 +227,18 @@ pub(crate) fn user_id() -> Result<u32, FileError> {
     let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"));
     match ids.and_then(|ids| ids.split_whitespace().nth(1)?.parse().ok()) {
         Some(uid) => Ok(uid),
-        // Other systems do not have this file.
+        // Other systems do not have this file. Local discovery asks often, so the answer is kept.
         None => {
+            static KNOWN: std::sync::OnceLock<u32> = std::sync::OnceLock::new();
+            if let Some(uid) = KNOWN.get() {
+                return Ok(*uid);
+            }
             let name = format!(".macula-{:016x}", rand::random::<u64>());
             let path = std::env::temp_dir().join(name);
             let made = File::create_new(&path).and_then(|file| file.metadata());
             let _ = fs::remove_file(&path);
-            made.map(|meta| meta.uid()).map_err(|error| failed("create", &path, error))
+            let uid = made.map_err(|error| failed("create", &path, error))?.uid();
+            Ok(*KNOWN.get_or_init(|| uid))
         }
     }
 }

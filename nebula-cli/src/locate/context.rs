@@ -98,7 +98,7 @@ impl ContextDir {
             let mut file = options.write(true).create_new(true).open(&new)?;
             writeln!(file, "{content}")?;
             file.sync_all()?;
-            fs::rename(&new, path)
+            macula::disk::rename(&new, path)
         };
         write().map_err(|error| {
             let _ = fs::remove_file(&new);

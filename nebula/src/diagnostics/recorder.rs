@@ -293,7 +293,7 @@ fn write_departures(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
     let content = codec::encode(stored, Format::Cbor).map_err(io::Error::other)?;
     let new = path.with_added_extension("new");
     fs::write(&new, [FORMAT, &content].concat())?;
-    fs::rename(new, path)
+    macula::disk::rename(&new, path)
 }
 
 /// Writes the file after each change, until the sender of `changes` is dropped.

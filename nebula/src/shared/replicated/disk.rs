@@ -328,6 +328,7 @@ fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     drop(options.open(path)?);
+    macula::disk::sync_directory(&dir.join("."))?;
     // Otherwise the database trusts a file that was closed in good order.
     let checks = !cfg!(mutant = "damaged_copy_is_loaded");
     Database::builder().set_check_integrity_on_open(checks).create(path).map_err(
