@@ -214,7 +214,7 @@ pub(crate) fn default_config_dir() -> Option<PathBuf> {
 }
 
 /// Returns the directory for the files of nodes whose environment has these variables: `$MACULA_CONFIG_DIR`, else
-/// `macula` in `$XDG_CONFIG_HOME`, else in `$HOME/.config`.
+/// `macula` in `$XDG_CONFIG_HOME`, else in `$HOME/.config`, else in `%USERPROFILE%\.config`.
 ///
 /// ```
 /// let dir = macula::identity::config_dir(|name| std::env::var_os(name));
@@ -223,7 +223,8 @@ pub fn config_dir(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     let var = |name| var(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     // The XDG base directory specification requires that relative paths are ignored.
     let xdg = || var("XDG_CONFIG_HOME").filter(|path| path.is_absolute());
-    let home = || var("HOME").map(|home| home.join(".config"));
+    // On Windows only shells like Git Bash set `HOME`, usually to the profile. So all shells have the same cookie.
+    let home = || var("HOME").or_else(|| var("USERPROFILE")).map(|home| home.join(".config"));
     var("MACULA_CONFIG_DIR").or_else(|| Some(xdg().or_else(home)?.join("macula")))
 }
 
@@ -337,10 +338,14 @@ mod tests {
         };
         let all = [("MACULA_CONFIG_DIR", "/m"), ("XDG_CONFIG_HOME", "/x"), ("HOME", "/h")];
         assert_eq!(dir(&all), Some("/m".into()));
+        // On Windows this path is relative.
+        #[cfg(unix)]
         assert_eq!(dir(&all[1..]), Some("/x/macula".into()));
         assert_eq!(dir(&all[2..]), Some("/h/.config/macula".into()));
         assert_eq!(dir(&[("XDG_CONFIG_HOME", "x"), all[2]]), Some("/h/.config/macula".into()));
         assert_eq!(dir(&[("MACULA_CONFIG_DIR", ""), all[2]]), Some("/h/.config/macula".into()));
+        assert_eq!(dir(&[("USERPROFILE", "/p")]), Some("/p/.config/macula".into()));
+        assert_eq!(dir(&[("USERPROFILE", "/p"), all[2]]), Some("/h/.config/macula".into()));
         assert_eq!(dir(&[]), None);
     }
 }

@@ -234,10 +234,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// # Errors
 /// Returns [`KeyError::InUse`] if another node has the lock and does not end within five seconds.
 pub(crate) async fn lock_key_file(path: &Path) -> Result<Option<File>, KeyError> {
-    // On Windows a locked file cannot be read, and the generation file beside it is sufficient.
-    let Some(file) = File::open(path).ok().filter(|_| cfg!(unix)) else {
-        return Ok(None);
+    // On Windows a locked file cannot be read, so an empty one beside it is locked.
+    let file = match cfg!(windows) {
+        true => {
+            let beside = path.with_added_extension("lock");
+            File::options().write(true).create(true).truncate(false).open(beside)
+        }
+        false => File::open(path),
     };
+    let Ok(file) = file else { return Ok(None) };
     let until = Instant::now() + LOCK_TIMEOUT;
     loop {
         match file.try_lock() {

@@ -4,12 +4,15 @@
 //! holds a lock on the file while it runs. The kernel releases the lock however the process ends.
 //! So a file without a lock belongs to a dead node, and any reader removes it.
 //!
-//! Files are named `<node id>.<random>.addr`. No name is used twice, so removing the file of a dead
-//! node cannot remove the new file of the same node. A file gets that name after it is locked and
-//! written. Before that, its name ends in `.tmp`.
+//! Files are named `<node id>.<random>.<address>.addr`, with `_` for each `:`. No name is used twice,
+//! so removing the file of a dead node cannot remove the new file of the same node. A file gets that
+//! name after it is locked and written. Before that, its name ends in `.tmp`.
+//!
+//! The address is the content of the file. It is in the name too, because Windows lets nobody else
+//! read a locked file. Names of earlier releases do not have it.
 //!
 //! Limits: at most 4096 files are read. An address is a hint, because the node may have ended
-//! since. On systems where a lock prevents reading (Windows), no node is found.
+//! since.
 
 use std::env;
 use std::ffi::OsString;
@@ -19,6 +22,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::local_peers;
+use crate::disk;
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
 use crate::identity::{FileError, NodeId};
@@ -151,7 +155,8 @@ impl RealmDir {
 
     /// Returns `None` if another node removed the file before it was locked.
     fn try_publish(&self, id: NodeId, addr: SocketAddr) -> Result<Option<AddressFile>, FileError> {
-        let unique = self.path.join(format!("{id}.{:016x}", rand::random::<u64>()));
+        let name = format!("{id}.{:016x}.{addr}", rand::random::<u64>());
+        let unique = self.path.join(name.replace(':', "_"));
         let [temporary, path] = ["tmp", "addr"].map(|kind| unique.with_added_extension(kind));
 
         let mut options = OpenOptions::new();
@@ -162,9 +167,9 @@ impl RealmDir {
             options.open(&temporary).map_err(|error| failed("create", &temporary, error))?;
 
         let finished = match file.try_lock() {
-            Ok(()) => {
-                writeln!(file, "{addr}").and_then(|()| fs::rename(&temporary, &path)).map(|()| true)
-            }
+            Ok(()) => writeln!(file, "{addr}")
+                .and_then(|()| disk::rename(&temporary, &path))
+                .map(|()| true),
             Err(TryLockError::WouldBlock) => Ok(false),
             Err(TryLockError::Error(error)) => Err(error),
         };
@@ -219,8 +224,12 @@ impl RuntimeDir {
     /// `XDG_RUNTIME_DIR` and `macula-<user id>` in the directory for temporary files. System
     /// services and jobs have no `XDG_RUNTIME_DIR`, and that of a login session ends with the
     /// session.
+    ///
+    /// On Windows it is `macula\run` in `LOCALAPPDATA`, which only the user may access, since shells
+    /// and remote sessions have directories of their own for temporary files.
     pub(crate) fn all(given: Option<PathBuf>) -> Result<Vec<Self>, LocalError> {
-        Ok(Self::find(given, |name| env::var_os(name), &env::temp_dir(), user_id()?))
+        let var = |name: &str| env::var_os(name);
+        Ok(Self::find(given, var, &env::temp_dir(), user_id()?, cfg!(windows)))
     }
 
     fn find(
@@ -228,10 +237,14 @@ impl RuntimeDir {
         var: impl Fn(&str) -> Option<OsString>,
         temporary: &Path,
         uid: u32,
+        is_windows: bool,
     ) -> Vec<Self> {
         let var = |name| var(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         if let Some(path) = given.or_else(|| var("MACULA_RUNTIME_DIR")) {
             return vec![Self { path, is_automatic: false }];
+        }
+        if is_windows && let Some(data) = var("LOCALAPPDATA") {
+            return vec![Self { path: data.join("macula").join("run"), is_automatic: true }];
         }
         // The XDG base directory specification requires that relative paths are ignored.
         let of_login = var("XDG_RUNTIME_DIR").filter(|path| path.is_absolute());
@@ -269,7 +282,8 @@ pub fn local_realms(runtime_dir: Option<PathBuf>) -> Vec<String> {
 /// not an address file.
 fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     let (stem, kind) = path.file_name()?.to_str()?.rsplit_once('.')?;
-    let id: NodeId = stem.split('.').next()?.parse().ok()?;
+    let mut parts = stem.splitn(3, '.');
+    let id: NodeId = parts.next()?.parse().ok()?;
     if !["addr", "tmp"].contains(&kind) {
         return None;
     }
@@ -285,8 +299,9 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
         Err(_) => return None,
     }
     let mut text = Vec::new();
-    file.take(FILE_LIMIT).read_to_end(&mut text).ok()?;
-    Some((id, parse_address(&text)?))
+    let content = file.take(FILE_LIMIT).read_to_end(&mut text).ok();
+    let in_name = || parts.nth(1)?.replace('_', ":").parse().ok();
+    Some((id, content.and_then(|_| parse_address(&text)).or_else(in_name)?))
 }
 
 pub(crate) fn parse_address(content: &[u8]) -> Option<SocketAddr> {
@@ -466,7 +481,8 @@ mod tests {
         let base = |given: Option<&str>, vars: &[(&str, &str)]| {
             let value = |name: &str| vars.iter().find(|(n, _)| *n == name);
             let var = |name: &str| value(name).map(|(_, value)| OsString::from(value));
-            let bases = RuntimeDir::find(given.map(PathBuf::from), var, Path::new("/tmp"), 7);
+            let bases =
+                RuntimeDir::find(given.map(PathBuf::from), var, Path::new("/tmp"), 7, false);
             let shown = bases
                 .iter()
                 .map(|base| (base.path.to_str().unwrap().to_owned(), base.is_automatic));
@@ -482,10 +498,36 @@ mod tests {
     }
 
     #[test]
+    fn runtime_directory_is_among_the_local_application_data_only_on_windows() {
+        let var = |name: &str| (name == "LOCALAPPDATA").then(|| "/data".into());
+        let base = |is_windows| RuntimeDir::find(None, var, Path::new("/tmp"), 7, is_windows);
+        let only = |path: &str| [RuntimeDir { path: path.into(), is_automatic: true }];
+        assert_eq!(base(true), only("/data/macula/run"));
+        assert_eq!(base(false), only("/tmp/macula-7"));
+    }
+
+    #[test]
+    fn node_is_found_when_its_file_cannot_be_read() {
+        let temp = tempfile::tempdir().unwrap();
+        for addr in [addr(1), "[fe80::1%4294967295]:65535".parse().unwrap()] {
+            let file = open(temp.path()).publish(id(1), addr).unwrap();
+            assert_eq!(parse_address(&fs::read(&file.path).unwrap()), Some(addr));
+            assert!(!file.path.file_name().unwrap().to_str().unwrap().contains(':'));
+            fs::write(&file.path, "").unwrap();
+            assert_eq!(open(temp.path()).peers().unwrap(), [(id(1), addr)]);
+        }
+    }
+
+    #[test]
     fn file_of_a_member_is_read_once() {
         let temp = tempfile::tempdir().unwrap();
-        let (a, b) = (open(temp.path()), open(temp.path()));
-        let file = a.publish(id(1), addr(1)).unwrap();
+        let b = open(temp.path());
+        // As an earlier release names it.
+        let path = b.path.join(format!("{}.0123.addr", id(1)));
+        fs::write(&path, "127.0.0.1:1\n").unwrap();
+        let locked = File::open(&path).unwrap();
+        locked.lock().unwrap();
+        let file = AddressFile { path, _file: locked };
         assert_eq!(b.peers_beside(|_, _| true).unwrap(), [(id(1), addr(1))]);
         fs::write(&file.path, "unreadable").unwrap();
         assert_eq!(b.peers_beside(|_, _| true).unwrap(), [(id(1), addr(1))]);

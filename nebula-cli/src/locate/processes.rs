@@ -14,6 +14,7 @@ use super::{COOKIE, DEFAULT_REALM};
 
 /// The most bytes that are read of the variables of a process, and of its files.
 const MAX_ENVIRONMENT: u64 = 1 << 20;
+#[cfg(unix)]
 const MAX_FILE: u64 = 8 << 10;
 
 type EnvVars = BTreeMap<String, String>;
@@ -99,7 +100,7 @@ fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
     })
 }
 
-/// The realms and addresses in the files `<realm>/<node id>.<random>.addr` that a process has open.
+/// The realms and addresses in the files `<realm>/<node id>.….addr` that a process has open.
 fn address_files(
     process: &Path,
     only: Option<&Path>,
