@@ -12,8 +12,8 @@ use tokio::time::Instant;
 /// If the time of day has moved by this much more or less than `Instant`, the machine may have been suspended.
 const SUSPICIOUS: Duration = Duration::from_millis(100);
 
-/// The time since its creation, with the time in which the machine was suspended. On systems other than Linux,
-/// that time is not counted.
+/// The time since its creation, with the time in which the machine was suspended. Only Linux tells that time.
+/// Elsewhere each jump of the time of day forward counts as such, so that a lock ends too early rather than too late.
 #[derive(Debug)]
 pub(super) struct LeaseClock {
     /// Tokio's clock, which tests can advance.
@@ -80,15 +80,15 @@ impl SuspendedTime {
     ) -> Duration {
         let moved = clocks.instant - self.last.0;
         let expected = self.last.1 + moved;
-        let difference = match clocks.time_of_day.duration_since(expected) {
-            Ok(ahead) => ahead,
-            Err(behind) => behind.duration(),
-        };
-        if difference > SUSPICIOUS {
+        let ahead = clocks.time_of_day.duration_since(expected).unwrap_or_default();
+        let behind = expected.duration_since(clocks.time_of_day).unwrap_or_default();
+        if ahead.max(behind) > SUSPICIOUS {
             self.last = (clocks.instant, clocks.time_of_day);
             if let (Some(first), Some(now)) = (self.first_uptime, uptime()) {
                 let awake = clocks.instant - self.first;
                 self.total = self.total.max(now.saturating_sub(first).saturating_sub(awake));
+            } else if self.first_uptime.is_none() {
+                self.total += ahead;
             }
         }
         self.total
@@ -121,6 +121,23 @@ mod tests {
         assert_eq!(suspended.update(&clocks, uptime), 10 * second);
         let clocks = after(4 * second, HOUR + 12 * second);
         assert_eq!(suspended.update(&clocks, unread), 10 * second);
+    }
+
+    #[test]
+    fn clock_counts_jumps_of_the_time_of_day_forward_when_the_uptime_is_unknown() {
+        let start = SystemClocks::read();
+        let mut suspended = SuspendedTime::new(&start, None);
+        let mut after = |awake: u32, time_of_day: u32| {
+            let instant = start.instant + awake * HOUR;
+            let time_of_day = start.time_of_day + time_of_day * HOUR;
+            suspended.update(&SystemClocks { instant, time_of_day }, || None)
+        };
+        assert_eq!(after(1, 1), Duration::ZERO);
+        assert_eq!(after(2, 5), 3 * HOUR);
+        assert_eq!(after(3, 6), 3 * HOUR);
+        // Somebody sets the time of day back, and then the machine sleeps again.
+        assert_eq!(after(4, 0), 3 * HOUR);
+        assert_eq!(after(5, 2), 4 * HOUR);
     }
 
     #[test]
