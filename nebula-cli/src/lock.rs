@@ -189,18 +189,28 @@ mod signals {
             .is_some_and(|mask| mask & 1 == 1)
     }
 
-    #[cfg(not(unix))]
-    pub(super) struct SignalListener;
+    #[cfg(windows)]
+    pub(super) struct SignalListener(
+        tokio::signal::windows::CtrlC,
+        tokio::signal::windows::CtrlBreak,
+        tokio::signal::windows::CtrlClose,
+    );
 
-    #[cfg(not(unix))]
+    #[cfg(windows)]
     impl SignalListener {
         pub(super) fn watch() -> io::Result<Self> {
-            Ok(Self)
+            use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close};
+            Ok(Self(ctrl_c()?, ctrl_break()?, ctrl_close()?))
         }
 
+        /// The console sends each of them to the command too.
         pub(super) async fn next(&mut self) -> Signal {
-            let _ = tokio::signal::ctrl_c().await;
-            Signal::Interrupt
+            let Self(ctrl_c, ctrl_break, close) = self;
+            tokio::select! {
+                _ = ctrl_c.recv() => Signal::Interrupt,
+                _ = ctrl_break.recv() => Signal::Interrupt,
+                _ = close.recv() => Signal::Interrupt,
+            }
         }
     }
 
@@ -222,8 +232,13 @@ mod signals {
             };
         }
 
-        #[cfg(not(unix))]
+        /// Windows cannot ask a process to end, so this kills the child and the processes that it has started.
+        #[cfg(windows)]
         pub(super) fn send(self, child: &mut Child, _: Option<u32>) {
+            if let Some(id) = child.id() {
+                let arguments = ["/F", "/T", "/PID", &id.to_string()];
+                let _ = std::process::Command::new("taskkill").args(arguments).output();
+            }
             let _ = child.start_kill();
         }
     }

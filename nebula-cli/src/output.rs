@@ -48,7 +48,18 @@ fn width() -> usize {
 pub(crate) fn has_colours() -> bool {
     let is_refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let is_dumb = std::env::var_os("TERM").is_some_and(|terminal| terminal == "dumb");
-    io::stdout().is_terminal() && !is_refused && !is_dumb
+    io::stdout().is_terminal() && !is_refused && !is_dumb && enable_escapes()
+}
+
+/// A console of Windows prints escape sequences as text until it is told otherwise.
+#[cfg(windows)]
+fn enable_escapes() -> bool {
+    ratatui::crossterm::ansi_support::supports_ansi()
+}
+
+#[cfg(not(windows))]
+fn enable_escapes() -> bool {
+    true
 }
 
 /// Prints a line with text from other nodes.

@@ -98,9 +98,15 @@ async fn interrupted() -> io::Result<()> {
     }
 }
 
-#[cfg(not(unix))]
+#[cfg(windows)]
 async fn interrupted() -> io::Result<()> {
-    tokio::signal::ctrl_c().await
+    use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close};
+    let (mut ctrl_c, mut ctrl_break, mut close) = (ctrl_c()?, ctrl_break()?, ctrl_close()?);
+    tokio::select! {
+        _ = ctrl_c.recv() => Ok(()),
+        _ = ctrl_break.recv() => Ok(()),
+        _ = close.recv() => Ok(()),
+    }
 }
 
 fn system(what: &'static str) -> impl FnOnce(io::Error) -> LaunchError {

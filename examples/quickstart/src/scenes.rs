@@ -34,6 +34,11 @@ const MIN_SUCCESSES: u64 = 200;
 /// takes.
 const MAX_REFUSAL_TIME: Duration = Duration::from_millis(100);
 
+#[cfg(unix)]
+const KILL_TITLE: &str = "No call fails while a server is killed with SIGKILL";
+#[cfg(windows)]
+const KILL_TITLE: &str = "No call fails while a server is killed with TerminateProcess";
+
 /// Runs all steps with `servers` that are not started yet.
 ///
 /// # Errors
@@ -50,7 +55,7 @@ pub async fn play<W: Write>(
     story.step("All servers read a longer table again", stage.reload(role)).await?;
     story.step("A majority of the servers takes a correction", stage.correct("first")).await?;
     let losing = stage.lose(servers, NAMES[0]);
-    story.step("No call fails while a server is killed with SIGKILL", losing).await?;
+    story.step(KILL_TITLE, losing).await?;
     story.step("Two of three servers still are a majority", stage.correct("second")).await?;
     let refused = stage.refuse(servers, NAMES[1]);
     story.step("With one of three, a majority is refused before any call", refused).await?;

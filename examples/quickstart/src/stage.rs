@@ -57,11 +57,15 @@ impl Drop for Stage {
     }
 }
 
+#[cfg(unix)]
 fn private_dir(path: &Path) -> io::Result<()> {
-    let mut builder = std::fs::DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.create(path)
+    std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700).create(path)
+}
+
+/// It has the access rights of the user's directory for temporary files.
+#[cfg(windows)]
+fn private_dir(path: &Path) -> io::Result<()> {
+    std::fs::create_dir(path)
 }
 
 fn hex(bytes: &[u8]) -> String {

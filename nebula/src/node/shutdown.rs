@@ -116,8 +116,10 @@ impl Node {
     ///
     /// A signal that arrives before this call ends the process as usual. The first process of a
     /// container is not ended that way, so there a node keeps the signals from its
-    /// [`start`](crate::NodeBuilder::start) on for this call. On systems other than Unix, only
-    /// ctrl-c is handled.
+    /// [`start`](crate::NodeBuilder::start) on for this call.
+    ///
+    /// On Windows, ctrl-break counts as ctrl-c. The closing of the console and the shutdown of the
+    /// system count as SIGTERM, but Windows ends the process about 5 s after them.
     ///
     /// ```no_run
     /// # use nebula::prelude::*;
@@ -244,20 +246,33 @@ impl TerminationSignals {
     }
 }
 
-#[cfg(not(unix))]
-struct TerminationSignals;
+#[cfg(windows)]
+struct TerminationSignals {
+    ctrl_c: tokio::signal::windows::CtrlC,
+    ctrl_break: tokio::signal::windows::CtrlBreak,
+    close: tokio::signal::windows::CtrlClose,
+    shutdown: tokio::signal::windows::CtrlShutdown,
+}
 
-#[cfg(not(unix))]
+#[cfg(windows)]
 impl TerminationSignals {
+    // Not the logoff: a service gets that whenever any user logs off.
     fn new() -> io::Result<Self> {
-        Ok(Self)
+        use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
+        Ok(Self {
+            ctrl_c: ctrl_c()?,
+            ctrl_break: ctrl_break()?,
+            close: ctrl_close()?,
+            shutdown: ctrl_shutdown()?,
+        })
     }
 
     async fn next(&mut self) -> Signal {
-        // If no handler can be installed, ctrl-c ends the process as usual, so this waits for ever.
-        match tokio::signal::ctrl_c().await {
-            Ok(()) => ("ctrl-c", 130),
-            Err(_) => std::future::pending().await,
+        select! {
+            _ = self.ctrl_c.recv() => ("ctrl-c", 130),
+            _ = self.ctrl_break.recv() => ("ctrl-break", 130),
+            _ = self.close.recv() => ("close of the console", 143),
+            _ = self.shutdown.recv() => ("shutdown of the system", 143),
         }
     }
 }
