@@ -9,7 +9,10 @@ use std::io;
 use std::path::Path;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{UnixListener, UnixStream};
+#[cfg(windows)]
+use tokio::net::{TcpListener as Listener, TcpStream as Stream};
+#[cfg(unix)]
+use tokio::net::{UnixListener as Listener, UnixStream as Stream};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -41,7 +44,7 @@ impl Registers {
     ///
     /// The system refuses the socket.
     pub fn serve(dir: &Path) -> io::Result<Self> {
-        let listener = UnixListener::bind(dir.join(SOCKET))?;
+        let listener = listen(&dir.join(SOCKET))?;
         let seen = watch::Sender::<SeenTokens>::default();
         let registers = seen.clone();
         let server = tokio::spawn(async move {
@@ -95,14 +98,38 @@ pub async fn write_to_register(
     lock: &str,
     token: u64,
 ) -> io::Result<bool> {
-    let mut stream = UnixStream::connect(dir.join(SOCKET)).await?;
+    let mut stream = connect(&dir.join(SOCKET)).await?;
     stream.write_u64(token).await?;
     stream.write_all(format!("{client} {lock}").as_bytes()).await?;
     stream.shutdown().await?;
     Ok(stream.read_u8().await? == 1)
 }
 
-async fn answer(mut stream: UnixStream, registers: watch::Sender<SeenTokens>) -> io::Result<()> {
+#[cfg(unix)]
+fn listen(path: &Path) -> io::Result<Listener> {
+    Listener::bind(path)
+}
+
+#[cfg(unix)]
+async fn connect(path: &Path) -> io::Result<Stream> {
+    Stream::connect(path).await
+}
+
+/// Tokio has no sockets in directories there, so the file has the address of one on loopback.
+#[cfg(windows)]
+fn listen(path: &Path) -> io::Result<Listener> {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    listener.set_nonblocking(true)?;
+    std::fs::write(path, listener.local_addr()?.to_string())?;
+    Listener::from_std(listener)
+}
+
+#[cfg(windows)]
+async fn connect(path: &Path) -> io::Result<Stream> {
+    Stream::connect(std::fs::read_to_string(path)?).await
+}
+
+async fn answer(mut stream: Stream, registers: watch::Sender<SeenTokens>) -> io::Result<()> {
     let token = stream.read_u64().await?;
     let mut names = String::new();
     stream.read_to_string(&mut names).await?;
