@@ -28,6 +28,7 @@ use crate::service::info::is_internal_service;
 pub(crate) struct UsageSampler {
     /// `None` if the system is not supported.
     system: Option<System>,
+    measures_cpu: bool,
     quota: CpuQuotaSampler,
     parallelism: u16,
     machine: Box<str>,
@@ -44,11 +45,19 @@ impl UsageSampler {
         if let Err(error) = &system {
             tracing::warn!(%error, "the machine cannot be measured, its figures will be 0");
         }
+        // Without the performance counters of Windows, sysinfo reloads their registry for each figure, which is slow and
+        // ends the process under Wine. Its first figure is 0 then, and 100 with them.
+        let lacks_counters = |system: &System| cfg!(windows) && system.global_cpu_usage() == 0.0;
+        let measures_cpu = !system.as_ref().is_ok_and(lacks_counters);
+        if !measures_cpu {
+            tracing::warn!("Windows has no performance counters here, so the CPU figure will be 0");
+        }
         // Read once: later changes are rare, and not worth reading a file each second.
         let parallelism = std::thread::available_parallelism().map_or(0, NonZero::get);
         let parallelism = parallelism.try_into().unwrap_or(u16::MAX);
         Self {
             system: system.ok(),
+            measures_cpu,
             quota: CpuQuotaSampler::new(),
             parallelism,
             machine: machine().into(),
@@ -72,7 +81,9 @@ impl UsageSampler {
             ..Runtime::default()
         };
         if let Some(system) = &mut self.system {
-            system.refresh_cpu_usage();
+            if self.measures_cpu {
+                system.refresh_cpu_usage();
+            }
             system.refresh_memory_specifics(MemoryRefreshKind::nothing().with_ram());
             // The cast saturates, and converts NaN to 0.
             sample.cpu_permille = ((system.global_cpu_usage() * 10.0).round() as u16).min(1000);
