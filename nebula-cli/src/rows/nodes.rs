@@ -203,7 +203,8 @@ impl NodeRow {
         let figures = self.figures.as_ref()?;
         Some(match heading {
             "CPU" => figures.cpu_permille.into(),
-            "MEMORY" => figures.process_memory,
+            // Only Linux tells it.
+            "MEMORY" => Some(figures.process_memory).filter(|bytes| *bytes > 0)?,
             "CALLS/S" => figures.calls_per_second.into(),
             "FAILED/S" => figures.failed_per_second.into(),
             "P50" => figures.p50_us,

@@ -21,7 +21,7 @@ const about = (node, report) => {
   const figures = node.version === undefined ? [] : [
     ["Up for", duration(1000 * node.uptime_seconds)],
     ["Release", node.version],
-    ["Memory", `${percent(node.memory_permille)}, process ${bytes(node.process_memory)}`],
+    ["Memory", `${percent(node.memory_permille)}, process ${bytes(node.process_memory || null)}`],
     ["Calls", `${count(node.running)} running, ${count(node.queued)} queued`],
     ["p50", latency(node.p50_us)],
   ];
