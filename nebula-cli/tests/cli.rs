@@ -224,6 +224,7 @@ trait Queue {
 
 /// Says when a method has begun. None of them ends.
 #[derive(Clone, Default)]
+#[cfg_attr(windows, expect(dead_code, reason = "its test sends a signal of Unix"))]
 struct Waits(Arc<Notify>);
 
 impl Queue for Waits {

@@ -2,6 +2,8 @@
 //! figure whether it meets its target, and fails if one does not, unless docs/reliability.md lists
 //! that as a known gap.
 
+#![cfg(unix)]
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

@@ -3,7 +3,9 @@
 mod ends;
 mod events;
 mod gzip;
+#[cfg(unix)]
 mod nginx;
+#[cfg(unix)]
 mod proxy;
 mod requests;
 mod server;

@@ -1,6 +1,7 @@
 //! Copies on disk.
 
 use std::path::Path;
+#[cfg(target_os = "linux")]
 use std::process::Command;
 use std::time::Duration;
 
@@ -110,6 +111,7 @@ async fn file_of_format_1_opens_whole() {
 }
 
 /// Runs this test again, in a process whose files cannot be longer than a megabyte.
+#[cfg(target_os = "linux")]
 fn run_with_short_files(test: &str) {
     let dir = tempfile::tempdir().unwrap();
     let script = "trap '' XFSZ; ulimit -S -f 2048; exec \"$0\" --exact --nocapture \"$1\"";
@@ -119,6 +121,7 @@ fn run_with_short_files(test: &str) {
     assert!(output.status.success(), "{output:?}");
 }
 
+#[cfg(target_os = "linux")]
 const SHORT_FILES: &str = "SHARED_SHORT_FILES";
 
 #[cfg(target_os = "linux")]
