@@ -118,8 +118,9 @@ impl Node {
     /// container is not ended that way, so there a node keeps the signals from its
     /// [`start`](crate::NodeBuilder::start) on for this call.
     ///
-    /// On Windows, ctrl-break counts as ctrl-c. The closing of the console and the shutdown of the
-    /// system count as SIGTERM, but Windows ends the process about 5 s after them.
+    /// On Windows, ctrl-break counts as ctrl-c. The closing of the console counts as SIGTERM, but
+    /// Windows ends the process about 5 s after it. So does the shutdown of the system, which Windows
+    /// does not report to every program.
     ///
     /// ```no_run
     /// # use nebula::prelude::*;
