@@ -139,7 +139,7 @@ impl Endpoint {
                 udp_socket(addr).and_then(super::udp::LinuxSocket::new).map(|s| Arc::new(s) as _)
             }
             #[cfg(not(target_os = "linux"))]
-            None => udp_socket(addr).and_then(|socket| runtime.wrap_udp_socket(socket)),
+            None => udp_socket(addr).and_then(super::plain_udp::wrap),
             Some(network) => network.bind(addr),
         };
         let socket = socket.map_err(bind)?;

@@ -8,6 +8,8 @@ pub(crate) mod items;
 mod lane;
 pub(crate) mod link;
 mod memory;
+#[cfg(any(test, not(target_os = "linux")))]
+mod plain_udp;
 pub(crate) mod relay;
 #[cfg(target_os = "linux")]
 mod udp;
