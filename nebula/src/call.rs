@@ -48,6 +48,7 @@ pub use crate::client::options::Options;
 #[cfg(feature = "json")]
 pub use crate::client::raw::RawCall;
 pub use crate::client::reply::{Entry, FullReply, NodeRef, Replies, Reply, Votes};
+pub use crate::client::stored::{StoreError, StoredCall};
 pub use crate::client::strategy::threshold::{
     AnyTarget, AtLeast, AvailableMajority, Configured, Majority, PickedTarget, Threshold, at_least,
     available_majority, majority,

@@ -4,6 +4,7 @@ use std::any::TypeId;
 use std::sync::Arc;
 
 use crate::client::error::attempt::Outcome;
+use crate::client::stored::StoredSignature;
 use crate::service::info::{MethodInfo, ServiceInfo};
 use crate::service::served::{ServedService, ServedServiceRef, ServiceSlot};
 use crate::util::fnv::method_id;
@@ -32,6 +33,8 @@ pub(crate) struct NamedMethod {
     name: Box<str>,
     id: u64,
     contract: Option<MethodContract>,
+    /// Set for a stored call, which runs only where the method still has such a signature.
+    signature: Option<StoredSignature>,
 }
 
 /// A service and one of its methods, with their attributes.
@@ -41,8 +44,25 @@ impl CalledMethod {
     /// Creates the method with these wire names, with its contract if this process has it.
     pub(crate) fn named(service: &str, name: &str, contract: Option<MethodContract>) -> Self {
         let id = method_id(service, name);
-        let method = NamedMethod { service: service.into(), name: name.into(), id, contract };
-        Self::Named(Arc::new(method))
+        let (service, name) = (service.into(), name.into());
+        Self::Named(Arc::new(NamedMethod { service, name, id, contract, signature: None }))
+    }
+
+    /// Creates the method of a stored call. Without a contract it does not count as idempotent, so
+    /// no second node is asked while the first may still run it.
+    pub(crate) fn stored(service: &str, name: &str, signature: StoredSignature) -> Self {
+        let (id, signature) = (method_id(service, name), Some(signature));
+        let (service, name) = (service.into(), name.into());
+        Self::Named(Arc::new(NamedMethod { service, name, id, contract: None, signature }))
+    }
+
+    /// The signature with which the call was stored, if it was.
+    #[inline]
+    pub(crate) fn stored_signature(&self) -> Option<&StoredSignature> {
+        match self {
+            Self::Typed(..) => None,
+            Self::Named(method) => method.signature.as_ref(),
+        }
     }
 
     /// The wire names of its service and of the method.
@@ -98,7 +118,9 @@ impl CalledMethod {
     /// Changes the outcome if a node could not read the arguments of a call by name: then the
     /// arguments are wrong, since their author does not know the types.
     pub(crate) fn explain(&self, outcome: &mut Outcome) {
-        if let (Self::Named(_), Outcome::Unreadable(why)) = (self, &mut *outcome) {
+        if let (Self::Named(method), Outcome::Unreadable(why)) = (self, &mut *outcome)
+            && method.signature.is_none()
+        {
             *outcome = Outcome::Untaken(std::mem::take(why));
         }
     }
@@ -114,6 +136,8 @@ impl CalledMethod {
             Self::Named(method) => {
                 let mut methods = served.info().methods().iter();
                 let found = methods.find(|known| known.method_name() == &*method.name);
+                let stored = method.signature.as_ref();
+                let found = found.filter(|known| stored.is_none_or(|stored| stored.fits(known)));
                 found.map(|known| known.position())
             }
         }

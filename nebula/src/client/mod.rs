@@ -31,5 +31,6 @@ pub(crate) mod plan;
 pub(crate) mod raw;
 pub(crate) mod reply;
 pub(crate) mod state;
+pub(crate) mod stored;
 pub(crate) mod strategy;
 pub(crate) mod streams;

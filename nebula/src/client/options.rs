@@ -202,7 +202,6 @@ impl Options {
     }
 
     /// Lets the call have a span below the one in its header `traceparent`.
-    #[cfg(feature = "json")]
     pub(crate) fn continue_trace(&mut self) {
         self.extra().continues_trace = true;
     }

@@ -104,7 +104,10 @@ impl CallPlan {
         Self {
             method: method.clone(),
             // A node that is called by name decodes the arguments into its own types.
-            key: method.client().and(info).map(MethodInfo::key),
+            key: match method.stored_signature() {
+                Some(stored) => Some(stored.key()),
+                None => method.client().and(info).map(MethodInfo::key),
+            },
             idempotent: info.is_some_and(MethodInfo::is_idempotent),
             targets,
             policy: spec.policy(),
@@ -153,10 +156,11 @@ impl CallPlan {
         self.key.is_none_or(|own| own == key || self.shorter_keys().any(|shorter| shorter == key))
     }
 
-    /// The keys of the method without its optional arguments, if a generated client makes the call.
+    /// The keys of the method without its optional arguments, if a generated client has created the call.
     fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> {
         let info = self.method.client().and(self.method.contract()).map(|(_, method)| method);
-        info.into_iter().flat_map(MethodInfo::shorter_keys)
+        let stored = self.method.stored_signature().into_iter().flat_map(|it| it.shorter_keys());
+        info.into_iter().flat_map(MethodInfo::shorter_keys).chain(stored)
     }
 
     /// Counts the last arguments that are missing in the signature with this key.

@@ -39,7 +39,7 @@ pub trait Service: Sized + Send + Sync + 'static {
 /// A method that can safely run twice, so that its calls may be retried or hedged on another node.
 /// It is marked with `#[api(idempotent)]`.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not idempotent, so its calls cannot be hedged",
+    message = "`{Self}` is not idempotent, so its calls cannot be hedged or stored",
     label = "may run the method twice",
     note = "if running it twice is harmless, say so in the trait: `#[api(idempotent)]`"
 )]

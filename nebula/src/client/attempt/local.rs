@@ -131,7 +131,7 @@ impl LocalAttempt {
         Poll::Ready(ended.map_err(|failure| self.failed(*failure, plan)))
     }
 
-    /// Moves the reply into the payload: as it is, or as JSON for a call by name.
+    /// Moves the reply into the payload: as it is, or encoded for a caller without its type.
     fn store_reply(
         &self,
         mut values: Box<dyn TypedPayload>,
@@ -139,7 +139,10 @@ impl LocalAttempt {
         payload: &mut dyn CallPayload,
     ) -> Result<(), Box<Failure>> {
         let Some(lent) = payload.values() else {
-            let codec = CallCodec::take_from(&mut plan.headers.clone()).unwrap_or_default();
+            let codec = match plan.method.stored_signature() {
+                Some(_) => CallCodec::Cbor,
+                None => CallCodec::take_from(&mut plan.headers.clone()).unwrap_or_default(),
+            };
             let (codec, reply) = codec.write_reply(&*values).map_err(RpcError::ReplyUnwritable)?;
             return Ok(codec.read_reply(&reply, payload).map_err(RpcError::ReplyUnwritable)?);
         };
@@ -223,6 +226,12 @@ impl UnadmittedCall {
     ) -> Result<Box<dyn TypedPayload>, Box<Failure>> {
         if self.served.is_closed() {
             return Err(RpcError::Draining.into());
+        }
+        if let Some(stored) = self.method.stored_signature() {
+            let method = self.served.info().at(self.position).ok_or(RpcError::UnknownMethod)?;
+            let (codec, args) = CallCodec::Cbor.write_args(payload).map_err(RpcError::Malformed)?;
+            let args = stored.args_for(method, args).map_err(RpcError::Malformed)?;
+            return decode(&self.served, self.position, codec, &args);
         }
         let (codec, args) = match payload.values() {
             Some(values) => match encoded.filter(|_| values.args().is_none()) {

@@ -18,6 +18,7 @@ mod probe;
 pub(crate) mod read;
 mod samples;
 pub(crate) mod shape;
+pub(crate) mod text;
 mod type_graph;
 pub(crate) mod write;
 

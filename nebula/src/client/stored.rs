@@ -1,0 +1,306 @@
+//! Calls that are kept outside of the process, and made later, perhaps by another release.
+//!
+//! A stored call has the arguments with their names and the key of the signature. So it is treated
+//! like the call of a node that still runs the release which stored it.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::any::{Any, TypeId};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::future::poll_fn;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use macula::rpc::Headers;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::client::call::Call;
+use crate::client::call_spec::{CallSpec, CallTarget};
+use crate::client::error::CallError;
+use crate::client::error::candidate_report::CandidateReport;
+use crate::client::future::UnicastState;
+use crate::client::headers;
+use crate::client::method::CalledMethod;
+use crate::client::options::Options;
+use crate::client::state::ClientState;
+use crate::cluster::Selector;
+use crate::context::OuterCall;
+use crate::error::Error;
+use crate::node::Node;
+use crate::service::encoding::args::{complete_args, leave_out};
+use crate::service::encoding::codec::CallCodec;
+use crate::service::encoding::wire::{Malformed, Unencodable, decode, split_result};
+use crate::service::info::MethodInfo;
+use crate::service::method::{self, Idempotent};
+use crate::service::payload::{CallPayload, CallValues, TypedPayload};
+use crate::service::streams::SentToMany;
+use crate::service::types::TypesKey;
+use crate::service::values::Format;
+use crate::service::values::text::{MAX_TEXT, text_of};
+use crate::status::Status;
+
+/// A call as a value that can be stored, and made later by any node. The crate `nebula-jobs` keeps
+/// such calls in Postgres.
+///
+/// It is created from a call of an `idempotent` method without streams, and keeps its arguments,
+/// headers, trace, selector, timeout and number of extensions. Other releases can make it under the
+/// rules for changing a contract. Encode it with names, such as [`Format::Cbor`], since later
+/// releases may add fields. Interceptors run when it is made, not when it is created.
+///
+/// ```
+/// use nebula::call::StoredCall;
+/// use nebula::codec::{self, Format};
+/// use nebula::prelude::*;
+///
+/// #[service(global)]
+/// trait Mail {
+///     #[api(idempotent)]
+///     async fn send(&self, to: String);
+/// }
+///
+/// async fn example(node: &Node) -> nebula::Result<()> {
+///     let call = StoredCall::try_from(MailClient::new(node).send("ada".into()))?;
+///     let bytes = codec::encode(&call, Format::Cbor)?;
+///
+///     let call: StoredCall = codec::decode(&bytes, Format::Cbor)?;
+///     Ok(call.make(node, call.timeout()).await?)
+/// }
+/// ```
+#[derive(Clone, Deserialize, Eq, PartialEq, Serialize)]
+pub struct StoredCall {
+    service: String,
+    method: String,
+    signature: StoredSignature,
+    /// Whether the reply is a `Result`.
+    fallible: bool,
+    args: Bytes,
+    timeout_ms: u64,
+    extensions: u32,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    headers: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    on: Option<String>,
+}
+
+/// A call cannot be stored. `Display` says why.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the call cannot be stored: {0}")]
+pub struct StoreError(String);
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        Self::of(&error)
+    }
+}
+
+/// Fails if the call names a node by its id, picks its nodes or requires a version, if a header is
+/// invalid, or if the arguments cannot be encoded and decoded again.
+impl<M: Idempotent, Targets> TryFrom<Call<'_, M, Targets>> for StoredCall
+where
+    M::Input: SentToMany,
+    M::Shape: SentToMany,
+{
+    type Error = StoreError;
+
+    fn try_from(call: Call<'_, M, Targets>) -> Result<Self, StoreError> {
+        let fallible = TypeId::of::<method::Value<M>>() != TypeId::of::<M::Reply>();
+        let mut values = CallValues::<M>::new(call.args, call.input);
+        Self::new(&call.spec, M::INFO, &mut values, fallible).map_err(StoreError)
+    }
+}
+
+impl StoredCall {
+    fn new(
+        spec: &CallSpec<'_>,
+        info: &MethodInfo,
+        values: &mut dyn TypedPayload,
+        fallible: bool,
+    ) -> Result<Self, String> {
+        let CallSpec { shared, options, .. } = spec;
+        if !matches!(spec.target, CallTarget::Unsaid) || shared.options.requirement().is_some() {
+            return Err("choose its nodes with `on`, not with `to`, `pick` or `version`".to_owned());
+        }
+        let (codec, args) = CallCodec::Cbor.write_args(values)?;
+        codec.read_args(&args, values)?;
+        let trace = match &shared.within {
+            Some(within) => within.handed(),
+            None => OuterCall::now().map_or_else(Headers::new, |outer| outer.handed),
+        };
+        let (headers, fault) = headers::merge(shared.options.headers(), options.headers(), &trace);
+        fault.map_or(Ok(()), Err)?;
+        let (defaults, now) = (spec.defaults().limits, Instant::now());
+        let limits = defaults.with(options.timeout, options.max_extensions).unwrap_or(defaults);
+        let term = limits.term(now, None);
+        let (service, method) = spec.method.names();
+        let keys = [info.key()].into_iter().chain(info.shorter_keys());
+        Ok(Self {
+            service: service.to_owned(),
+            method: method.to_owned(),
+            signature: StoredSignature(keys.map(u64::from_be_bytes).collect()),
+            fallible,
+            args,
+            timeout_ms: u64::try_from((term.deadline() - now).as_millis()).unwrap_or(u64::MAX),
+            extensions: term.extensions(),
+            headers: headers.iter().map(|(key, value)| (key.into(), value.into())).collect(),
+            on: spec.selector().map(Selector::to_string),
+        })
+    }
+
+    /// The wire name of the service.
+    pub fn service(&self) -> &str {
+        &self.service
+    }
+
+    /// The wire name of the method.
+    pub fn method(&self) -> &str {
+        &self.method
+    }
+
+    /// The timeout that the call had, in whole milliseconds: its own, or that of its client, its
+    /// contract or its node. The deadline of a handler that created it does not count.
+    pub fn timeout(&self) -> Duration {
+        Duration::from_millis(self.timeout_ms)
+    }
+
+    /// The headers, sorted by key. A call that was created in a trace has `traceparent`.
+    pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.headers.iter().map(|(key, value)| (key.as_str(), value.as_str()))
+    }
+
+    /// The arguments as text for people, cut to 1 KiB: `{"to": "ada"}`.
+    pub fn describe_args(&self) -> String {
+        text_of(&self.args)
+    }
+
+    /// Makes the call on one node, and drops the value that it returns. It does not wait for a
+    /// provider. It asks another node only if the method has certainly not run, so one `make`
+    /// never runs it twice.
+    ///
+    /// # Errors
+    ///
+    /// Those of any call. The method's own error is [`CallError::App`], as text of at most 1 KiB.
+    pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
+        self.make_boxed(node, timeout).await
+    }
+
+    fn make_boxed<'a>(
+        &'a self,
+        node: &'a Node,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<(), CallError<String>>> {
+        Box::pin(async move {
+            let options = self.options()?.timeout(timeout);
+            let method = CalledMethod::stored(&self.service, &self.method, self.signature.clone());
+            let shared = ClientState::by_name(node.calls(), &method);
+            let mut call = UnicastState::New(CallSpec { options, ..CallSpec::new(&shared, method) });
+            let mut payload =
+                StoredPayload { args: self.args.clone(), fallible: self.fallible, error: None };
+            poll_fn(|task| call.poll(&mut payload, task)).await.map_err(CallError::widen)?;
+            payload.error.map_or(Ok(()), |error| Err(CallError::App(error)))
+        })
+    }
+
+    fn options(&self) -> Result<Options, CallError<String>> {
+        let mut options = Options::default().max_extensions(self.extensions).no_wait();
+        self.headers().for_each(|(key, value)| options.set_header(key, value));
+        options.continue_trace();
+        match self.on.as_deref().map(str::parse::<Selector>) {
+            None => Ok(options),
+            Some(Ok(selector)) => Ok(options.on(selector)),
+            Some(Err(error)) => {
+                let why = CandidateReport::new(&self.service, &self.method);
+                Err(CallError::NoProvider(why.fault(&error.to_string())))
+            }
+        }
+    }
+}
+
+impl fmt::Debug for StoredCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Arguments and headers belong to the application.
+        f.debug_struct("StoredCall")
+            .field("service", &self.service)
+            .field("method", &self.method)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The key of a method's signature, and then its [shorter keys](MethodInfo::shorter_keys).
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct StoredSignature(Vec<u64>);
+
+impl StoredSignature {
+    pub(crate) fn key(&self) -> [u8; 8] {
+        self.0.first().copied().unwrap_or_default().to_be_bytes()
+    }
+
+    pub(crate) fn shorter_keys(&self) -> impl Iterator<Item = [u8; 8]> {
+        self.0.iter().skip(1).map(|key| key.to_be_bytes())
+    }
+
+    /// Whether the signatures differ at most in optional arguments at their end.
+    pub(crate) fn fits(&self, method: &MethodInfo) -> bool {
+        self.0.contains(&u64::from_be_bytes(method.key()))
+            || method.shorter_keys().any(|key| key == self.key())
+    }
+
+    /// Adds or leaves out optional arguments for a method of this process.
+    pub(crate) fn args_for(&self, method: &MethodInfo, args: Bytes) -> Result<Bytes, String> {
+        match self.shorter_keys().position(|key| key == method.key()) {
+            // If one has a value, decoding fails with its name.
+            Some(at) => Ok(leave_out(at + 1, &args).unwrap_or(args)),
+            None => complete_args(method, self.key(), CallCodec::Cbor, args)
+                .map_err(|error| error.to_string()),
+        }
+    }
+}
+
+/// The encoded arguments, and of the reply only whether it is an error.
+struct StoredPayload {
+    args: Bytes,
+    fallible: bool,
+    error: Option<String>,
+}
+
+impl CallPayload for StoredPayload {
+    fn args(&mut self) -> Option<&mut dyn Any> {
+        None
+    }
+
+    fn write_args(&self, _: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+        out.extend_from_slice(&self.args);
+        Ok(())
+    }
+
+    fn read_reply(&mut self, codec: CallCodec, bytes: &[u8]) -> Result<(), Malformed> {
+        if self.fallible {
+            self.error = split_result(bytes, codec.format())?.err().map(error_text);
+        }
+        Ok(())
+    }
+
+    fn types(&self) -> TypesKey {
+        TypesKey::NeedNames
+    }
+
+    fn is_error(&mut self) -> bool {
+        self.error.is_some()
+    }
+
+    fn values(&mut self) -> Option<&mut dyn TypedPayload> {
+        None
+    }
+
+    fn open(&mut self, _: &mut dyn Any) {}
+}
+
+fn error_text(error: &[u8]) -> String {
+    let mut text = decode::<String>(error, Format::Cbor)
+        .or_else(|_| decode::<Status>(error, Format::Cbor).map(|status| status.to_string()))
+        .unwrap_or_else(|_| text_of(error));
+    text.truncate(text.floor_char_boundary(MAX_TEXT));
+    text
+}

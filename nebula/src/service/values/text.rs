@@ -1,0 +1,71 @@
+//! Shows a value in CBOR to people, without knowing its type.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::fmt::Write as _;
+
+use super::MAX_DEPTH;
+use super::cbor::{self, CborToken};
+
+/// The longest text, in bytes.
+pub(crate) const MAX_TEXT: usize = 1024;
+
+/// Writes the value much like JSON. What is too long or malformed ends with `…`.
+pub(crate) fn text_of(mut bytes: &[u8]) -> String {
+    let mut text = String::new();
+    let is_whole = write_value(&mut bytes, 0, &mut text).is_some();
+    if !is_whole || text.len() > MAX_TEXT {
+        text.truncate(text.floor_char_boundary(MAX_TEXT - '…'.len_utf8()));
+        text.push('…');
+    }
+    text
+}
+
+fn write_value(bytes: &mut &[u8], depth: usize, out: &mut String) -> Option<()> {
+    if depth > MAX_DEPTH || out.len() > MAX_TEXT {
+        return None;
+    }
+    let written = match cbor::take(bytes).ok()? {
+        CborToken::Unsigned(number) => write!(out, "{number}"),
+        CborToken::Negative(number) => write!(out, "-{}", u128::from(number) + 1),
+        CborToken::Big(number) => write!(out, "{number}"),
+        CborToken::BigNegative(number) => write!(out, "-{}", number.checked_add(1)?),
+        CborToken::Float32(number) => write!(out, "{number:?}"),
+        CborToken::Float64(number) => write!(out, "{number:?}"),
+        CborToken::Bool(value) => write!(out, "{value}"),
+        CborToken::Null => write!(out, "null"),
+        CborToken::Text(text) => write!(out, "{:?}", text.get(..text.ceil_char_boundary(MAX_TEXT))?),
+        CborToken::Bytes(bytes) => write!(out, "<{} bytes>", bytes.len()),
+        CborToken::Some => return write_value(bytes, depth + 1, out),
+        CborToken::Array(length) => return write_entries(bytes, length, false, depth, out),
+        CborToken::Map(length) => return write_entries(bytes, length, true, depth, out),
+    };
+    written.ok()
+}
+
+fn write_entries(
+    bytes: &mut &[u8],
+    length: Option<usize>,
+    has_keys: bool,
+    depth: usize,
+    out: &mut String,
+) -> Option<()> {
+    out.push(if has_keys { '{' } else { '[' });
+    for at in 0..length.unwrap_or(usize::MAX) {
+        if let (None, [cbor::BREAK, rest @ ..]) = (length, *bytes) {
+            *bytes = rest;
+            break;
+        }
+        if at > 0 {
+            out.push_str(", ");
+        }
+        if has_keys {
+            write_value(bytes, depth + 1, out)?;
+            out.push_str(": ");
+        }
+        write_value(bytes, depth + 1, out)?;
+    }
+    out.push(if has_keys { '}' } else { ']' });
+    Some(())
+}
