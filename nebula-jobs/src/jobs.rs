@@ -1,0 +1,263 @@
+//! The handle of a queue, and its options.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use nebula::call::{StoreError, StoredCall};
+use nebula::{Call, Idempotent, Node, Service, ServiceHandle};
+use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
+use tokio_postgres::{NoTls, Socket};
+
+use crate::add::{AddJob, AddRecurring, Draft};
+use crate::admin::{IDENTITY_KEY, SERVICE_PREFIX};
+use crate::connection::{Connection, Database, Transport};
+use crate::error::JobsError;
+use crate::operate::AdminService;
+use crate::runner::RunnerPlugin;
+use crate::runner::logic::Settings;
+use crate::schema;
+use crate::writer::Writer;
+
+/// The most bytes of the name of a queue, as of that of a database.
+const MAX_QUEUE_NAME: usize = 63;
+const MAX_CONCURRENCY: usize = 4096;
+
+/// A queue of calls in Postgres. Clones are cheap, and share their connections.
+///
+/// ```no_run
+/// use nebula::prelude::*;
+/// use nebula_jobs::Jobs;
+///
+/// #[service(global)]
+/// pub trait Mail {
+///     #[api(idempotent)]
+///     async fn send(&self, to: String) -> Result<(), String>;
+/// }
+///
+/// async fn example(node: &Node) -> nebula::Result<()> {
+///     let jobs = Jobs::connect(node, "postgres://shop@localhost/shop").await?;
+///     jobs.run().await?;
+///     jobs.add(MailClient::new(node).send("ada".into())).await?;
+///     Ok(())
+/// }
+/// ```
+#[derive(Clone)]
+pub struct Jobs(pub(crate) Arc<Queue>);
+
+pub(crate) struct Queue {
+    pub(crate) node: Node,
+    pub(crate) name: String,
+    identity: String,
+    pub(crate) settings: Settings,
+    pub(crate) database: Arc<Database>,
+    /// For what is rare and may be slow.
+    pub(crate) connection: Connection,
+    pub(crate) writer: Writer,
+}
+
+impl Jobs {
+    /// Connects to Postgres 13 or later when it is awaited, and creates or updates the table
+    /// `nebula_jobs`. Any number of nodes may do so at once. `url` is a connection string of
+    /// [tokio-postgres](tokio_postgres::Config). Connections that are lost later are opened again.
+    ///
+    /// # Errors
+    ///
+    /// The URL or an option is invalid, the database cannot be reached, the user may not create the
+    /// table, or that has [a later format](JobsError::LaterFormat).
+    pub fn connect(node: &Node, url: impl Into<String>) -> JobsBuilder {
+        JobsBuilder {
+            node: node.clone(),
+            url: url.into(),
+            transport: Box::new(NoTls),
+            name: None,
+            settings: Settings::default(),
+        }
+    }
+
+    /// Stores a call when it is awaited, and returns the id of the job. From then on it runs at
+    /// least once, unless all its attempts fail. [`StoredCall`] says what is kept of the call. If
+    /// the future is dropped, the job may still be stored.
+    ///
+    /// A method that is not `idempotent` does not compile:
+    ///
+    /// ```compile_fail,E0277
+    /// # use nebula::prelude::*;
+    /// #[service(global)]
+    /// pub trait Bank {
+    ///     #[api]
+    ///     async fn pay(&self, cents: u64);
+    /// }
+    ///
+    /// fn pay(jobs: &nebula_jobs::Jobs, bank: &BankClient) {
+    ///     let _ = jobs.add(bank.pay(100));
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// The call cannot be stored or has more than 1 MiB, or the database fails. After
+    /// [`JobsError::Unconfirmed`] the job may be stored.
+    pub fn add<'c, M: Idempotent, T>(&self, call: Call<'c, M, T>) -> AddJob<'_>
+    where
+        StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
+    {
+        AddJob::new(&self.0, Draft::new(call.try_into()))
+    }
+
+    /// Stores a call that runs at once and then after each `period`, of at least 100 ms, until the
+    /// job is deleted. The rhythm is in the database, so restarts do not move it. Runs never
+    /// overlap, and one run makes up for all times that were missed.
+    ///
+    /// There is one job for each `name`, of 1 to 256 bytes. Each node may call this at its start:
+    /// the last call sets the arguments, the period and the options.
+    ///
+    /// # Errors
+    ///
+    /// As for [`add`](Self::add).
+    pub fn every<'c, M: Idempotent, T>(
+        &self,
+        name: impl Into<String>,
+        period: Duration,
+        call: Call<'c, M, T>,
+    ) -> AddRecurring<'_>
+    where
+        StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
+    {
+        AddRecurring::new(&self.0, Draft::new(call.try_into()), name.into(), period)
+    }
+
+    /// Makes this node a runner: it makes the calls that are due, on whichever node serves them, and
+    /// answers `nebula jobs`. Any number of nodes may be runners.
+    ///
+    /// It runs in the background until the node shuts down or the returned service is stopped. Then
+    /// it takes no more jobs, waits for its calls and stores their ends: within the grace period of
+    /// a shutdown, and at most 30 s.
+    ///
+    /// # Errors
+    ///
+    /// The node has stopped, or is a runner of this queue already.
+    pub async fn run(&self) -> Result<ServiceHandle, JobsError> {
+        let Queue { node, name, identity, .. } = &*self.0;
+        let service = Service::new(AdminService(self.clone()))
+            .name(format!("{SERVICE_PREFIX}{name}"))
+            .metadata(IDENTITY_KEY, identity)
+            .plugin(RunnerPlugin(self.clone()));
+        Ok(node.serve(service).await?)
+    }
+
+    /// The name of the queue in the cluster.
+    pub fn name(&self) -> &str {
+        &self.0.name
+    }
+}
+
+impl fmt::Debug for Jobs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Jobs").field("name", &self.0.name).finish_non_exhaustive()
+    }
+}
+
+/// The options of a queue on this node. Await it to connect: see [`Jobs::connect`].
+#[must_use = "nothing is connected until it is awaited"]
+pub struct JobsBuilder {
+    node: Node,
+    url: String,
+    transport: Box<dyn Transport>,
+    name: Option<String>,
+    settings: Settings,
+}
+
+impl JobsBuilder {
+    /// Encrypts the connections with a connector for tokio-postgres, such as that of the crate
+    /// `tokio-postgres-rustls`. Write `sslmode=require` in the URL, or a server without TLS is
+    /// accepted too.
+    pub fn tls<T>(mut self, connector: T) -> Self
+    where
+        T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
+        T::Stream: Send,
+        T::TlsConnect: Send,
+        <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
+    {
+        self.transport = Box::new(connector);
+        self
+    }
+
+    /// Sets the name of the queue in the cluster, which is that of its database by default. It
+    /// chooses no table: all nodes with the same table need the same name, and those with other
+    /// tables another one. It has 1 to 63 ASCII letters, digits, `_` and `-`.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Sets how many jobs this runner has at most at once: 1 to 4096, by default 256. It begins
+    /// with 32, and takes more only while the database stores their ends within 50 ms.
+    pub fn concurrency(mut self, jobs: usize) -> Self {
+        self.settings.concurrency = jobs;
+        self
+    }
+
+    /// Sets the pause after the first failed attempt, by default 1 s. It doubles with each further
+    /// one, up to an hour.
+    pub fn first_pause(mut self, pause: Duration) -> Self {
+        self.settings.first_pause = pause;
+        self
+    }
+
+    /// Sets after how long a job has failed for good if no node takes its call, by default a day.
+    pub fn give_up_after(mut self, time: Duration) -> Self {
+        self.settings.give_up_after = time;
+        self
+    }
+
+    /// Sets how often an idle runner asks the database for jobs of which it was not told, by
+    /// default each second.
+    pub fn poll_interval(mut self, interval: Duration) -> Self {
+        self.settings.poll_interval = interval;
+        self
+    }
+
+    async fn connect(self) -> Result<Jobs, JobsError> {
+        let Self { node, url, transport, name, settings } = self;
+        let check = |is_valid, text: &str| match is_valid {
+            true => Ok(()),
+            false => Err(JobsError::Invalid(text.to_owned())),
+        };
+        check((1..=MAX_CONCURRENCY).contains(&settings.concurrency), "`concurrency` is 1 to 4096")?;
+        let shortest = settings.first_pause.min(settings.poll_interval);
+        check(shortest.as_millis() > 0, "`first_pause` and `poll_interval` are at least 1 ms")?;
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+        let is_name =
+            |name: &str| (1..=MAX_QUEUE_NAME).contains(&name.len()) && name.chars().all(is_allowed);
+        check(
+            name.as_deref().is_none_or(is_name),
+            "the name of a queue has 1 to 63 ASCII letters, digits, `_` and `-`",
+        )?;
+
+        let database = Database::new(&node, &url, transport)?;
+        let first = database.connection();
+        let table = schema::prepare(&first).await?;
+        let name = name.unwrap_or_else(|| table.database.replace(|c| !is_allowed(c), "_"));
+        let (writer, connection) = (Writer::start(&node, &name, first), database.connection());
+        let identity = table.identity;
+        Ok(Jobs(Arc::new(Queue { node, name, identity, settings, database, connection, writer })))
+    }
+}
+
+impl IntoFuture for JobsBuilder {
+    type Output = Result<Jobs, JobsError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.connect())
+    }
+}
+
+impl fmt::Debug for JobsBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The URL may have a password.
+        f.debug_struct("JobsBuilder").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}

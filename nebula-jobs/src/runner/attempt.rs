@@ -1,0 +1,122 @@
+//! Makes the call of one job, for as long as its lease holds.
+
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use nebula::call::StoredCall;
+use nebula::codec::{self, Format};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_postgres::Row;
+
+use super::ends::End;
+use super::leases::Renewal;
+use super::logic::{History, Outcome, safe_time, storable, time_for_call};
+use crate::jobs::Queue;
+use crate::{JobId, metrics};
+
+/// The shortest time between two renewals of a lease.
+const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
+
+/// A job that this runner has taken.
+pub(super) struct Attempt {
+    id: JobId,
+    token: i64,
+    call: Vec<u8>,
+    timeout: Duration,
+    history: History,
+    has_key: bool,
+    is_recurring: bool,
+    /// How many seconds it had been due.
+    late: f64,
+    /// When the lease was asked for, which is before it began in the database.
+    asked: Instant,
+}
+
+impl Attempt {
+    /// Reads a row of `nebula_jobs_take`.
+    pub(super) fn new(row: &Row, asked: Instant) -> Self {
+        let count = |column: usize| row.get::<_, i32>(column).try_into().unwrap_or(0);
+        let refused_for = Duration::try_from_secs_f64(row.get(8)).unwrap_or_default();
+        Self {
+            id: row.get(0),
+            token: row.get(1),
+            call: row.get(2),
+            timeout: Duration::from_millis(row.get::<_, i64>(3).try_into().unwrap_or(0)),
+            history: History { attempts: count(4), max_attempts: count(5), refused_for },
+            has_key: row.get(6),
+            is_recurring: row.get(7),
+            late: row.get(9),
+            asked,
+        }
+    }
+
+    pub(super) async fn run(self, queue: &Queue, renewals: &mpsc::UnboundedSender<Renewal>) -> End {
+        metrics::taken(queue, self.late);
+        let call = codec::decode::<StoredCall>(&self.call, Format::Cbor);
+        let (outcome, error) = match &call {
+            Ok(call) => self.make(call, queue, renewals).await,
+            // A runner of a later release may read it.
+            Err(error) => (Outcome::Refused, format!("the call cannot be read: {error}")),
+        };
+        let pause = self.history.pause(outcome, &queue.settings, rand::random());
+        call.iter().for_each(|call| metrics::ended(queue, call, outcome.as_str()));
+        let (queue, job, error) = (&queue.name, self.id, storable(&error));
+        match (outcome, pause) {
+            (Outcome::Done, _) => {}
+            (_, Some(pause)) => tracing::debug!(queue, job, error, ?pause, "a job is tried again"),
+            (_, None) => tracing::warn!(queue, job, error, "a job has failed, and is not tried again"),
+        }
+        let Self { id, token, has_key, is_recurring, .. } = self;
+        let is_finished = outcome == Outcome::Done && !is_recurring;
+        End { id, token, has_key, is_finished, outcome, error, pause, at: Instant::now() }
+    }
+
+    async fn make(
+        &self,
+        call: &StoredCall,
+        queue: &Queue,
+        renewals: &mpsc::UnboundedSender<Renewal>,
+    ) -> (Outcome, String) {
+        if self.history.is_spent() {
+            return (Outcome::Refused, "the last attempt was lost with its runner".to_owned());
+        }
+        let Some(timeout) = time_for_call(self.timeout, self.asked.elapsed()) else {
+            return (Outcome::Refused, "the lease was nearly over when the job arrived".to_owned());
+        };
+        // Interceptors of the program run in this task.
+        let made = AssertUnwindSafe(call.make(&queue.node, timeout)).catch_unwind();
+        tokio::select! {
+            // A handler does not go on after its process has stood still.
+            biased;
+            () = self.keep_lease(renewals) => {
+                (Outcome::Unknown, "the call was cancelled, since its lease was not renewed".into())
+            }
+            made = made => match made {
+                Ok(Ok(())) => (Outcome::Done, String::new()),
+                Ok(Err(error)) => (Outcome::of(&error), error.to_string()),
+                Err(_) => (Outcome::Unknown, "the call has panicked on the runner".to_owned()),
+            },
+        }
+    }
+
+    /// Renews the lease, for a handler that extends its deadline. Returns when the call must end.
+    async fn keep_lease(&self, renewals: &mpsc::UnboundedSender<Renewal>) {
+        let Self { id, token, timeout, asked, .. } = *self;
+        let (mut until, mut next) = (asked + safe_time(timeout), asked + timeout / 2);
+        loop {
+            sleep_until(until.min(next.max(Instant::now() + RENEWAL_PAUSE))).await;
+            let (asked, (reply, renewed)) = (Instant::now(), oneshot::channel());
+            if asked >= until || renewals.send(Renewal { id, token, timeout, reply }).is_err() {
+                return;
+            }
+            match timeout_at(until, renewed).await {
+                Ok(Ok(true)) => (until, next) = (asked + safe_time(timeout), asked + timeout / 2),
+                Ok(Ok(false)) | Err(_) => return,
+                // The database has failed.
+                Ok(Err(_)) => {}
+            }
+        }
+    }
+}

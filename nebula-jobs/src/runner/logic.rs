@@ -1,0 +1,226 @@
+//! Decides how many jobs a runner takes, how long a call may run, and what follows its end.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::time::Duration;
+
+use nebula::{CallError, Executed};
+
+/// A lease is this much longer than the timeout of its call. One half is for the statement that
+/// takes it, and the other for the way of the call to its handler.
+pub(crate) const LEASE_MARGIN: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
+/// The longest pause while no node takes a call.
+const MAX_REFUSED_PAUSE: Duration = Duration::from_secs(60);
+/// The most bytes of an error in the log of a job.
+const MAX_ERROR: usize = 1024;
+/// The jobs that a runner may always have, unless its concurrency is lower.
+const FIRST_WINDOW: usize = 32;
+/// A runner takes more jobs while their ends are stored within this time.
+const QUICK_END: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) concurrency: usize,
+    pub(crate) first_pause: Duration,
+    pub(crate) give_up_after: Duration,
+    pub(crate) poll_interval: Duration,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            concurrency: 256,
+            first_pause: Duration::from_secs(1),
+            give_up_after: Duration::from_secs(86_400),
+            poll_interval: Duration::from_secs(1),
+        }
+    }
+}
+
+/// How long a call may go on, from when its lease was asked for.
+pub(crate) fn safe_time(timeout: Duration) -> Duration {
+    timeout + LEASE_MARGIN / 2
+}
+
+/// The timeout of a call whose lease was asked for `elapsed` ago. `None` if too little is left.
+pub(crate) fn time_for_call(timeout: Duration, elapsed: Duration) -> Option<Duration> {
+    Some(safe_time(timeout).saturating_sub(elapsed).min(timeout)).filter(|left| *left >= timeout / 2)
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Outcome {
+    Done,
+    /// The handler has ended with an error or a panic.
+    Failed,
+    /// The handler may still run, so the job keeps its lease.
+    Unknown,
+    /// The handler has not begun, so it is no attempt.
+    Refused,
+}
+
+impl Outcome {
+    pub(crate) fn of(error: &CallError<String>) -> Self {
+        match error {
+            CallError::App(_) | CallError::Panicked { .. } => Self::Failed,
+            _ if error.executed() == Executed::No => Self::Refused,
+            _ => Self::Unknown,
+        }
+    }
+
+    /// Its name in the database and in metrics.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Done => "done",
+            Self::Failed => "failed",
+            Self::Unknown => "unknown",
+            Self::Refused => "refused",
+        }
+    }
+}
+
+/// What has happened to a job so far.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct History {
+    /// With the present one.
+    pub(crate) attempts: u32,
+    pub(crate) max_attempts: u32,
+    /// Since when all its calls were refused.
+    pub(crate) refused_for: Duration,
+}
+
+impl History {
+    /// Whether the last attempt was lost with its runner, which the call may have crashed.
+    pub(crate) fn is_spent(&self) -> bool {
+        self.attempts > self.max_attempts
+    }
+
+    /// The pause until the next attempt, if there is one. `random`, from 0 to 1, takes up to a
+    /// quarter off it, so that jobs which failed together do not return together.
+    pub(crate) fn pause(&self, outcome: Outcome, settings: &Settings, random: f64) -> Option<Duration> {
+        let pause = match outcome {
+            Outcome::Done => return None,
+            Outcome::Refused if self.is_spent() => return None,
+            Outcome::Refused if self.refused_for >= settings.give_up_after => return None,
+            Outcome::Refused => self.refused_for.max(settings.first_pause).min(MAX_REFUSED_PAUSE),
+            _ if self.attempts >= self.max_attempts => return None,
+            Outcome::Failed | Outcome::Unknown => {
+                let factor = 2_u32.saturating_pow(self.attempts.saturating_sub(1));
+                settings.first_pause.saturating_mul(factor).min(MAX_PAUSE)
+            }
+        };
+        Some(pause.mul_f64(1.0 - random / 4.0))
+    }
+}
+
+/// The error as Postgres can store it.
+pub(crate) fn storable(error: &str) -> String {
+    error[..error.floor_char_boundary(MAX_ERROR)].replace('\0', " ")
+}
+
+/// Limits the jobs that are taken and whose ends are not stored. A crash repeats at most these.
+#[derive(Debug)]
+pub(crate) struct Window {
+    used: usize,
+    size: usize,
+    most: usize,
+    /// The statements with ends that wait for the database to return.
+    stuck: usize,
+}
+
+impl Window {
+    pub(crate) fn new(most: usize) -> Self {
+        Self { used: 0, size: FIRST_WINDOW.min(most), most, stuck: 0 }
+    }
+
+    /// How many jobs to take next. At most half of the window, so that the database finds the next
+    /// jobs while these run. None while ends are stuck, since their jobs would be taken again.
+    pub(crate) fn room(&self) -> usize {
+        let free = self.size.saturating_sub(self.used);
+        if self.stuck > 0 { 0 } else { free.min(self.size.div_ceil(2)) }
+    }
+
+    pub(crate) fn taken(&mut self, jobs: usize) {
+        self.used += jobs;
+    }
+
+    /// The ends of these jobs were stored or given up, the oldest of them after `waited`.
+    pub(crate) fn ended(&mut self, jobs: usize, waited: Duration) {
+        self.used -= jobs;
+        let size = if waited <= QUICK_END { self.size + jobs } else { self.size / 2 };
+        self.size = size.max(FIRST_WINDOW).min(self.most);
+    }
+
+    pub(crate) fn set_stuck(&mut self, is_stuck: bool) {
+        self.stuck = if is_stuck { self.stuck + 1 } else { self.stuck - 1 };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn pause(outcome: Outcome, attempts: u32, refused_for: u32) -> Option<u64> {
+        let history = History { attempts, max_attempts: 100, refused_for: refused_for * SECOND };
+        history.pause(outcome, &Settings::default(), 0.0).map(|pause| pause.as_secs())
+    }
+
+    #[test]
+    fn pause_doubles_up_to_an_hour_until_no_attempt_is_left() {
+        let pauses = [1, 2, 3, 13, 99, 100].map(|attempts| pause(Outcome::Failed, attempts, 0));
+        assert_eq!(pauses, [Some(1), Some(2), Some(4), Some(3600), Some(3600), None]);
+    }
+
+    #[test]
+    fn refusal_is_no_attempt_and_ends_the_job_after_a_day() {
+        let pauses = [0, 8, 500, 86_400].map(|seconds| pause(Outcome::Refused, 100, seconds));
+        assert_eq!(pauses, [Some(1), Some(8), Some(60), None]);
+        assert_eq!(pause(Outcome::Refused, 101, 0), None);
+    }
+
+    #[test]
+    fn call_ends_before_its_lease_however_late_it_begins() {
+        let timeout = 4 * SECOND;
+        assert_eq!(time_for_call(timeout, SECOND / 2), Some(timeout));
+        assert_eq!(time_for_call(timeout, 3 * SECOND), None);
+        for elapsed in (0..6000).map(Duration::from_millis) {
+            let end = time_for_call(timeout, elapsed).map(|time| elapsed + time);
+            assert!(end.is_none_or(|end| end + LEASE_MARGIN / 2 <= timeout + LEASE_MARGIN));
+        }
+    }
+
+    #[test]
+    fn window_grows_only_while_ends_are_stored_quickly() {
+        let mut window = Window::new(256);
+        let mut round = |waited| {
+            let jobs = window.room();
+            window.taken(jobs);
+            window.ended(jobs, waited);
+            window.size
+        };
+        assert_eq!([SECOND; 2].map(&mut round), [32, 32]);
+        assert_eq!([QUICK_END; 7].map(&mut round), [48, 72, 108, 162, 243, 256, 256]);
+        assert_eq!([SECOND; 4].map(&mut round), [128, 64, 32, 32]);
+    }
+
+    #[test]
+    fn window_keeps_its_limit_and_never_starves_for_any_seed() {
+        for seed in 0..200 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let most = random.random_range(1..300);
+            let mut window = Window::new(most);
+            for _ in 0..200 {
+                window.taken(random.random_range(0..=window.room()));
+                assert!(window.used <= most, "seed {seed}");
+                let waited = Duration::from_millis(random.random_range(0..70));
+                window.ended(random.random_range(0..=window.used), waited);
+                assert!(window.used > 0 || window.room() > 0, "seed {seed}");
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Creates the table and its functions, and brings them to the format of this release.
+//!
+//! `nebula_jobs_format` has a row for each format that was applied. A format is never edited after
+//! a release: add the next one. Its `needs` is the oldest format whose programs can still use the
+//! table, and stays as it is while it only adds columns with defaults and functions with new names.
+
+use crate::connection::Connection;
+use crate::error::JobsError;
+
+struct Format {
+    version: i32,
+    needs: i32,
+    sql: &'static str,
+}
+
+const FORMATS: [Format; 1] = [Format { version: 1, needs: 1, sql: include_str!("format-1.sql") }];
+const CURRENT: i32 = FORMATS[FORMATS.len() - 1].version;
+
+/// The table that a connection leads to.
+pub(crate) struct Table {
+    /// The name of its database.
+    pub(crate) database: String,
+    /// Random, so that tables in databases of the same name can be told apart.
+    pub(crate) identity: String,
+    version: i32,
+    needs: i32,
+}
+
+/// Changes nothing, and needs no right to, if the format is that of this release or a later one.
+pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError> {
+    let table = match read(connection).await? {
+        Some(table) if table.version >= CURRENT => table,
+        _ => {
+            connection.script(&migration()).await?;
+            let missing = || JobsError::Invalid("`nebula_jobs_format` has lost its rows".into());
+            read(connection).await?.ok_or_else(missing)?
+        }
+    };
+    if table.needs > CURRENT { Err(JobsError::LaterFormat(table.needs)) } else { Ok(table) }
+}
+
+async fn read(connection: &Connection) -> Result<Option<Table>, JobsError> {
+    let exists = "select where to_regclass('nebula_jobs_format') is not null";
+    if connection.query(exists, &[]).await?.is_empty() {
+        return Ok(None);
+    }
+    let sql = "select current_database()::text, identity::text, max(version) over (), max(needs) over ()
+               from nebula_jobs_format order by version limit 1";
+    Ok(connection.query(sql, &[]).await?.first().map(|row| Table {
+        database: row.get(0),
+        identity: row.get(1),
+        version: row.get(2),
+        needs: row.get(3),
+    }))
+}
+
+/// One transaction in one message: nodes that start together take turns, and one that stops
+/// halfway holds no lock.
+fn migration() -> String {
+    let mut script = "
+        select pg_advisory_xact_lock(1852138101, 1);
+        create table if not exists nebula_jobs_format (
+            version int primary key,
+            needs int not null,
+            identity uuid not null default gen_random_uuid()
+        );"
+    .to_owned();
+    for Format { version, needs, sql } in FORMATS {
+        script += &format!(
+            "do $format$ begin
+                if not exists (select from nebula_jobs_format where version = {version}) then
+                    execute $sql${sql}$sql$;
+                    insert into nebula_jobs_format (version, needs) values ({version}, {needs});
+                end if;
+            end $format$;"
+        );
+    }
+    script
+}

@@ -1,0 +1,174 @@
+//! A database that is new, stopped, full, restored, or behind TLS.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use nebula_jobs::admin::JobState;
+use nebula_jobs::{Jobs, JobsError};
+use rustls::pki_types::CertificateDer;
+use tokio_postgres_rustls::MakeRustlsConnect;
+
+use crate::postgres::Postgres;
+use crate::site::{HOUR, Site, eventually, outcomes, shared_server};
+
+#[tokio::test]
+async fn table_is_created_once_when_many_nodes_start_together() {
+    let Some(site) = Site::new("first_start").await else { return };
+    let server = shared_server().unwrap();
+    let url = server.database("together");
+    for jobs in join_all((0..16).map(|_| Jobs::connect(&site.node, &url).into_future())).await {
+        jobs.unwrap().add(site.work.step("a".into())).await.unwrap();
+    }
+    let counts = "select (select count(*) from nebula_jobs_format), count(*) from nebula_jobs";
+    assert_eq!(server.sql("together", counts), "1|16");
+}
+
+#[tokio::test]
+async fn table_is_used_without_the_right_to_create_unless_its_format_is_too_late() {
+    let Some(site) = Site::new("formats").await else { return };
+    let sql = |sql| shared_server().unwrap().sql("formats", sql);
+    sql("create role app login; revoke create on schema public from public;
+         grant select, insert, update, delete on nebula_jobs to app;
+         grant select on nebula_jobs_format to app;
+         insert into nebula_jobs_format values (98, 1); alter table nebula_jobs add later int");
+    let url = site.url.replace("postgres@", "app@");
+    let jobs = Jobs::connect(&site.node, &url).await.unwrap();
+    jobs.run().await.unwrap();
+    jobs.add(site.work.step("a".into())).key("k").await.unwrap();
+    site.runs.expect("a").await.succeed();
+    site.until_empty().await;
+    sql("insert into nebula_jobs_format values (99, 99)");
+    assert_eq!(Jobs::connect(&site.node, url).await.err(), Some(JobsError::LaterFormat(99)));
+}
+
+#[tokio::test]
+async fn add_fails_and_ends_are_stored_later_when_the_database_is_stopped() {
+    let Some(server) = Postgres::for_test() else { return };
+    let site = Site::at(server.url("postgres"), |jobs| jobs).await;
+    site.jobs.run().await.unwrap();
+    site.add("running").await.unwrap();
+    let run = site.runs.expect("running").await;
+    let waiting = site.add("waiting").after(HOUR).await.unwrap();
+
+    server.stop("immediate");
+    run.succeed();
+    // The first one may still find the old connection.
+    assert!(site.add("lost").await.is_err());
+    let error = site.add("lost").await;
+    assert!(matches!(error, Err(JobsError::Unreachable(_))), "{error:?}");
+    assert!(Jobs::connect(&site.node, &site.url).await.is_err());
+
+    server.start();
+    site.add("new").await.unwrap();
+    site.runs.expect("new").await.succeed();
+    eventually("both ends", async || (site.ids().await == [waiting]).then_some(())).await;
+    assert!(!site.runs.has_next().await);
+}
+
+#[tokio::test]
+async fn add_fails_and_nothing_is_lost_when_the_database_is_full() {
+    let Some(server) = Postgres::create(&["--wal-segsize=1"]) else { return };
+    server.set("fsync = off\nshared_buffers = 1MB\ndynamic_shared_memory_type = sysv");
+    // No file can have more than 1.5 MiB.
+    assert!(server.start_with_file_limit(Some(3072)));
+    let site = Site::at(server.url("postgres"), |jobs| jobs).await;
+    let mut stored = Vec::new();
+    let error = loop {
+        let name = format!("{:04}{}", stored.len(), "x".repeat(1500));
+        match site.add(&name).await {
+            Ok(_) => stored.push(name),
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(error, JobsError::Refused { .. }), "{error:?}");
+    assert!(error.to_string().contains("could not extend file"), "{error}");
+
+    site.jobs.run().await.unwrap();
+    server.stop("fast");
+    server.start();
+    let mut ran = BTreeSet::new();
+    while ran.len() < stored.len() {
+        ran.insert(site.runs.next().await.name);
+    }
+    assert_eq!(Vec::from_iter(ran), stored);
+}
+
+#[tokio::test]
+async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_restored() {
+    let Some(site) = Site::new("restored").await else { return };
+    let server = shared_server().unwrap();
+    site.add("in the backup").await.unwrap();
+    server.run("pg_dump", &["-d", &site.url, "-f", "backup.sql"]);
+    // With two calls it is full, and takes nothing from the restored table.
+    let old = Jobs::connect(&site.node, &site.url).concurrency(2).await.unwrap();
+    let old_runner = old.run().await.unwrap();
+    site.runs.expect("in the backup").await.succeed();
+    let mut late = Vec::new();
+    for name in ["succeeds late", "fails late"] {
+        late.push((site.add(name).await.unwrap(), site.runs.expect(name).await));
+    }
+    site.add("lost").after(HOUR).await.unwrap();
+
+    server.sql("postgres", "drop database restored with (force)");
+    server.database("restoring");
+    server.run("psql", &["-Xq", "-v", "ON_ERROR_STOP=1", "-d", &server.url("restoring"), "-f", "backup.sql"]);
+    server.sql("postgres", "alter database restoring rename to restored");
+    let new = Site::at(site.url.clone(), |jobs| jobs).await;
+    // The new jobs get the ids and the numbers of attempts of those that still run.
+    let mut running = Vec::new();
+    for (id, _) in &late {
+        assert_eq!(new.add("new").await, Ok(*id));
+    }
+    new.jobs.run().await.unwrap();
+    while running.len() < 3 {
+        running.push(new.runs.next().await);
+    }
+    running.sort_by(|a, b| a.name.cmp(&b.name));
+    assert_eq!(Vec::from_iter(running.iter().map(|run| &run.name)), ["in the backup", "new", "new"]);
+
+    let ids = Vec::from_iter(late.iter().map(|(id, _)| *id));
+    late.pop().unwrap().1.fail("late");
+    late.pop().unwrap().1.succeed();
+    // It stores its ends before it stops.
+    old_runner.stop().await.unwrap();
+    for id in ids {
+        let shown = new.job_in(id, JobState::Running).await;
+        assert_eq!((shown.job.attempts, outcomes(&shown)), (1, vec![]));
+    }
+}
+
+#[tokio::test]
+async fn connections_are_encrypted_when_a_connector_is_given() {
+    let Some(mut server) = Postgres::create(&[]) else { return };
+    let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 \
+        -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE \
+        -keyout data/server.key -out data/server.crt && chmod 600 data/server.key && \
+        openssl x509 -in data/server.crt -outform der -out server.der";
+    server.run("/bin/sh", &["-c", request]);
+    server.set("ssl = on\nfsync = off");
+    let port = server.start_on_loopback();
+    let url = format!("postgres://postgres@127.0.0.1:{port}/postgres?sslmode=require");
+    let connector = |certificate: Option<Vec<u8>>| {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add_parsable_certificates(certificate.map(CertificateDer::from));
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let config = rustls::ClientConfig::builder_with_provider(provider);
+        let config = config.with_safe_default_protocol_versions().unwrap();
+        MakeRustlsConnect::new(config.with_root_certificates(roots).with_no_client_auth())
+    };
+
+    let site = Site::at(server.url("postgres"), |jobs| jobs).await;
+    let connect = || Jobs::connect(&site.node, &url);
+    for refused in [connect().await, connect().tls(connector(None)).await] {
+        assert!(matches!(refused, Err(JobsError::Unreachable(_))), "{refused:?}");
+    }
+    let certificate = std::fs::read(server.home().join("server.der")).unwrap();
+    let jobs = connect().tls(connector(Some(certificate))).await.unwrap();
+    jobs.run().await.unwrap();
+    jobs.add(site.work.step("a".into())).await.unwrap();
+    site.runs.expect("a").await.succeed();
+    let encrypted = "select bool_and(ssl) from pg_stat_ssl join pg_stat_activity using (pid)
+                     where client_addr is not null";
+    assert_eq!(server.sql("postgres", encrypted), "t");
+}

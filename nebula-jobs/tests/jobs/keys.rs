@@ -1,0 +1,72 @@
+//! The jobs of a key run one after the other.
+
+use std::collections::BTreeMap;
+
+use nebula_jobs::admin::{Change, JobState};
+use nebula_jobs::{Jobs, Priority};
+
+use crate::site::{HOUR, Site, client, node_in, shared_server};
+
+#[tokio::test]
+async fn later_job_of_a_key_waits_until_the_earlier_one_is_done_or_deleted() {
+    let Some(site) = Site::new("key_order").await else { return };
+    let first = site.add("first").key("k").attempts(1).await.unwrap();
+    let second = site.add("second").key("k").priority(Priority::High).await.unwrap();
+    let third = site.add("third").key("k").await.unwrap();
+    site.jobs.run().await.unwrap();
+    site.runs.expect("first").await.fail("no");
+    site.job_in(first, JobState::Failed).await;
+    site.add("other").key("l").await.unwrap();
+    site.runs.expect("other").await.succeed();
+    site.job_in(second, JobState::Blocked).await;
+
+    site.jobs.change(Change::Delete, &[first]).await.unwrap();
+    let run = site.runs.expect("second").await;
+    site.job_in(third, JobState::Blocked).await;
+    run.succeed();
+    site.runs.expect("third").await.succeed();
+    site.until_empty().await;
+}
+
+#[tokio::test]
+async fn job_waits_for_a_later_one_of_its_key_when_that_was_committed_first() {
+    let Some(site) = Site::new("key_commits").await else { return };
+    site.jobs.run().await.unwrap();
+    let mut db = client(&site.url).await;
+    let slow = db.transaction().await.unwrap();
+    let early = site.add("early").key("k").within(&slow).await.unwrap();
+    site.add("late").key("k").await.unwrap();
+    let run = site.runs.expect("late").await;
+    slow.commit().await.unwrap();
+    site.job_in(early, JobState::Blocked).await;
+    run.succeed();
+    site.runs.expect("early").await.succeed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_keep_the_order_of_their_keys_when_three_runners_race_with_the_adder() {
+    let Some(server) = shared_server() else { return };
+    let url = server.database("key_race");
+    server.sql("postgres", "alter database key_race set default_transaction_isolation = serializable");
+    let site = Site::at(url, |jobs| jobs).await;
+    site.jobs.run().await.unwrap();
+    for number in [2, 3] {
+        let node = node_in(&site.network, number).start().await.unwrap();
+        node.wait_for_services(["Work"], HOUR).await.unwrap();
+        Jobs::connect(&node, &site.url).await.unwrap().run().await.unwrap();
+    }
+    let add = async {
+        for n in 0..200 {
+            site.add(&n.to_string()).key((n % 4).to_string()).await.unwrap();
+        }
+    };
+    let check = async {
+        let mut next = BTreeMap::from([0, 1, 2, 3].map(|key| (key, key)));
+        for _ in 0..200 {
+            let n: u32 = site.runs.next().await.name.parse().unwrap();
+            assert_eq!(next.insert(n % 4, n + 4), Some(n));
+        }
+    };
+    tokio::join!(add, check);
+    site.until_empty().await;
+}

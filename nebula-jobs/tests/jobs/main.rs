@@ -1,0 +1,14 @@
+//! Tests with a real Postgres, which they start themselves. Without one, they say that they tested
+//! nothing.
+
+#![cfg(target_os = "linux")]
+
+mod calls;
+mod database;
+mod keys;
+mod postgres;
+mod processes;
+mod queue;
+mod releases;
+mod site;
+mod transactions;

@@ -1,0 +1,223 @@
+//! Runners as processes, which are killed or stand still.
+//!
+//! `JOBS_KILLS`, `JOBS_NODES` and `JOBS_CALLS` set the length. Each handler appends a line to one
+//! file when it begins and ends, so the order of the lines is that of the events.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use nebula::prelude::*;
+use nebula_jobs::Jobs;
+use nebula_jobs::admin::JobState;
+use tokio::time::{interval, sleep};
+
+use crate::site::{HOUR, Site, eventually, outcomes, shared_server};
+
+/// 400 jobs a second.
+const ADD_PERIOD: Duration = Duration::from_micros(2500);
+/// Each tenth job has one of so many keys.
+const KEYS: u64 = 50;
+
+#[service(global)]
+trait Mail {
+    #[api(idempotent, timeout = "4s", max_extensions = 100)]
+    async fn send(&self, cx: &Context, job: u64, takes: Duration);
+}
+
+struct Journal(File);
+
+impl Journal {
+    fn open(home: &Path) -> Self {
+        Self(File::options().create(true).append(true).open(home.join("journal")).unwrap())
+    }
+
+    fn note(&self, what: &str, process: u32, job: u64) {
+        (&self.0).write_all(format!("{what} {process} {job}\n").as_bytes()).unwrap();
+    }
+
+    fn read(home: &Path) -> Vec<(String, u32, u64)> {
+        let entry = |line: &str| {
+            let mut words = line.strip_suffix('\n')?.split(' ');
+            Some((words.next()?.into(), words.next()?.parse().ok()?, words.next()?.parse().ok()?))
+        };
+        let text = fs::read_to_string(home.join("journal")).unwrap_or_default();
+        text.split_inclusive('\n').filter_map(entry).collect()
+    }
+}
+
+/// Notes how a handler ends, also if it is dropped.
+struct Ending<'a>(&'a Journal, &'static str, u64);
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        self.0.note(self.1, std::process::id(), self.2);
+    }
+}
+
+impl Mail for Journal {
+    async fn send(&self, cx: &Context, job: u64, takes: Duration) {
+        self.note("began", std::process::id(), job);
+        let mut ending = Ending(self, "dropped", job);
+        if takes > cx.remaining() {
+            let _ = cx.extend(takes);
+        }
+        sleep(takes).await;
+        ending.1 = "completed";
+    }
+}
+
+/// In a process that [`Runner::start`] has started, runs jobs until its input is closed.
+async fn has_been_runner() -> bool {
+    let Ok(url) = std::env::var("JOBS_RUNNER_OF") else { return false };
+    let (name, journal) = (format!("runner-{}", std::process::id()), Journal::open(Path::new(".")));
+    let node = Node::builder(name).realm("jobs").serve(journal).start().await.unwrap();
+    // The node that adds is in another cluster, so its events do not arrive.
+    let jobs = Jobs::connect(&node, url).poll_interval(Duration::from_millis(50));
+    jobs.await.unwrap().run().await.unwrap();
+    Journal::open(Path::new(".")).note("ready", std::process::id(), 0);
+    tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0])).await.unwrap().unwrap();
+    node.shutdown().await.unwrap();
+    true
+}
+
+struct Runner(Child);
+
+impl Runner {
+    /// Starts this program again, with only the present test.
+    fn start(home: &Path, url: &str) -> Self {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.args(["--exact", std::thread::current().name().unwrap(), "--nocapture"]);
+        command.current_dir(home).env_clear().env("JOBS_RUNNER_OF", url);
+        command.env("MACULA_RUNTIME_DIR", home.join("run")).env("MACULA_COOKIE", "of a test");
+        command.env("MACULA_CONFIG_DIR", home.join("config"));
+        Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
+    }
+
+    fn signal(&self, name: &str) {
+        let kill = Command::new("kill").args(["-s", name, &self.0.id().to_string()]).status();
+        assert!(kill.unwrap().success());
+    }
+
+    async fn until_noted(&self, home: &Path, what: &str) {
+        let is_it = |entry: &(String, u32, u64)| entry.0 == what && entry.1 == self.0.id();
+        eventually(what, async || Journal::read(home).iter().any(is_it).then_some(())).await;
+    }
+}
+
+impl Drop for Runner {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn setting(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|value| value.parse().unwrap())
+}
+
+fn key_of(job: u64) -> Option<u64> {
+    job.is_multiple_of(10).then_some(job / 10 % KEYS)
+}
+
+#[derive(Debug, Default)]
+struct Verdict {
+    completed: BTreeSet<u64>,
+    cut_off: u64,
+    twice: u64,
+}
+
+/// Panics if a job or a key ran twice at the same time, or a key out of order.
+fn judge(journal: &[(String, u32, u64)]) -> Verdict {
+    let mut verdict = Verdict::default();
+    let (mut running, mut last_of_key) = (BTreeMap::new(), BTreeMap::new());
+    for (what, process, job) in journal {
+        match what.as_str() {
+            "began" => {
+                assert_eq!(running.insert(*job, *process), None, "job {job} ran twice at once");
+                if let Some(last) = key_of(*job).and_then(|key| last_of_key.insert(key, *job)) {
+                    let is_over = verdict.completed.contains(&last) && !running.contains_key(&last);
+                    assert!(last == *job || last < *job && is_over, "job {job} began after {last}");
+                }
+            }
+            "completed" | "dropped" => {
+                running.remove(job);
+                verdict.twice += u64::from(what == "completed" && !verdict.completed.insert(*job));
+            }
+            "killed" => {
+                let before = running.len();
+                running.retain(|_, runner| runner != process);
+                verdict.cut_off += (before - running.len()) as u64;
+            }
+            _ => {}
+        }
+    }
+    verdict
+}
+
+#[tokio::test]
+async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
+    if has_been_runner().await {
+        return;
+    }
+    let Some(server) = shared_server() else { return };
+    let (kills, calls) = (setting("JOBS_KILLS").unwrap_or(4), setting("JOBS_CALLS").unwrap_or(800));
+    let (site, home) = (Site::at(server.database("kills"), |it| it).await, tempfile::tempdir().unwrap());
+    let (home, mail, mut ticks) = (home.path(), MailClient::new(&site.node), interval(ADD_PERIOD));
+    let start = || Runner::start(home, &site.url);
+    let mut runners = Vec::from_iter((0..setting("JOBS_NODES").unwrap_or(3)).map(|_| start()));
+    let journal = Journal::open(home);
+
+    for round in 0..kills {
+        let jobs = round * calls / kills..(round + 1) * calls / kills;
+        let victim = round as usize % runners.len();
+        runners[victim].until_noted(home, "ready").await;
+        ticks.reset();
+        for job in jobs {
+            ticks.tick().await;
+            let add = site.jobs.add(mail.send(job, Duration::from_millis(job * 37 % 200)));
+            match key_of(job) {
+                Some(key) => add.key(key.to_string()).await.unwrap(),
+                None => add.await.unwrap(),
+            };
+        }
+        let killed = runners[victim].0.id();
+        drop(std::mem::replace(&mut runners[victim], start()));
+        journal.note("killed", killed, 0);
+    }
+    site.until_empty().await;
+
+    let Verdict { completed, cut_off, twice } = judge(&Journal::read(home));
+    println!("{kills} kills, {calls} calls: {cut_off} cut off, {twice} completed twice");
+    assert_eq!(completed, (0..calls).collect());
+    // How many ends a kill catches depends on the load of the machine.
+    assert!(setting("JOBS_KILLS").is_none() || twice <= 2 * kills && cut_off >= kills);
+}
+
+#[tokio::test]
+async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() {
+    if has_been_runner().await {
+        return;
+    }
+    let Some(server) = shared_server() else { return };
+    let (site, home) = (Site::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
+    let home = home.path();
+    let id = site.jobs.add(MailClient::new(&site.node).send(1, HOUR)).await.unwrap();
+    let mut still = Runner::start(home, &site.url);
+    still.until_noted(home, "began").await;
+    still.signal("STOP");
+    let other = Runner::start(home, &site.url);
+    tokio::join!(sleep(Duration::from_secs(10)), other.until_noted(home, "began"));
+
+    still.signal("CONT");
+    still.until_noted(home, "dropped").await;
+    // It stores its ends before it stops.
+    drop(still.0.stdin.take());
+    assert!(eventually("its end", async || still.0.try_wait().unwrap()).await.success());
+    let shown = site.job_in(id, JobState::Running).await;
+    assert_eq!((shown.job.attempts, outcomes(&shown)), (2, vec!["lost"]));
+    assert_eq!(shown.job.runner, Some(format!("runner-{}", other.0.id())));
+}

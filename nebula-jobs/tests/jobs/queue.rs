@@ -1,0 +1,269 @@
+//! Adding, running, repeating and stopping.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use nebula::prelude::*;
+use nebula_jobs::admin::{self, Change, JobFilter, JobState};
+use nebula_jobs::{Jobs, JobsError, Priority};
+
+use crate::site::{HOUR, Runs, Site, WorkClient, eventually, node_in, outcomes, shared_server};
+
+const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+
+#[tokio::test]
+async fn job_runs_with_its_headers_and_is_deleted_when_it_is_done() {
+    let Some(site) = Site::new("headers").await else { return };
+    site.jobs.run().await.unwrap();
+    let call = site.work.step("a".into()).header("tenant", "acme").header("traceparent", TRACE);
+    let id = site.jobs.add(call).await.unwrap();
+    let run = site.runs.expect("a").await;
+    assert_eq!(run.cx.header("tenant"), Some("acme"));
+    let shown = site.job_in(id, JobState::Running).await;
+    assert_eq!((&*shown.job.method, &*shown.arguments), ("Work.step", r#"{"name": "a"}"#));
+    assert_eq!(shown.headers, ["tenant", "traceparent"]);
+    assert_eq!(shown.trace, Some(run.cx.trace().unwrap().trace_hex().to_string()));
+    run.succeed();
+    site.until_empty().await;
+}
+
+#[tokio::test]
+async fn each_caller_gets_the_id_of_its_job_when_many_add_at_once() {
+    let Some(site) = Site::new("many").await else { return };
+    let ids = join_all((0..600).map(|n| site.add(&n.to_string()).into_future())).await;
+    for (n, id) in ids.into_iter().enumerate().step_by(37) {
+        let shown = site.jobs.show(id.unwrap()).await.unwrap().unwrap();
+        assert_eq!(shown.arguments, format!(r#"{{"name": "{n}"}}"#));
+    }
+    site.jobs.run().await.unwrap();
+    let mut names = BTreeSet::new();
+    while names.len() < 600 {
+        assert!(names.insert(site.runs.next().await.name));
+    }
+    site.until_empty().await;
+}
+
+#[tokio::test]
+async fn jobs_run_by_priority_and_not_before_their_time() {
+    let Some(server) = shared_server() else { return };
+    let one_by_one = |jobs: nebula_jobs::JobsBuilder| jobs.concurrency(1).poll_interval(HOUR);
+    let site = Site::at(server.database("priorities"), one_by_one).await;
+    let later = site.add("later").priority(Priority::High).after(HOUR).await.unwrap();
+    let dated = site.add("dated").at(SystemTime::now() + HOUR).await.unwrap();
+    site.add("low").priority(Priority::Low).await.unwrap();
+    site.add("first").await.unwrap();
+    site.add("second").await.unwrap();
+    site.add("high").priority(Priority::High).await.unwrap();
+    site.jobs.run().await.unwrap();
+    for name in ["high", "first", "second", "low"] {
+        site.runs.expect(name).await.succeed();
+    }
+    site.add("soon").after(Duration::from_millis(200)).await.unwrap();
+    site.runs.expect("soon").await.succeed();
+    site.job_in(later, JobState::Scheduled).await;
+    site.job_in(dated, JobState::Scheduled).await;
+}
+
+#[tokio::test]
+async fn job_stays_with_its_errors_until_it_is_repeated_when_all_attempts_fail() {
+    let Some(site) = Site::new("failing").await else { return };
+    site.jobs.run().await.unwrap();
+    let id = site.add("a").attempts(22).await.unwrap();
+    for attempt in 1..=22 {
+        site.runs.expect("a").await.fail(&format!("no\0{attempt}"));
+        if attempt < 22 {
+            let is_noted = async || {
+                let newest = site.jobs.show(id).await.unwrap()?.log.first()?.attempt;
+                (newest == attempt).then_some(())
+            };
+            eventually("the end of the attempt", is_noted).await;
+            site.jobs.change(Change::Repeat, &[id]).await.unwrap();
+        }
+    }
+    let failed = site.job_in(id, JobState::Failed).await;
+    assert_eq!((failed.job.attempts, failed.job.error.as_deref()), (22, Some("no 22")));
+    let numbers = Vec::from_iter(failed.log.iter().map(|entry| entry.attempt));
+    assert_eq!(numbers, Vec::from_iter((3..=22).rev()));
+
+    assert_eq!(site.jobs.change(Change::Repeat, &[id, id + 1]).await, Ok(vec![id]));
+    let run = site.runs.expect("a").await;
+    assert_eq!(site.job_in(id, JobState::Running).await.job.attempts, 1);
+    run.succeed();
+    site.until_empty().await;
+}
+
+#[tokio::test]
+async fn job_uses_no_attempt_while_no_node_serves_it_and_fails_in_the_end() {
+    let Some(site) = Site::new("unserved").await else { return };
+    let service = site.node.service("Work").unwrap();
+    service.pause("test").await.unwrap();
+    let runner = site.jobs.run().await.unwrap();
+    let id = site.add("a").attempts(1).await.unwrap();
+    let waiting = site.job_in(id, JobState::Retrying).await;
+    assert_eq!((waiting.job.attempts, outcomes(&waiting)), (0, vec!["refused"]));
+    service.activate("test").await.unwrap();
+    site.runs.expect("a").await.succeed();
+    runner.stop().await.unwrap();
+
+    service.stop().await.unwrap();
+    let jobs = Jobs::connect(&site.node, &site.url).give_up_after(Duration::from_millis(1));
+    jobs.await.unwrap().run().await.unwrap();
+    let failed = site.job_in(site.add("b").await.unwrap(), JobState::Failed).await;
+    assert!(failed.job.error.unwrap().contains("Work"));
+}
+
+#[tokio::test]
+async fn job_keeps_its_lease_when_its_handler_may_still_run() {
+    let Some(site) = Site::new("unknown").await else { return };
+    let (worker, runs) = Runs::new();
+    let other = node_in(&site.network, 2).grace(Duration::from_millis(1)).serve(worker);
+    let other = other.start().await.unwrap();
+    site.jobs.run().await.unwrap();
+    let id = site.jobs.add(site.work.step("a".into()).on(sel!(@node-2))).await.unwrap();
+    let _run = runs.expect("a").await;
+    let lease_end = site.job_in(id, JobState::Running).await.job.due_ms;
+    let _ = other.shutdown().await;
+    let is_noted = async || {
+        let shown = site.jobs.show(id).await.unwrap()?;
+        (outcomes(&shown).first() == Some(&"unknown")).then_some(shown.job)
+    };
+    let job = eventually("the end of the attempt", is_noted).await;
+    assert_eq!((job.state, job.due_ms), (JobState::Running, lease_end));
+}
+
+#[tokio::test]
+async fn lease_is_renewed_when_the_handler_extends_its_deadline() {
+    let Some(site) = Site::new("extended").await else { return };
+    site.jobs.run().await.unwrap();
+    let call = site.work.step("a".into()).timeout(Duration::from_secs(8)).max_extensions(100);
+    let id = site.jobs.add(call).await.unwrap();
+    let run = site.runs.expect("a").await;
+    run.cx.extend(HOUR).unwrap();
+    let first_end = site.job_in(id, JobState::Running).await.job.due_ms;
+    let has_outlasted = async || {
+        let job = site.jobs.show(id).await.unwrap()?.job;
+        (job.due_ms > first_end + 9000).then_some(job.attempts)
+    };
+    assert_eq!(eventually("the end of the first lease", has_outlasted).await, 1);
+    run.succeed();
+    site.until_empty().await;
+}
+
+#[tokio::test]
+async fn job_fails_without_running_when_its_last_attempt_was_lost() {
+    let Some(site) = Site::new("spent").await else { return };
+    let id = site.add("a").attempts(1).await.unwrap();
+    // A runner that crashes, and whose lease is over at once.
+    shared_server().unwrap().sql("spent", "select id from nebula_jobs_take(1, 7, 'gone', -600000)");
+    site.jobs.run().await.unwrap();
+    let failed = site.job_in(id, JobState::Failed).await;
+    assert_eq!((failed.job.attempts, outcomes(&failed)), (1, vec!["refused", "lost"]));
+    assert_eq!(failed.log[1].runner, "gone");
+    assert!(!site.runs.has_next().await);
+}
+
+#[tokio::test]
+async fn runner_finishes_its_calls_and_takes_no_more_when_its_node_shuts_down() {
+    let Some(site) = Site::new("shutdown").await else { return };
+    let runner = node_in(&site.network, 2).grace(HOUR).start().await.unwrap();
+    let jobs = Jobs::connect(&runner, &site.url).concurrency(1).await.unwrap();
+    runner.wait_for_services(["Work"], HOUR).await.unwrap();
+    site.add("a").await.unwrap();
+    let left = site.add("b").await.unwrap();
+    jobs.run().await.unwrap();
+    let run = site.runs.expect("a").await;
+    let finish = async {
+        eventually("the shutdown", async || runner.mesh().is_draining().then_some(())).await;
+        run.succeed();
+    };
+    tokio::join!(runner.shutdown(), finish).0.unwrap();
+    assert_eq!(site.ids().await, [left]);
+    assert_eq!(outcomes(&site.job_in(left, JobState::Due).await), [""; 0]);
+}
+
+#[tokio::test]
+async fn recurring_job_keeps_its_rhythm_when_it_is_stored_again_or_fails() {
+    let Some(site) = Site::new("rhythm").await else { return };
+    site.jobs.run().await.unwrap();
+    let every = |name: &str, period| site.jobs.every("report", period, site.work.step(name.into()));
+    let id = every("a", HOUR).await.unwrap();
+    site.runs.expect("a").await.succeed();
+    let first = site.job_in(id, JobState::Scheduled).await.job;
+    assert!((first.due_ms - first.added_ms - 3_600_000).abs() < 1000, "{first:?}");
+
+    assert_eq!(every("b", HOUR).attempts(2).await, Ok(id));
+    assert_eq!(site.job_in(id, JobState::Scheduled).await.job.due_ms, first.due_ms);
+    site.jobs.change(Change::Repeat, &[id]).await.unwrap();
+    site.runs.expect("b").await.fail("no");
+    site.runs.expect("b").await.fail("no");
+    let again = site.job_in(id, JobState::Scheduled).await;
+    assert_eq!((again.job.due_ms, outcomes(&again)), (first.due_ms, vec!["failed", "failed", "done"]));
+
+    // A time that has passed is not made up for.
+    let past = SystemTime::UNIX_EPOCH + Duration::from_millis(first.added_ms as u64) - HOUR;
+    every("c", 24 * HOUR).at(past).await.unwrap();
+    let due_ms = site.job_in(id, JobState::Scheduled).await.job.due_ms;
+    assert_eq!(due_ms, first.added_ms + 23 * 3_600_000);
+
+    every("d", Duration::from_millis(100)).await.unwrap();
+    for _ in 0..3 {
+        site.runs.expect("d").await.succeed();
+    }
+}
+
+#[tokio::test]
+async fn tool_holds_repeats_and_deletes_jobs_through_a_runner() {
+    let Some(site) = Site::new("tool").await else { return };
+    let (held, deleted) = (site.add("held").await.unwrap(), site.add("x").after(HOUR).await.unwrap());
+    site.jobs.change(Change::Hold, &[held]).await.unwrap();
+    site.jobs.run().await.unwrap();
+    let running = site.add("running").await.unwrap();
+    let _run = site.runs.expect("running").await;
+
+    let tool = node_in(&site.network, 2).hidden(true).start().await.unwrap();
+    let queue = eventually("the queue", async || admin::queues(&tool).pop()).await;
+    assert_eq!((&*queue.name, &queue.runners[..]), ("tool", &["node-1".to_owned()][..]));
+    let runners = queue.client(&tool).unwrap();
+    let counts = runners.counts().await.unwrap();
+    let counts = Vec::from_iter(counts.iter().map(|count| (count.state, count.jobs)));
+    assert_eq!(counts, [(JobState::Held, 1), (JobState::Running, 1), (JobState::Scheduled, 1)]);
+    let filter = JobFilter { state: Some(JobState::Held), ..JobFilter::default() };
+    assert_eq!(Vec::from_iter(runners.list(filter).await.unwrap().iter().map(|it| it.id)), [held]);
+    let filter = JobFilter { method: Some("' or true --".into()), ..JobFilter::default() };
+    assert_eq!(runners.list(filter).await, Ok(vec![]));
+    assert_eq!(runners.change(Change::Delete, vec![running, deleted]).await, Ok(vec![deleted]));
+    assert_eq!(runners.show(deleted).await, Ok(None));
+    assert_eq!(runners.change(Change::Repeat, vec![running, held]).await, Ok(vec![held]));
+    site.runs.expect("held").await.succeed();
+
+    let other = node_in(&site.network, 3).start().await.unwrap();
+    let url = shared_server().unwrap().database("other_tool");
+    Jobs::connect(&other, url).name("tool").await.unwrap().run().await.unwrap();
+    let refusal = eventually("the second table", async || admin::queues(&tool).pop()?.client(&tool).err());
+    assert!(refusal.await.contains("2 different tables"));
+}
+
+#[tokio::test]
+async fn invalid_job_is_refused_and_not_stored() {
+    let Some(site) = Site::new("invalid").await else { return };
+    let (jobs, step) = (&site.jobs, || site.work.step("a".into()));
+    for result in [
+        site.add("a").key("").await,
+        site.add("a").key("a\0").await,
+        site.add("a").key("k".repeat(257)).await,
+        site.add("a").attempts(0).await,
+        site.add(&"x".repeat(1 << 20)).await,
+        jobs.add(step().timeout(Duration::ZERO)).await,
+        jobs.add(step().header("Upper Case", "")).await,
+        jobs.add(step().to(site.node.id())).await,
+        jobs.every("a", Duration::ZERO, step()).await,
+        jobs.every("", HOUR, step()).await,
+    ] {
+        assert!(matches!(result, Err(JobsError::Invalid(_))), "{result:?}");
+    }
+    assert_eq!(site.ids().await, [0; 0]);
+    site.add("a").after(Duration::MAX).attempts(u32::MAX).await.unwrap();
+    jobs.add(WorkClient::new(&site.node).step("a".into()).timeout(Duration::MAX)).await.unwrap();
+    jobs.every("a", Duration::MAX, step()).at(SystemTime::now()).await.unwrap();
+}

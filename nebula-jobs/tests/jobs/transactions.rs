@@ -1,0 +1,73 @@
+//! Jobs in transactions of the program. The runners do not poll, so they must hear of each commit.
+
+use nebula_jobs::{Jobs, JobsError};
+use sqlx::Connection as _;
+
+use crate::site::{HOUR, Site, client, node_in};
+
+/// Returns when the runner has looked at the table after all that was added so far.
+async fn pass_the_runner(site: &Site) {
+    site.add("marker").await.unwrap();
+    site.runs.expect("marker").await.succeed();
+    site.until_empty().await;
+}
+
+#[tokio::test]
+async fn job_runs_at_the_commit_and_never_after_a_rollback_of_tokio_postgres() {
+    let Some(site) = Site::new("tokio_postgres").await else { return };
+    site.jobs.run().await.unwrap();
+    let mut db = client(&site.url).await;
+    let transaction = db.transaction().await.unwrap();
+    site.add("rolled back").within(&transaction).await.unwrap();
+    transaction.rollback().await.unwrap();
+
+    let transaction = db.transaction().await.unwrap();
+    site.add("committed").within(&transaction).await.unwrap();
+    pass_the_runner(&site).await;
+    transaction.commit().await.unwrap();
+    site.runs.expect("committed").await.succeed();
+    site.until_empty().await;
+    assert!(!site.runs.has_next().await);
+
+    let reading = db.build_transaction().read_only(true).start().await.unwrap();
+    let refused = site.add("refused").within(&reading).await;
+    assert!(matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn job_runs_at_the_commit_and_never_after_a_rollback_of_sqlx() {
+    let Some(site) = Site::new("sqlx").await else { return };
+    site.jobs.run().await.unwrap();
+    let mut db = sqlx::PgConnection::connect(&site.url).await.unwrap();
+    let mut transaction = db.begin().await.unwrap();
+    site.add("rolled back").within(&mut transaction).await.unwrap();
+    transaction.rollback().await.unwrap();
+
+    let mut transaction = db.begin().await.unwrap();
+    site.add("committed").key("k").within(&mut *transaction).await.unwrap();
+    pass_the_runner(&site).await;
+    transaction.commit().await.unwrap();
+    site.runs.expect("committed").await.succeed();
+    site.until_empty().await;
+    assert!(!site.runs.has_next().await);
+
+    let mut reading = db.begin_with("begin read only").await.unwrap();
+    let refused = site.add("refused").within(&mut reading).await;
+    assert!(matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn runner_hears_of_a_commit_when_another_node_has_added_the_job() {
+    let Some(site) = Site::new("other_node").await else { return };
+    site.jobs.run().await.unwrap();
+    pass_the_runner(&site).await;
+    let web = node_in(&site.network, 2).start().await.unwrap();
+    web.wait_for_services(["nebula.jobs.other_node"], HOUR).await.unwrap();
+    let jobs = Jobs::connect(&web, &site.url).await.unwrap();
+    let mut db = client(&site.url).await;
+    let transaction = db.transaction().await.unwrap();
+    jobs.add(site.work.step("a".into())).within(&transaction).await.unwrap();
+    pass_the_runner(&site).await;
+    transaction.commit().await.unwrap();
+    site.runs.expect("a").await.succeed();
+}
