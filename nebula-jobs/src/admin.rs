@@ -72,7 +72,8 @@ impl KnownQueue {
                  `Jobs::connect(..).name(..)`"
             ));
         }
-        JobAdminClient::named(node, &format!("{SERVICE_PREFIX}{name}")).map_err(|bad| bad.to_string())
+        JobAdminClient::named(node, &format!("{SERVICE_PREFIX}{name}"))
+            .map_err(|bad| bad.to_string())
     }
 }
 

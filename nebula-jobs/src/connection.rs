@@ -109,7 +109,11 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) async fn query(&self, sql: &str, params: &Params<'_>) -> Result<Vec<Row>, JobsError> {
+    pub(crate) async fn query(
+        &self,
+        sql: &str,
+        params: &Params<'_>,
+    ) -> Result<Vec<Row>, JobsError> {
         let session = self.session().await?;
         self.finish(&session, session.client.query_typed(sql, params).boxed()).await
     }

@@ -29,7 +29,9 @@ pub enum JobsError {
     #[error("the database has not answered, and may have done it: {0}")]
     Unconfirmed(String),
     /// A later release has changed the table in a way that this one cannot use.
-    #[error("the table `nebula_jobs` needs format {0}, which this release lacks: update the program")]
+    #[error(
+        "the table `nebula_jobs` needs format {0}, which this release lacks: update the program"
+    )]
     LaterFormat(i32),
     /// The runner does not start, for example because the node has one for this queue.
     #[error("the runner does not start: {0}")]
@@ -41,7 +43,9 @@ impl JobsError {
     pub(crate) fn of_statement(error: &tokio_postgres::Error) -> Self {
         // A session that is ended may have committed before.
         match error.as_db_error().filter(|db| db.parsed_severity() == Some(Severity::Error)) {
-            Some(db) => Self::Refused { code: db.code().code().into(), message: db.message().into() },
+            Some(db) => {
+                Self::Refused { code: db.code().code().into(), message: db.message().into() }
+            }
             None => Self::Unconfirmed(with_cause(error)),
         }
     }

@@ -29,7 +29,7 @@ create table nebula_jobs (
 ) with (autovacuum_vacuum_scale_factor = 0.02);
 
 create index nebula_jobs_due on nebula_jobs (priority, due) where has_turn and not held and not failed;
-create index nebula_jobs_key on nebula_jobs (key, id) where key is not null;
+create index nebula_jobs_waiting on nebula_jobs (key, id) where has_turn is not true;
 create index nebula_jobs_unseen on nebula_jobs (id) where has_turn is null;
 create unique index nebula_jobs_turn on nebula_jobs (key) where has_turn and key is not null;
 create unique index nebula_jobs_name on nebula_jobs (name) where name is not null;
@@ -46,6 +46,23 @@ language sql stable as $$
         'runner', runner, 'attempt', attempt, 'outcome', outcome, 'error', error)
 $$;
 
+-- Each array has an entry for each job. A function keeps its plan, also behind a connection pooler.
+create function nebula_jobs_add(
+    methods text[], calls bytea[], timeouts_ms bigint[], priorities smallint[], most_attempts int[],
+    keys text[], times_ms bigint[], delays_ms bigint[]
+) returns table (id bigint, transaction_id bigint)
+language plpgsql set plan_cache_mode = force_generic_plan as $$
+begin
+    return query
+    insert into nebula_jobs as j (method, call, timeout_ms, priority, max_attempts, key, has_turn, due)
+    select method, call, timeout_ms, priority, max_attempts, key, case when key is null then true end,
+        greatest(to_timestamp(at_ms / 1000.0), statement_timestamp() + after_ms * interval '1 ms')
+    from unnest(methods, calls, timeouts_ms, priorities, most_attempts, keys, times_ms, delays_ms)
+        with ordinality as job (method, call, timeout_ms, priority, max_attempts, key, at_ms, after_ms, place)
+    order by place
+    returning j.id, pg_current_xact_id()::text::bigint;
+end $$;
+
 -- Who changes turns takes this lock before any row. Transactions that add jobs never take it.
 create function nebula_jobs_lock_turns() returns void
 language sql as $$ select pg_advisory_xact_lock(1852138101, 2) $$;
@@ -59,7 +76,7 @@ begin
     perform nebula_jobs_lock_turns();
     if not exists (select from nebula_jobs where key = of_key and has_turn) then
         select id, key into oldest from nebula_jobs
-        where key is not null and (key, id) > (of_key, 0) order by key, id limit 1;
+        where has_turn is not true and (key, id) > (of_key, 0) order by key, id limit 1;
         if oldest.key = of_key then
             update nebula_jobs set has_turn = true where id = oldest.id;
         end if;

@@ -7,14 +7,7 @@ use tokio_postgres::types::{ToSql, Type};
 use crate::JobId;
 use crate::error::JobsError;
 
-pub(crate) const INSERT: &str = "
-    insert into nebula_jobs (method, call, timeout_ms, priority, max_attempts, key, has_turn, due)
-    select method, call, timeout_ms, priority, max_attempts, key, case when key is null then true end,
-        greatest(to_timestamp(at_ms / 1000.0), statement_timestamp() + after_ms * interval '1 ms')
-    from unnest($1, $2, $3, $4, $5, $6, $7, $8) with ordinality
-        as job (method, call, timeout_ms, priority, max_attempts, key, at_ms, after_ms, place)
-    order by place
-    returning id, pg_current_xact_id()::text::bigint";
+pub(crate) const INSERT: &str = "select * from nebula_jobs_add($1, $2, $3, $4, $5, $6, $7, $8)";
 
 /// A job that is checked and encoded.
 pub(crate) struct NewJob {

@@ -44,7 +44,8 @@ async fn read(connection: &Connection) -> Result<Option<Table>, JobsError> {
     if connection.query(exists, &[]).await?.is_empty() {
         return Ok(None);
     }
-    let sql = "select current_database()::text, identity::text, max(version) over (), max(needs) over ()
+    let sql =
+        "select current_database()::text, identity::text, max(version) over (), max(needs) over ()
                from nebula_jobs_format order by version limit 1";
     Ok(connection.query(sql, &[]).await?.first().map(|row| Table {
         database: row.get(0),

@@ -66,7 +66,9 @@ impl Attempt {
         match (outcome, pause) {
             (Outcome::Done, _) => {}
             (_, Some(pause)) => tracing::debug!(queue, job, error, ?pause, "a job is tried again"),
-            (_, None) => tracing::warn!(queue, job, error, "a job has failed, and is not tried again"),
+            (_, None) => {
+                tracing::warn!(queue, job, error, "a job has failed, and is not tried again")
+            }
         }
         let Self { id, token, has_key, is_recurring, .. } = self;
         let is_finished = outcome == Outcome::Done && !is_recurring;

@@ -34,7 +34,8 @@ pub(super) async fn renew(connection: Connection, mut renewals: mpsc::UnboundedR
         let column = |of: fn(&Renewal) -> i64| Vec::from_iter(batch.iter().map(of));
         let (ids, tokens) = (column(|it| it.id), column(|it| it.token));
         let leases = column(|it| millis(it.timeout + LEASE_MARGIN));
-        let params = [&ids, &tokens, &leases].map(|it| (it as &(dyn ToSql + Sync), Type::INT8_ARRAY));
+        let params =
+            [&ids, &tokens, &leases].map(|it| (it as &(dyn ToSql + Sync), Type::INT8_ARRAY));
         if let Ok(rows) = connection.query(RENEW, &params).await {
             let valid = BTreeSet::from_iter(rows.iter().map(|row| row.get::<_, i64>(0)));
             for Renewal { token, reply, .. } in batch.drain(..) {

@@ -45,7 +45,8 @@ pub(crate) fn safe_time(timeout: Duration) -> Duration {
 
 /// The timeout of a call whose lease was asked for `elapsed` ago. `None` if too little is left.
 pub(crate) fn time_for_call(timeout: Duration, elapsed: Duration) -> Option<Duration> {
-    Some(safe_time(timeout).saturating_sub(elapsed).min(timeout)).filter(|left| *left >= timeout / 2)
+    Some(safe_time(timeout).saturating_sub(elapsed).min(timeout))
+        .filter(|left| *left >= timeout / 2)
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -97,7 +98,12 @@ impl History {
 
     /// The pause until the next attempt, if there is one. `random`, from 0 to 1, takes up to a
     /// quarter off it, so that jobs which failed together do not return together.
-    pub(crate) fn pause(&self, outcome: Outcome, settings: &Settings, random: f64) -> Option<Duration> {
+    pub(crate) fn pause(
+        &self,
+        outcome: Outcome,
+        settings: &Settings,
+        random: f64,
+    ) -> Option<Duration> {
         let pause = match outcome {
             Outcome::Done => return None,
             Outcome::Refused if self.is_spent() => return None,

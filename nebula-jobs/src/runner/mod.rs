@@ -89,7 +89,8 @@ impl Runner {
     /// Takes jobs until the runner stops, and then waits for their calls.
     async fn take(&self, ended: mpsc::UnboundedSender<End>, renew: mpsc::UnboundedSender<Renewal>) {
         let Queue { node, name, database, .. } = &*self.queue;
-        let (connection, mut running, mut is_failing) = (database.connection(), JoinSet::new(), false);
+        let (connection, mut running, mut is_failing) =
+            (database.connection(), JoinSet::new(), false);
         while !self.stop.is_cancelled() && !node.mesh().is_draining() {
             while running.try_join_next().is_some() {}
             let room = self.window.lock().room();
@@ -108,7 +109,9 @@ impl Runner {
                         tracing::info!(queue = name, "jobs are taken again");
                     }
                     if let Some(pause) = pause {
-                        self.stop.run_until_cancelled(timeout(pause, self.has_work.notified())).await;
+                        self.stop
+                            .run_until_cancelled(timeout(pause, self.has_work.notified()))
+                            .await;
                     }
                 }
                 Err(error) => {
@@ -173,7 +176,9 @@ impl Runner {
                 }
             },
             Err(_) if node.mesh().is_draining() => {}
-            Err(error) => tracing::warn!(queue = name, %error, "new jobs are found only by polling"),
+            Err(error) => {
+                tracing::warn!(queue = name, %error, "new jobs are found only by polling")
+            }
         }
         pending().await
     }

@@ -104,7 +104,10 @@ async fn values_arrive_and_errors_become_text_on_the_own_node_and_on_another() {
     let values = ValuesClient::new(&server);
     for node in [&server, &other] {
         let make = async |call: StoredCall| call.make(node, HOUR).await;
-        assert_eq!(make(stored(values.check(kinds(), i128::MIN, f64::NAN, vec![0, 255]))).await, Ok(()));
+        assert_eq!(
+            make(stored(values.check(kinds(), i128::MIN, f64::NAN, vec![0, 255]))).await,
+            Ok(())
+        );
         assert_eq!(make(stored(values.map())).await, Ok(()));
         let error = async |call| make(call).await.unwrap_err().split().unwrap();
         assert_eq!(error(stored(values.typed(2))).await, r#"{"Bounced": {"codes": [-550, -550]}}"#);
@@ -124,7 +127,8 @@ async fn call_goes_to_no_second_node_while_the_first_may_run_it() {
     let call = stored(WorkClient::new(&runner).step("a".into()));
     let cut_off = async {
         let run = runs.next().await;
-        let is_first = first.service("Work").unwrap().drain(Duration::from_millis(1)).await.is_err();
+        let is_first =
+            first.service("Work").unwrap().drain(Duration::from_millis(1)).await.is_err();
         cluster.partition(&[if is_first { &first } else { &second }], &[&runner]);
         run
     };
@@ -139,10 +143,13 @@ async fn call_keeps_the_trace_and_not_the_deadline_of_the_handler_that_stores_it
     let (mut cluster, (worker, runs)) = (Cluster::new(1), Runs::new());
     let node = cluster.node("node").serve(worker).start().await;
     let work = WorkClient::new(&node);
-    let outer = work.step("outer".into()).header("traceparent", TRACE).timeout(Duration::from_secs(1));
+    let outer =
+        work.step("outer".into()).header("traceparent", TRACE).timeout(Duration::from_secs(1));
     let store = async { stored(work.within(&runs.next().await.cx).step("inner".into())) };
     let (_, call) = tokio::join!(outer, store);
     assert_eq!(call.timeout(), Duration::from_secs(600));
     let headers = Vec::from_iter(call.headers());
-    assert!(matches!(headers[..], [("traceparent", own)] if own[..36] == TRACE[..36] && own != TRACE));
+    assert!(
+        matches!(headers[..], [("traceparent", own)] if own[..36] == TRACE[..36] && own != TRACE)
+    );
 }

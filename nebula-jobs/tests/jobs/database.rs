@@ -112,7 +112,10 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
 
     server.sql("postgres", "drop database restored with (force)");
     server.database("restoring");
-    server.run("psql", &["-Xq", "-v", "ON_ERROR_STOP=1", "-d", &server.url("restoring"), "-f", "backup.sql"]);
+    server.run(
+        "psql",
+        &["-Xq", "-v", "ON_ERROR_STOP=1", "-d", &server.url("restoring"), "-f", "backup.sql"],
+    );
     server.sql("postgres", "alter database restoring rename to restored");
     let new = Site::at(site.url.clone(), |jobs| jobs).await;
     // The new jobs get the ids and the numbers of attempts of those that still run.
@@ -125,7 +128,10 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
         running.push(new.runs.next().await);
     }
     running.sort_by(|a, b| a.name.cmp(&b.name));
-    assert_eq!(Vec::from_iter(running.iter().map(|run| &run.name)), ["in the backup", "new", "new"]);
+    assert_eq!(
+        Vec::from_iter(running.iter().map(|run| &run.name)),
+        ["in the backup", "new", "new"]
+    );
 
     let ids = Vec::from_iter(late.iter().map(|(id, _)| *id));
     late.pop().unwrap().1.fail("late");

@@ -47,7 +47,10 @@ async fn job_waits_for_a_later_one_of_its_key_when_that_was_committed_first() {
 async fn jobs_keep_the_order_of_their_keys_when_three_runners_race_with_the_adder() {
     let Some(server) = shared_server() else { return };
     let url = server.database("key_race");
-    server.sql("postgres", "alter database key_race set default_transaction_isolation = serializable");
+    server.sql(
+        "postgres",
+        "alter database key_race set default_transaction_isolation = serializable",
+    );
     let site = Site::at(url, |jobs| jobs).await;
     site.jobs.run().await.unwrap();
     for number in [2, 3] {

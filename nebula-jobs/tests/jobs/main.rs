@@ -6,6 +6,7 @@
 mod calls;
 mod database;
 mod keys;
+mod metrics;
 mod postgres;
 mod processes;
 mod queue;

@@ -49,7 +49,8 @@ impl Postgres {
         cleaner.args(["-c", CLEAN_UP]).arg(server.programs.join("pg_ctl")).process_group(0);
         cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         server.cleaner = Some(cleaner.spawn().unwrap());
-        let usual = ["-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "-N"];
+        let usual =
+            ["-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "-N"];
         server.run("initdb", &[&usual[..], initdb].concat());
         server.set("listen_addresses = ''");
         server.set(&format!("unix_socket_directories = '{}'", server.home.display()));

@@ -165,7 +165,8 @@ async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
     }
     let Some(server) = shared_server() else { return };
     let (kills, calls) = (setting("JOBS_KILLS").unwrap_or(4), setting("JOBS_CALLS").unwrap_or(800));
-    let (site, home) = (Site::at(server.database("kills"), |it| it).await, tempfile::tempdir().unwrap());
+    let (site, home) =
+        (Site::at(server.database("kills"), |it| it).await, tempfile::tempdir().unwrap());
     let (home, mail, mut ticks) = (home.path(), MailClient::new(&site.node), interval(ADD_PERIOD));
     let start = || Runner::start(home, &site.url);
     let mut runners = Vec::from_iter((0..setting("JOBS_NODES").unwrap_or(3)).map(|_| start()));
@@ -203,7 +204,8 @@ async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() 
         return;
     }
     let Some(server) = shared_server() else { return };
-    let (site, home) = (Site::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
+    let (site, home) =
+        (Site::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
     let home = home.path();
     let id = site.jobs.add(MailClient::new(&site.node).send(1, HOUR)).await.unwrap();
     let mut still = Runner::start(home, &site.url);

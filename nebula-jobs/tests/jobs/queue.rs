@@ -136,14 +136,14 @@ async fn job_keeps_its_lease_when_its_handler_may_still_run() {
 async fn lease_is_renewed_when_the_handler_extends_its_deadline() {
     let Some(site) = Site::new("extended").await else { return };
     site.jobs.run().await.unwrap();
-    let call = site.work.step("a".into()).timeout(Duration::from_secs(8)).max_extensions(100);
+    let call = site.work.step("a".into()).timeout(Duration::from_secs(6)).max_extensions(100);
     let id = site.jobs.add(call).await.unwrap();
     let run = site.runs.expect("a").await;
     run.cx.extend(HOUR).unwrap();
     let first_end = site.job_in(id, JobState::Running).await.job.due_ms;
     let has_outlasted = async || {
         let job = site.jobs.show(id).await.unwrap()?.job;
-        (job.due_ms > first_end + 9000).then_some(job.attempts)
+        (job.due_ms > first_end + 7000).then_some(job.attempts)
     };
     assert_eq!(eventually("the end of the first lease", has_outlasted).await, 1);
     run.succeed();
@@ -198,7 +198,10 @@ async fn recurring_job_keeps_its_rhythm_when_it_is_stored_again_or_fails() {
     site.runs.expect("b").await.fail("no");
     site.runs.expect("b").await.fail("no");
     let again = site.job_in(id, JobState::Scheduled).await;
-    assert_eq!((again.job.due_ms, outcomes(&again)), (first.due_ms, vec!["failed", "failed", "done"]));
+    assert_eq!(
+        (again.job.due_ms, outcomes(&again)),
+        (first.due_ms, vec!["failed", "failed", "done"])
+    );
 
     // A time that has passed is not made up for.
     let past = SystemTime::UNIX_EPOCH + Duration::from_millis(first.added_ms as u64) - HOUR;
@@ -215,7 +218,8 @@ async fn recurring_job_keeps_its_rhythm_when_it_is_stored_again_or_fails() {
 #[tokio::test]
 async fn tool_holds_repeats_and_deletes_jobs_through_a_runner() {
     let Some(site) = Site::new("tool").await else { return };
-    let (held, deleted) = (site.add("held").await.unwrap(), site.add("x").after(HOUR).await.unwrap());
+    let (held, deleted) =
+        (site.add("held").await.unwrap(), site.add("x").after(HOUR).await.unwrap());
     site.jobs.change(Change::Hold, &[held]).await.unwrap();
     site.jobs.run().await.unwrap();
     let running = site.add("running").await.unwrap();
@@ -240,7 +244,8 @@ async fn tool_holds_repeats_and_deletes_jobs_through_a_runner() {
     let other = node_in(&site.network, 3).start().await.unwrap();
     let url = shared_server().unwrap().database("other_tool");
     Jobs::connect(&other, url).name("tool").await.unwrap().run().await.unwrap();
-    let refusal = eventually("the second table", async || admin::queues(&tool).pop()?.client(&tool).err());
+    let refusal =
+        eventually("the second table", async || admin::queues(&tool).pop()?.client(&tool).err());
     assert!(refusal.await.contains("2 different tables"));
 }
 

@@ -54,7 +54,13 @@ mod new {
     #[service(global)]
     pub(super) trait Mail {
         #[api(idempotent)]
-        async fn send(&self, cx: &Context, to: String, letter: Letter, copy: Option<String>) -> Result<(), String>;
+        async fn send(
+            &self,
+            cx: &Context,
+            to: String,
+            letter: Letter,
+            copy: Option<String>,
+        ) -> Result<(), String>;
         #[api(idempotent, version = 2)]
         async fn weigh(&self, grams: u8);
     }
@@ -62,9 +68,17 @@ mod new {
     pub(super) struct Office(pub(super) tokio::sync::mpsc::UnboundedSender<String>);
 
     impl Mail for Office {
-        async fn send(&self, cx: &Context, to: String, letter: Letter, copy: Option<String>) -> Result<(), String> {
+        async fn send(
+            &self,
+            cx: &Context,
+            to: String,
+            letter: Letter,
+            copy: Option<String>,
+        ) -> Result<(), String> {
             let (Letter { text, pages, .. }, tenant) = (letter, cx.header("tenant"));
-            self.0.send(format!("{to} {text} {pages} {copy:?} {tenant:?}")).map_err(|_| "gone".into())
+            self.0
+                .send(format!("{to} {text} {pages} {copy:?} {tenant:?}"))
+                .map_err(|_| "gone".into())
         }
 
         async fn weigh(&self, _: u8) {}
@@ -116,8 +130,13 @@ async fn write_sample(path: &str) {
     jobs.add(send("second")).key("k").priority(Priority::High).await.unwrap();
     jobs.every("report", 100 * 8760 * HOUR, send("recurring")).await.unwrap();
     let dump = server.run("pg_dump", &["-d", &site.url, "--no-owner", "--inserts"]);
-    let is_sql = |line: &&str| !line.is_empty() && !line.starts_with("--") && !line.starts_with('\\');
-    std::fs::write(path, String::from_iter(dump.lines().filter(is_sql).map(|it| format!("{it}\n")))).unwrap();
+    let is_sql =
+        |line: &&str| !line.is_empty() && !line.starts_with("--") && !line.starts_with('\\');
+    std::fs::write(
+        path,
+        String::from_iter(dump.lines().filter(is_sql).map(|it| format!("{it}\n"))),
+    )
+    .unwrap();
 }
 
 #[tokio::test]
@@ -129,9 +148,13 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
     let url = server.database("sample");
     server.sql("sample", include_str!("../stored/jobs-1.sql"));
     // Whatever the clock of this machine says.
-    server.sql("sample", "update nebula_jobs set due = least(due, now()), origin = least(origin, now()),
-                          lease = case when token is not null then now() end where id <> 4");
-    let (site, (sent, mut received)) = (Site::at(url, |jobs| jobs).await, mpsc::unbounded_channel());
+    server.sql(
+        "sample",
+        "update nebula_jobs set due = least(due, now()), origin = least(origin, now()),
+                          lease = case when token is not null then now() end where id <> 4",
+    );
+    let (site, (sent, mut received)) =
+        (Site::at(url, |jobs| jobs).await, mpsc::unbounded_channel());
     site.node.serve(new::Office(sent)).await.unwrap();
     site.jobs.run().await.unwrap();
 

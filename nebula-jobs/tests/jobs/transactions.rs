@@ -3,7 +3,7 @@
 use nebula_jobs::{Jobs, JobsError};
 use sqlx::Connection as _;
 
-use crate::site::{HOUR, Site, client, node_in};
+use crate::site::{Site, client, eventually, node_in};
 
 /// Returns when the runner has looked at the table after all that was added so far.
 async fn pass_the_runner(site: &Site) {
@@ -31,7 +31,10 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_tokio_postgres() {
 
     let reading = db.build_transaction().read_only(true).start().await.unwrap();
     let refused = site.add("refused").within(&reading).await;
-    assert!(matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006"), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006"),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test]
@@ -53,7 +56,10 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_sqlx() {
 
     let mut reading = db.begin_with("begin read only").await.unwrap();
     let refused = site.add("refused").within(&mut reading).await;
-    assert!(matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006"), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(JobsError::Refused { code, .. }) if code == "25006"),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test]
@@ -62,7 +68,9 @@ async fn runner_hears_of_a_commit_when_another_node_has_added_the_job() {
     site.jobs.run().await.unwrap();
     pass_the_runner(&site).await;
     let web = node_in(&site.network, 2).start().await.unwrap();
-    web.wait_for_services(["nebula.jobs.other_node"], HOUR).await.unwrap();
+    let is_subscription = |service: &String| service.starts_with("event:nebula.jobs");
+    eventually("the runner", async || web.cluster().services().into_iter().find(is_subscription))
+        .await;
     let jobs = Jobs::connect(&web, &site.url).await.unwrap();
     let mut db = client(&site.url).await;
     let transaction = db.transaction().await.unwrap();
