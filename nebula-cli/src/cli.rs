@@ -10,6 +10,7 @@ use clap_complete::{ArgValueCandidates as Names, Shell};
 use macula::identity::{Cookie, Realm};
 
 use crate::complete;
+use crate::jobs::JobsCommand;
 
 const MORE_HELP: &str = "\
 Variables:
@@ -19,7 +20,8 @@ Variables:
 
 Exit status:
   0  done
-  1  the method returned an error of its own, `doctor` or `voters` found a problem, or `drain` has left work
+  1  the method returned an error of its own, `doctor` or `voters` found a problem, `drain` has left work, or
+     `jobs` has not found or changed a job
   2  wrong usage
   3  no node was found
   4  the command failed or was interrupted, and no method has run
@@ -115,6 +117,10 @@ pub(crate) enum CliCommand {
         #[arg(long, requires = "name")]
         key: Option<String>,
     },
+    /// Counts the stored jobs, or lists, repeats, holds and deletes them
+    ///
+    /// It asks a node that runs them, and needs no access to their database.
+    Jobs(JobsCommand),
     /// Lists the locks and singletons with the nodes that hold them
     Leaders,
     /// Shows the load, the calls and the errors of all nodes, refreshed each second

@@ -11,6 +11,7 @@ mod doctor;
 mod drain;
 mod events;
 mod inspect;
+mod jobs;
 mod locate;
 mod lock;
 mod output;
@@ -152,6 +153,7 @@ async fn ask(
             events::follow(node, name, key.as_deref(), output).await
         }
         CliCommand::Events { name: None, .. } => events::list(node, output).await,
+        CliCommand::Jobs(command) => jobs::jobs(node, command, output).await,
         CliCommand::Leaders => voters::leaders(node, output).await,
         CliCommand::Voters { command } => voters::voters(node, command.as_ref(), output).await,
         CliCommand::History { about, since } => {
@@ -192,6 +194,9 @@ fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
         | CliCommand::Forget { .. } => Err(CommandError::MayHaveRun(
             "ctrl-c has cut the command off, and the change may go on".to_owned(),
         )),
+        CliCommand::Jobs(jobs) if jobs.is_change() => Err(CommandError::MayHaveRun(
+            "ctrl-c has cut the command off, and some jobs may be changed".to_owned(),
+        )),
         _ => Err(CommandError::NotRun("ctrl-c has cut the command off".to_owned())),
     }
 }
@@ -210,6 +215,8 @@ mod tests {
         for (args, status) in [
             ("call Mail.send", 5),
             ("leaders", 4),
+            ("jobs list", 4),
+            ("jobs delete 7", 5),
             ("voters", 4),
             ("voters add db-4", 5),
             ("drain db-1", 5),

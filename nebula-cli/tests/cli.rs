@@ -2,6 +2,7 @@
 
 mod commands {
     mod finding;
+    mod jobs;
     #[cfg(unix)]
     mod lock;
     mod operate;

@@ -2,6 +2,7 @@
 
 mod access;
 mod history;
+mod jobs;
 mod summary;
 
 use std::convert::Infallible;
@@ -24,6 +25,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use self::access::AccessRules;
 use self::history::ClusterFigures;
+use self::jobs::JobsCache;
 use self::summary::SurveyCache;
 use crate::rows::{node_rows, served_rows};
 use crate::serve::bind;
@@ -41,8 +43,8 @@ macro_rules! scripts {
     };
 }
 const SCRIPTS: &[(&str, &str)] = &scripts!(
-    "app", "charts", "data", "dom", "event", "format", "links", "node", "nodes", "overview",
-    "parts", "problems", "route", "search", "service", "tables"
+    "app", "charts", "data", "dom", "event", "format", "jobs", "links", "node", "nodes",
+    "overview", "parts", "problems", "route", "search", "service", "tables"
 );
 
 /// What all requests share.
@@ -52,6 +54,7 @@ struct Dashboard {
     departures: watch::Receiver<Vec<Departure>>,
     survey: SurveyCache,
     figures: ClusterFigures,
+    jobs: JobsCache,
 }
 
 pub(crate) async fn dashboard(
@@ -77,6 +80,7 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
         departures: follow_departures(node),
         survey: SurveyCache::default(),
         figures: ClusterFigures::default(),
+        jobs: JobsCache::default(),
     });
     let add_script = |router: Router<_>, (path, script): &(&str, &'static str)| {
         let script = *script;
@@ -92,6 +96,7 @@ fn router(node: &Node, realm: &str, access: AccessRules) -> Router {
         .route("/api/summary", get(get_summary))
         .route("/api/node/{id}", get(get_node))
         .route("/api/service/{name}", get(get_service))
+        .route("/api/jobs", get(get_jobs))
         .route("/api/history", get(get_history))
         .route("/api/history/{id}", get(get_node_history))
         .with_state(dashboard)
@@ -119,6 +124,10 @@ async fn get_service(
 ) -> Json<Value> {
     let Dashboard { node, survey, .. } = &*dashboard;
     Json(summary::of_service(node, &name, &*survey.get(node).await).await)
+}
+
+async fn get_jobs(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {
+    Json(dashboard.jobs.get(&dashboard.node).await)
 }
 
 async fn get_history(State(dashboard): State<Arc<Dashboard>>) -> Json<Value> {

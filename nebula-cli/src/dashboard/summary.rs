@@ -63,6 +63,7 @@ pub(super) fn of_cluster(node: &Node, realm: &str, survey: &Survey) -> Value {
         "voters": survey.voters,
         "events": Vec::from_iter(events),
         "locks": locks,
+        "has_jobs": !nebula_jobs::admin::queues(node).is_empty(),
         "silent": Vec::from_iter(silent.map(|answer| &answer.name)),
     })
 }

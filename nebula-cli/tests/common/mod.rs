@@ -1,5 +1,7 @@
 //! A cluster of its own for each test, and the binary that looks at it.
 
+pub(crate) mod runner;
+
 use std::process::Command;
 
 use nebula::prelude::*;

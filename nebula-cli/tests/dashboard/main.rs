@@ -24,6 +24,7 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
     let cluster = TestCluster::start(&format!("dashboard-{}", std::process::id())).await;
     let other = cluster.join(MARKUP).await;
     let _lock = cluster.node.lock("mail").await.unwrap();
+    common::runner::serve_queue(&cluster.node, "shop", 3, MARKUP).await;
     let users = UsersClient::new(&other);
     users.find(1).await.unwrap();
     users.hang().await.unwrap_err();
@@ -100,6 +101,8 @@ fn read_overview(browser: &Browser) {
     browser.wait_for_text("#voters", "db-1");
     browser.wait_for_text("#voters", "leads");
     browser.wait_for_text("#locks", "mail");
+    browser.wait_for_text("#jobs", "Mail.send");
+    browser.wait_for_text("#jobs", MARKUP);
     check_page(browser);
 }
 

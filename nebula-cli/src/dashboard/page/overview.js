@@ -4,6 +4,7 @@ import { historySection } from "./charts.js";
 import { askSummary } from "./data.js";
 import { h } from "./dom.js";
 import { count } from "./format.js";
+import { jobsSection } from "./jobs.js";
 import { allServices, sentence } from "./links.js";
 import { nodesSection } from "./nodes.js";
 import { answered, choice, loading, pair, section } from "./parts.js";
@@ -36,6 +37,7 @@ export const overview = () => {
     nodesSection(),
     servicesSection(),
     part("failures", "Failed calls", ({ failures }) => failureTable(failures, summary.at)),
+    jobsSection(summary),
     part("voters", "Voters", ({ voters }) => voterTable(voters)),
     pair(
       part("methods", "Busiest methods", ({ methods }) => methodTable(methods)),

@@ -1,0 +1,48 @@
+//! Asks the runners of each queue of stored jobs, apart from the survey: their database may be slow.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use nebula::Node;
+use nebula_jobs::admin::{self, JobFilter, JobState, KnownQueue};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use crate::jobs::counts_of;
+
+/// All browsers share one answer for this time, since counting reads the whole table.
+const MAX_AGE: Duration = Duration::from_secs(4);
+/// The number of failed jobs of a queue in an answer.
+const MAX_FAILED: u32 = 50;
+
+#[derive(Default)]
+pub(super) struct JobsCache(Mutex<Option<(Instant, Value)>>);
+
+impl JobsCache {
+    pub(super) async fn get(&self, node: &Node) -> Value {
+        let mut last = self.0.lock().await;
+        if let Some((_, queues)) = last.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
+            return queues.clone();
+        }
+        let queues = join_all(admin::queues(node).into_iter().map(|it| of_queue(node, it))).await;
+        last.insert((Instant::now(), queues.into())).1.clone()
+    }
+}
+
+async fn of_queue(node: &Node, queue: KnownQueue) -> Value {
+    let ask = async {
+        let counts = counts_of(node, &queue).await?;
+        if counts.iter().all(|count| count.state != JobState::Failed) {
+            return Ok((counts, Vec::new()));
+        }
+        let filter =
+            JobFilter { state: Some(JobState::Failed), limit: MAX_FAILED, ..JobFilter::default() };
+        let failed = queue.client(node)?.list(filter).await.map_err(|error| error.to_string())?;
+        Ok::<_, String>((counts, failed))
+    };
+    let answer = ask.await;
+    let (counts, failed) = answer.as_ref().ok().map(|(counts, failed)| (counts, failed)).unzip();
+    json!({ "queue": queue.name, "runners": queue.runners, "counts": counts, "failed": failed,
+            "error": answer.as_ref().err() })
+}
