@@ -2,4 +2,6 @@
 
 pub mod caller;
 pub mod contract;
+pub mod mail;
+pub mod postgres;
 pub mod store;

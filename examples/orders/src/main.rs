@@ -3,12 +3,15 @@
 use std::process::ExitCode;
 
 use nebula::{Error, Node, NodeBuilder};
+use nebula_jobs::Jobs;
 use orders::caller::{self, Outcome};
 use orders::contract::{Order, OrdersClient};
+use orders::mail::Printer;
+use orders::postgres::PostgresStore;
 use orders::store::Store;
 use tracing_subscriber::EnvFilter;
 
-const USAGE: &str = "write `orders serve FILE` or `orders place REQUEST_ID ITEM COUNT`";
+const USAGE: &str = "write `orders serve FILE`, `orders serve postgres://…` or `orders place REQUEST_ID ITEM COUNT`";
 
 #[tokio::main]
 async fn main() -> nebula::Result<ExitCode> {
@@ -16,6 +19,9 @@ async fn main() -> nebula::Result<ExitCode> {
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     let args: Vec<String> = std::env::args().skip(1).collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["serve", url] if url.starts_with("postgres://") || url.starts_with("postgresql://") => {
+            serve_with_mails(url).await.map(|()| ExitCode::SUCCESS)
+        }
         ["serve", path] => serve(path).await.map(|()| ExitCode::SUCCESS),
         ["place", request_id, item, count] => {
             let count = count.parse().map_err(|_| Error::msg(USAGE))?;
@@ -32,6 +38,16 @@ fn node(role: &str) -> NodeBuilder {
 async fn serve(path: &str) -> nebula::Result<()> {
     let store = Store::open(path).map_err(|error| Error::msg(format!("{path}: {error}")))?;
     let node = node("server").serve(store).start().await?;
+    println!("serving; Ctrl-C ends it");
+    node.run_until_signal().await
+}
+
+async fn serve_with_mails(url: &str) -> nebula::Result<()> {
+    let node = node("server").serve(Printer).start().await?;
+    let jobs = Jobs::connect(&node, url).await?;
+    jobs.run().await?;
+    let store = PostgresStore::open(&node, url, jobs).await;
+    node.serve(store.map_err(|error| Error::msg(format!("{error:?}")))?).await?;
     println!("serving; Ctrl-C ends it");
     node.run_until_signal().await
 }

@@ -1,14 +1,22 @@
 #![cfg(target_os = "linux")]
 
+#[path = "../../../nebula-jobs/tests/jobs/postgres.rs"]
+mod postgres;
 #[path = "../../tests/process/mod.rs"]
 mod process;
 
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::time::Duration;
+
+use nebula::Node;
 use nebula::testing::Cluster;
 use orders::caller::{Outcome, place};
 use orders::contract::{Order, OrderError, Orders as _, OrdersClient};
 use orders::store::Store;
 
-use self::process::{Process, program};
+use self::postgres::Postgres;
+use self::process::{COOKIE, Process, eventually, program};
 
 fn tea(request_id: &str, count: u32) -> Order {
     Order { request_id: request_id.into(), item: "tea".into(), count }
@@ -79,4 +87,60 @@ fn program_gives_the_same_answer_when_the_server_was_killed_in_between() {
     assert_eq!(place("a", "1"), (2, "refused: another order has this request id\n".into()));
     assert_eq!(place("b", "4"), (0, "placed as order 2\n".into()));
     server.stop();
+}
+
+/// `ORDERS_KILLS` sets the length.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_order_has_a_mail_and_each_mail_an_order_when_servers_are_killed() {
+    let Some(postgres) = Postgres::for_test() else { return };
+    let kills = std::env::var("ORDERS_KILLS").map_or(2, |kills| kills.parse().unwrap());
+    let home = tempfile::tempdir().unwrap();
+    let (url, mails) = (postgres.url("postgres"), home.path().join("mails"));
+    let printed = || fs::read_to_string(&mails).unwrap();
+    let mut started = 0;
+    let mut serve = || {
+        let mut command = program("/bin/sh", home.path());
+        let script = r#"exec "$0" serve "$1" >> mails"#;
+        let server =
+            Process::start(command.args(["-c", script, env!("CARGO_BIN_EXE_orders"), &url]));
+        started += 1;
+        eventually("a server", || (printed().matches("serving").count() == started).then_some(()));
+        server
+    };
+    File::create(&mails).unwrap();
+    let mut servers = [serve(), serve()];
+    postgres.sql("postgres", "UPDATE stock SET count = 1000000");
+    let web = Node::builder("web").realm("orders").cookie(COOKIE).seeds_from_env(false);
+    let web = web.runtime_dir(home.path().join("run")).start().await.unwrap();
+
+    let (placed, mut numbers) = tokio::sync::mpsc::unbounded_channel();
+    let mut confirmed = BTreeSet::new();
+    for kill in 0..kills {
+        for n in 0..20 {
+            let (orders, placed) = (OrdersClient::new(&web), placed.clone());
+            tokio::spawn(async move {
+                loop {
+                    if let Outcome::Placed(number) =
+                        place(&orders, &tea(&format!("{kill}-{n}"), 1)).await
+                    {
+                        return placed.send(number);
+                    }
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            });
+        }
+        for n in 0..20 {
+            let next = tokio::time::timeout(Duration::from_secs(120), numbers.recv());
+            confirmed.insert(next.await.unwrap().unwrap());
+            if n == 5 {
+                servers[kill % 2].kill();
+            }
+        }
+        servers[kill % 2] = serve();
+    }
+    let jobs = || postgres.sql("postgres", "SELECT count(*) FROM nebula_jobs");
+    eventually("the last mail", || (jobs() == "0").then_some(()));
+    let number = |line: &str| line.strip_prefix("mail: order ")?.split(' ').next()?.parse().ok();
+    assert_eq!(BTreeSet::<i64>::from_iter(printed().lines().filter_map(number)), confirmed);
+    assert_eq!(postgres.sql("postgres", "SELECT count(*) FROM orders"), (20 * kills).to_string());
 }

@@ -81,12 +81,16 @@ impl Process {
         let rest: Vec<_> = self.lines.try_iter().collect();
         assert_eq!(status.code(), Some(0), "{rest:#?}");
     }
+
+    pub fn kill(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.kill();
     }
 }
 

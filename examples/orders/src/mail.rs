@@ -1,0 +1,19 @@
+//! The confirmation of an order. Nothing in it knows that its calls are stored.
+
+use nebula::prelude::*;
+
+#[service(global)]
+pub trait Mail {
+    /// A second confirmation does no harm, so it may run twice.
+    #[api(idempotent)]
+    async fn confirm(&self, number: i64, item: String, count: u32);
+}
+
+/// Prints the mails.
+pub struct Printer;
+
+impl Mail for Printer {
+    async fn confirm(&self, number: i64, item: String, count: u32) {
+        println!("mail: order {number} is confirmed, {count} of {item:?}");
+    }
+}
