@@ -1,0 +1,117 @@
+//! Benchmark of stored jobs: how many run in a second, how soon they begin, and apalis in the same run.
+//!
+//! It starts a Postgres with default settings in a temporary folder, on the loopback interface. Each
+//! candidate has a database of its own there. `--jobs N` and `--turns N` shorten it.
+
+#[path = "../../src/args.rs"]
+#[allow(dead_code, reason = "other benchmarks use the rest")]
+mod args;
+mod of_apalis;
+mod of_nebula;
+mod plain;
+#[path = "../../../nebula-jobs/tests/jobs/postgres.rs"]
+mod postgres;
+mod probe;
+#[path = "../../src/targets.rs"]
+mod targets;
+
+use self::args::Args;
+use self::of_apalis::Setting;
+use self::of_nebula::Way;
+use self::postgres::Postgres;
+use self::targets::TargetRow;
+
+/// An error that ends the program; its message is sufficient.
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+fn ratio_row(what: &str, own: f64, (name, other): (&str, f64), target: f64) -> TargetRow {
+    TargetRow {
+        what: what.to_owned(),
+        limit: format!("≥ {target} ×"),
+        measured: format!("{:.1} ×: {own:.0} /s; {name}: {other:.0} /s", own / other),
+        met: Some(own >= target * other),
+    }
+}
+
+fn delay_row(what: &str, [p50, p99]: [f64; 2], target: Option<f64>) -> TargetRow {
+    TargetRow {
+        what: format!("{what}: p50, p99"),
+        limit: target.map_or(String::new(), |target| format!("p99 ≤ {target} ms")),
+        measured: format!("{p50:.2} ms, {p99:.2} ms"),
+        met: target.map(|target| p99 <= target),
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Failure> {
+    let mut args = Args::new(std::env::args().skip(1));
+    let jobs: u64 = args.number_option("--jobs", 50_000)?.max(100);
+    let turns: usize = args.number_option("--turns", 3)?.max(1);
+    args.end()?;
+    let mut server = Postgres::create(&[]).ok_or("install Postgres: see `.ci/postgres`")?;
+    let port = server.start_on_loopback();
+    let mut databases = 0;
+    let mut fresh = || {
+        // What the last candidate has left must not be written or vacuumed during the next one.
+        server.sql("postgres", &format!("drop database if exists d{databases} with (force)"));
+        databases += 1;
+        server.database(&format!("d{databases}"));
+        server.sql("postgres", "checkpoint");
+        format!("postgres://postgres@127.0.0.1:{port}/d{databases}")
+    };
+
+    let (mut own, mut adding, mut one_by_one, mut inserts) = (vec![], vec![], vec![], vec![]);
+    let mut apalis = Setting::ALL.map(|_| Vec::new());
+    for _ in 0..turns {
+        own.push(of_nebula::throughput(&fresh(), jobs).await?);
+        for (setting, rates) in Setting::ALL.iter().zip(&mut apalis) {
+            rates.push(of_apalis::throughput(&fresh(), jobs, *setting).await?);
+        }
+        adding.push(of_nebula::adding(&fresh(), jobs / 2).await?);
+        let [inserted, taken] = plain::rates(&fresh(), jobs / 5).await?;
+        inserts.push(inserted);
+        one_by_one.push(taken);
+    }
+    let (own, apalis) = (median(own), apalis.map(median));
+    let best = ("apalis at its best", apalis.into_iter().fold(0.0, f64::max));
+    let mut rows = vec![
+        ratio_row("jobs that one runner carries out, beside apalis", own, best, 3.0),
+        ratio_row(
+            "the same, beside a transaction for each job",
+            own,
+            ("16 connections", median(one_by_one)),
+            5.0,
+        ),
+        ratio_row("jobs that 16 callers add", median(adding), ("`insert`", median(inserts)), 0.9),
+    ];
+    let samples = (jobs / 25).max(20);
+    for (way, what, target) in [
+        (Way::SameNode, "from `add` to the start of the handler", Some(5.0)),
+        (Way::OtherNode, "the same, when another node adds", Some(5.0)),
+        (Way::Transaction, "from `commit` to the start of the handler, with `within`", None),
+    ] {
+        rows.push(delay_row(what, of_nebula::delays(&fresh(), samples, way).await?, target));
+    }
+    let delays = of_apalis::delays(&fresh(), samples).await?;
+    rows.push(delay_row(
+        "apalis with `LISTEN`, from `push` to the start of the handler",
+        delays,
+        None,
+    ));
+
+    println!(
+        "Postgres {}. Handlers do nothing. A run lasts from the start of the runner until the ends of \
+         {jobs} jobs are stored. Rates are the median of {turns} turns. River is not measured.\n",
+        server.sql("postgres", "show server_version"),
+    );
+    println!("{}\n| setting of apalis 1.0 | jobs in a second |\n|---|---|", targets::table(&rows));
+    for (setting, rate) in Setting::ALL.iter().zip(apalis) {
+        println!("| {setting} | {rate:.0} |");
+    }
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! `nebula-jobs` with its default options.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use nebula::NodeBuilder;
+use nebula::prelude::*;
+use nebula_jobs::Jobs;
+
+use crate::Failure;
+use crate::probe::{CALLERS, Probe, connect, text};
+
+#[service(global)]
+trait Mail {
+    #[api(idempotent)]
+    async fn send(&self, to: String);
+}
+
+impl Mail for Probe {
+    async fn send(&self, _: String) {
+        self.begin();
+    }
+}
+
+fn builder(name: &str) -> NodeBuilder {
+    Node::builder(name).cookie("of the benchmark").local_discovery(false).seeds_from_env(false)
+}
+
+async fn add(node: &Node, queue: &Jobs, jobs: u64, callers: u64) -> Result<(), Failure> {
+    let caller = |first: u64| {
+        let (queue, mail) = (queue.clone(), MailClient::new(node));
+        tokio::spawn(async move {
+            for number in (first..jobs).step_by(callers as usize) {
+                queue.add(mail.send(text(number))).await?;
+            }
+            Ok::<_, Failure>(())
+        })
+    };
+    try_join_all((0..callers).map(caller)).await?.into_iter().collect()
+}
+
+pub async fn throughput(url: &str, jobs: u64) -> Result<f64, Failure> {
+    let probe = Probe::new(jobs);
+    let node = builder("runner").serve(probe.clone()).start().await?;
+    let (queue, db) = (Jobs::connect(&node, url).await?, connect(url).await?);
+    add(&node, &queue, jobs, 256).await?;
+    db.batch_execute("vacuum analyze").await?;
+    let began = Instant::now();
+    queue.run().await?;
+    let rate = probe.rate(began, &db, "select from nebula_jobs limit 1").await?;
+    node.shutdown().await?;
+    Ok(rate)
+}
+
+pub async fn adding(url: &str, jobs: u64) -> Result<f64, Failure> {
+    let node = builder("web").start().await?;
+    let queue = Jobs::connect(&node, url).await?;
+    let began = Instant::now();
+    add(&node, &queue, jobs, CALLERS).await?;
+    let rate = jobs as f64 / began.elapsed().as_secs_f64();
+    node.shutdown().await?;
+    Ok(rate)
+}
+
+/// How a job is added.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Way {
+    SameNode,
+    OtherNode,
+    Transaction,
+}
+
+pub async fn delays(url: &str, samples: u64, way: Way) -> Result<[f64; 2], Failure> {
+    let probe = Probe::new(0);
+    let runner = builder("runner").serve(probe.clone()).start().await?;
+    Jobs::connect(&runner, url).await?.run().await?;
+    let web = builder("web").seed(runner.local_addr().to_string()).start().await?;
+    web.wait_for_services(["Mail"], Duration::from_secs(60)).await?;
+    let adder = if way == Way::OtherNode { &web } else { &runner };
+    let (queue, mail) = (Jobs::connect(adder, url).await?, MailClient::new(adder));
+    let mut db = connect(url).await?;
+    let add = async |number| {
+        let (began, job) = (Instant::now(), queue.add(mail.send(text(number))));
+        if way != Way::Transaction {
+            return Ok(job.await.map(|_| began)?);
+        }
+        let transaction = db.transaction().await?;
+        job.within(&transaction).await?;
+        let began = Instant::now();
+        Ok(transaction.commit().await.map(|()| began)?)
+    };
+    let delays = probe.delays(samples, add).await?;
+    web.shutdown().await?;
+    runner.shutdown().await?;
+    Ok(delays)
+}

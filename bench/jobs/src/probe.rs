@@ -1,0 +1,101 @@
+//! What the handlers of all candidates do, and how the benchmark waits for them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_postgres::{Client, NoTls};
+
+use crate::Failure;
+
+/// The callers that add at the same time.
+pub const CALLERS: u64 = 16;
+/// The pause between two samples of the delay, in which the candidate becomes idle.
+const GAP: Duration = Duration::from_millis(5);
+/// The first samples open connections, and do not count.
+const WARM_UP: u64 = 10;
+const PATIENCE: Duration = Duration::from_secs(600);
+
+/// The arguments of each job.
+pub fn text(number: u64) -> String {
+    format!("customer-{number}@example.org")
+}
+
+/// Counts the handlers that have begun, and has the time of the one that is waited for.
+#[derive(Clone)]
+pub struct Probe(Arc<watch::Sender<Progress>>);
+
+struct Progress {
+    begun: u64,
+    wanted: u64,
+    at: Instant,
+}
+
+impl Probe {
+    pub fn new(wanted: u64) -> Self {
+        Self(Arc::new(watch::Sender::new(Progress { begun: 0, wanted, at: Instant::now() })))
+    }
+
+    pub fn begin(&self) {
+        self.0.send_if_modified(|progress| {
+            progress.begun += 1;
+            let is_wanted = progress.begun == progress.wanted;
+            if is_wanted {
+                progress.at = Instant::now();
+            }
+            is_wanted
+        });
+    }
+
+    async fn wanted(&self) -> Result<Instant, Failure> {
+        let mut progress = self.0.subscribe();
+        let reached = progress.wait_for(|progress| progress.begun >= progress.wanted);
+        Ok(timeout(PATIENCE, reached).await??.at)
+    }
+
+    /// The jobs in a second from `began` until all have run and `unfinished` finds no row.
+    pub async fn rate(
+        &self,
+        began: Instant,
+        db: &Client,
+        unfinished: &str,
+    ) -> Result<f64, Failure> {
+        self.wanted().await?;
+        loop {
+            // The time of the query is not that of the candidate.
+            let took = began.elapsed();
+            if db.query(unfinished, &[]).await?.is_empty() {
+                return Ok(self.0.borrow().wanted as f64 / took.as_secs_f64());
+            }
+            if took > PATIENCE {
+                return Err("the ends of the jobs are not stored".into());
+            }
+            sleep(Duration::from_millis(2)).await;
+        }
+    }
+
+    /// The p50 and p99, in milliseconds, until the handler starts. `add` returns when its sample began.
+    pub async fn delays(
+        &self,
+        samples: u64,
+        mut add: impl AsyncFnMut(u64) -> Result<Instant, Failure>,
+    ) -> Result<[f64; 2], Failure> {
+        let mut delays = Vec::new();
+        for number in 1..=WARM_UP + samples {
+            sleep(GAP).await;
+            self.0.send_modify(|progress| progress.wanted = number);
+            let began = add(number).await?;
+            delays.push((self.wanted().await? - began).as_secs_f64() * 1000.0);
+        }
+        let delays = &mut delays[WARM_UP as usize..];
+        delays.sort_by(f64::total_cmp);
+        Ok([50, 99].map(|percent| delays[delays.len() * percent / 100]))
+    }
+}
+
+pub async fn connect(url: &str) -> Result<Client, Failure> {
+    let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
+    tokio::spawn(connection);
+    Ok(client)
+}
