@@ -53,6 +53,7 @@
 //! | publish and subscribe | [`#[event]`](macro@event), [`pubsub`] | [Events](guide::events) |
 //! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |
 //! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks and jobs](guide::locks) |
+//! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`call::StoredCall`] | [Stored jobs](guide::jobs) |
 //! | add middleware | [`plugins`], [`plugin`](mod@plugin), [`intercept`] | [Plugins](guide::plugins) |
 //! | change the settings of a running service | [`config`] | [Service configuration](guide::service_configuration) |
 //! | test without a network | `testing`, with the feature of that name | [Testing](guide::testing) |
@@ -222,7 +223,7 @@ pub mod __private {
 #[cfg(all(doc, not(doctest)))]
 macula_macros::guide!();
 
-/// Tests the code in the manual. `nebula-gateway` and `nebula-voter` test their own pages.
+/// Tests the code in the manual. `nebula-gateway`, `nebula-jobs` and `nebula-voter` test their own pages.
 #[cfg(doctest)]
 mod pages {
     #[doc = include_str!("../../README.md")]

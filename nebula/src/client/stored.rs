@@ -195,7 +195,8 @@ impl StoredCall {
             let options = self.options()?.timeout(timeout);
             let method = CalledMethod::stored(&self.service, &self.method, self.signature.clone());
             let shared = ClientState::by_name(node.calls(), &method);
-            let mut call = UnicastState::New(CallSpec { options, ..CallSpec::new(&shared, method) });
+            let mut call =
+                UnicastState::New(CallSpec { options, ..CallSpec::new(&shared, method) });
             let mut payload =
                 StoredPayload { args: self.args.clone(), fallible: self.fallible, error: None };
             poll_fn(|task| call.poll(&mut payload, task)).await.map_err(CallError::widen)?;

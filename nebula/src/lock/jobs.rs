@@ -1,4 +1,5 @@
-//! Jobs that run on one node at a time, again and again: [`RecurringJob`].
+//! Jobs that run on one node at a time, again and again: [`RecurringJob`]. They are closures under a
+//! lock, unlike the stored jobs of the crate `nebula-jobs`.
 
 use std::any::Any;
 use std::future::Future;

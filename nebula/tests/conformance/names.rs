@@ -130,6 +130,7 @@ fn documentation_of_config_file_has_the_keys_of_the_configuration() {
 
 fn metrics() -> Names {
     let files = ["nebula/src", "nebula-voter/src"].map(|folder| files(folder, ".rs")).concat();
+    let files = [files, vec!["nebula-jobs/src/metrics.rs".to_owned()]].concat();
     let source = String::from_iter(files.iter().map(|file| read(file)));
     let names = source.split("\"nebula_").skip(1).filter_map(|rest| words(rest).next());
     names.map(|name| format!("nebula_{name}")).collect()
@@ -144,7 +145,7 @@ fn guide_has_the_names_of_the_metrics() {
 
 #[test]
 fn pages_and_alerts_name_only_metrics_that_exist() {
-    let (metrics, crates) = (metrics(), ["nebula_gateway", "nebula_voter"]);
+    let (metrics, crates) = (metrics(), ["nebula_gateway", "nebula_jobs", "nebula_voter"]);
     for file in [files("docs/guide", ".md"), files("deploy", ".yaml")].concat() {
         let text = read(&file);
         for name in words(&text).filter(|word| word.starts_with("nebula_")) {

@@ -35,7 +35,9 @@ fn write_value(bytes: &mut &[u8], depth: usize, out: &mut String) -> Option<()> 
         CborToken::Float64(number) => write!(out, "{number:?}"),
         CborToken::Bool(value) => write!(out, "{value}"),
         CborToken::Null => write!(out, "null"),
-        CborToken::Text(text) => write!(out, "{:?}", text.get(..text.ceil_char_boundary(MAX_TEXT))?),
+        CborToken::Text(text) => {
+            write!(out, "{:?}", text.get(..text.ceil_char_boundary(MAX_TEXT))?)
+        }
         CborToken::Bytes(bytes) => write!(out, "<{} bytes>", bytes.len()),
         CborToken::Some => return write_value(bytes, depth + 1, out),
         CborToken::Array(length) => return write_entries(bytes, length, false, depth, out),
