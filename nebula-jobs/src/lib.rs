@@ -1,7 +1,7 @@
 //! Keeps calls of nebula services in Postgres until they have run.
 //!
-//! A job runs at least once, so **a mail may be sent twice**. [Stored jobs](nebula::guide::jobs) in
-//! the manual has the promises. Begin with `Jobs`.
+//! A job runs at least once, so **a mail may be sent twice**. The page "Stored jobs" of the manual,
+//! `nebula::guide::jobs`, has the promises. Begin with `Jobs`.
 //!
 //! # Cargo features
 //!
