@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::RpcError;
 use super::logic::call_terms::{DeadlineBudget, NotExtended, ReplyHeaderCollector};
 use crate::limits::MAX_TIME_LEFT;
 use crate::sync::Mutex;
@@ -45,6 +46,10 @@ pub enum StopReason {
     Input(String),
     /// Its caller has not read its items, or it has not read its input, for too long.
     Idle,
+    /// It has passed the call on to another node, where it failed so. The caller gets the same error. If that
+    /// describes the connection to the other node, it gets [`RpcError::Draining`] for a call that has not run,
+    /// and [`RpcError::OutcomeUnknown`] for one that may have.
+    PassedOn(RpcError),
 }
 
 /// What changes while a call runs, under one lock.
@@ -97,6 +102,11 @@ impl CallControl {
     /// The current deadline. Takes no lock.
     pub fn deadline(&self) -> Instant {
         self.0.first + Duration::from_micros(self.0.moved.load(Ordering::Acquire))
+    }
+
+    /// The current deadline, and how far it may still be extended.
+    pub fn budget(&self) -> DeadlineBudget {
+        self.0.state.lock().term
     }
 
     /// Cancelled when the caller stops waiting.
@@ -319,17 +329,33 @@ impl fmt::Debug for CallControl {
 /// The duration by which the deadline of a request has been extended, for a caller that waits for
 /// several requests at once. All clones belong to one request.
 #[derive(Clone, Debug, Default)]
-pub struct DeadlineExtension(Arc<AtomicU64>);
+pub struct DeadlineExtension(Arc<SharedExtension>);
+
+#[derive(Debug, Default)]
+struct SharedExtension {
+    micros: AtomicU64,
+    /// The call that the request passes on.
+    outer: Option<CallControl>,
+}
 
 impl DeadlineExtension {
+    /// For a request that passes the call of `outer` on: that call is extended whenever the request is.
+    pub fn passed_to(outer: CallControl) -> Self {
+        Self(Arc::new(SharedExtension { micros: AtomicU64::new(0), outer: Some(outer) }))
+    }
+
     /// The total extension.
     pub fn by(&self) -> Duration {
-        Duration::from_micros(self.0.load(Ordering::Acquire))
+        Duration::from_micros(self.0.micros.load(Ordering::Acquire))
     }
 
     pub(crate) fn add(&self, granted: Duration) {
         let micros = u64::try_from(granted.as_micros()).unwrap_or(u64::MAX);
-        self.0.fetch_add(micros, Ordering::AcqRel);
+        self.0.micros.fetch_add(micros, Ordering::AcqRel);
+        if let Some(outer) = &self.0.outer {
+            // If that call is over, its end cancels the request.
+            let _ = outer.extend(granted);
+        }
     }
 }
 

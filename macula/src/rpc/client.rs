@@ -90,7 +90,7 @@ impl Channel {
 }
 
 /// Converts the status of a reply into the result of the call.
-fn result_of(status: ReplyStatus, body: Bytes) -> Result<Bytes, RpcError> {
+pub(super) fn result_of(status: ReplyStatus, body: Bytes) -> Result<Bytes, RpcError> {
     let text = || String::from_utf8_lossy(body.get(..512).unwrap_or(&body)).into_owned();
     let size = |limit| usize::try_from(limit).unwrap_or(usize::MAX);
     Err(match status {
@@ -114,6 +114,7 @@ fn result_of(status: ReplyStatus, body: Bytes) -> Result<Bytes, RpcError> {
         ReplyStatus::ReplyUnwritable => RpcError::ReplyUnwritable(text()),
         ReplyStatus::InputUnreadable => RpcError::Input(text()),
         ReplyStatus::Idle => RpcError::Idle,
+        ReplyStatus::OutcomeUnknown => RpcError::OutcomeUnknown(text()),
         ReplyStatus::Replaced => RpcError::Parted { held_for_dead: false },
         ReplyStatus::HeldForDead => RpcError::Parted { held_for_dead: true },
     })

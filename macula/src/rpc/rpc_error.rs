@@ -110,6 +110,9 @@ pub enum RpcError {
     /// The handler was stopped, since it took longer than it may there. It began.
     #[error("the handler took longer than it may there, and was stopped")]
     Overran,
+    /// The node passed the call on to another one, and got no reply, for this reason. Unknown.
+    #[error("the node passed the call on, and does not know its outcome: {}", Safe(.0))]
+    OutcomeUnknown(String),
 }
 
 impl RpcError {
@@ -127,7 +130,7 @@ impl RpcError {
             | Self::Denied(_)
             | Self::Malformed(_)
             | Self::RequestTooLarge { .. } => Executed::No,
-            Self::Disconnected | Self::Silent | Self::Deadline { .. } => Executed::Unknown,
+            Self::Disconnected | Self::Silent | Self::Deadline { .. } | Self::OutcomeUnknown(_) => Executed::Unknown,
             Self::ReplyTooLarge { .. }
             | Self::ReplyUnwritable(_)
             | Self::Panicked(_)
@@ -149,6 +152,7 @@ impl RpcError {
             | Self::Aborted
             | Self::Input(_)
             | Self::Idle
+            | Self::OutcomeUnknown(_)
             | Self::Overran => Phase::Run,
             Self::ReplyTooLarge { .. } | Self::ReplyUnwritable(_) => Phase::Reply,
             _ => Phase::Queue,
@@ -187,7 +191,7 @@ mod tests {
             assert_eq!(refused.executed(), Executed::No, "{refused}");
         }
         for lost in
-            [RpcError::Disconnected, RpcError::Silent, RpcError::Deadline { phase: Phase::Run }]
+            [RpcError::Disconnected, RpcError::Silent, RpcError::Deadline { phase: Phase::Run }, RpcError::OutcomeUnknown("lost".into())]
         {
             assert_eq!(lost.executed(), Executed::Unknown, "{lost}");
         }

@@ -2,6 +2,7 @@
 //! by all connections, and needs no mesh.
 
 mod call;
+mod passed_on;
 pub(crate) mod polls;
 
 use std::collections::BTreeMap;
@@ -152,7 +153,7 @@ impl Channel {
         let reject = |status| self.reject(id, Some(method), status, Answer::default());
         if method.key != key && !method.more_keys.contains(&key) {
             let types = types_key(service, position);
-            if types != Some(key) {
+            if types != Some(key) && !service.handler.passes_calls_on() {
                 return reject(ReplyStatus::Incompatible { theirs: types.unwrap_or(method.key) });
             }
         }
@@ -289,6 +290,7 @@ fn reason(status: ReplyStatus) -> Option<&'static str> {
         | ReplyStatus::ReplyUnwritable
         | ReplyStatus::Overran
         | ReplyStatus::InputUnreadable
+        | ReplyStatus::OutcomeUnknown
         | ReplyStatus::Idle => return None,
     })
 }

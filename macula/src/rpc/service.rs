@@ -228,6 +228,12 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
+    /// Whether the handler passes its calls on to other nodes, which compare the keys. It then gets calls
+    /// with any key. It must not wait or panic.
+    fn passes_calls_on(&self) -> bool {
+        false
+    }
+
     /// The fault with which calls of the method at this position of [`Service::methods`] are
     /// rejected now, if they are: the service is paused, or about to stop. Called for each call
     /// before its admission, on the task that reads from the network, so it must not wait. The

@@ -29,7 +29,7 @@ use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;
 use crate::limits;
-use crate::wire::{FrameDecoder, Headers, LONG_HEADERS_VERSION, Message, WireError};
+use crate::wire::{FrameDecoder, Headers, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION, WireError};
 
 /// The label under which both ends derive the token of a link.
 const TOKEN_LABEL: &[u8] = b"EXPORTER-macula-link";
@@ -223,6 +223,11 @@ impl PeerLink {
     /// Whether the peer takes [long](Headers::is_long) headers. Others close the connection at them.
     pub(crate) fn takes_long_headers(&self) -> bool {
         self.version >= LONG_HEADERS_VERSION || cfg!(mutant = "long_headers_for_old_nodes")
+    }
+
+    /// Whether the peer knows the status of an unknown outcome. Others close the connection at it.
+    pub(crate) fn takes_unknown_outcome(&self) -> bool {
+        self.version >= UNKNOWN_OUTCOME_VERSION
     }
 
     /// Whether these headers may be sent to the peer.

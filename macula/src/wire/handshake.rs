@@ -6,9 +6,11 @@ use super::frame::FieldReader;
 use crate::identity::Member;
 
 /// The oldest and the newest version of the protocol that this library speaks.
-pub(crate) const VERSIONS: (u16, u16) = (1, LONG_HEADERS_VERSION);
+pub(crate) const VERSIONS: (u16, u16) = (1, UNKNOWN_OUTCOME_VERSION);
 /// The version from which on headers may be [long](super::Headers::is_long).
 pub(crate) const LONG_HEADERS_VERSION: u16 = 2;
+/// The version from which on a reply may say that the [outcome is unknown](super::ReplyStatus::OutcomeUnknown).
+pub(crate) const UNKNOWN_OUTCOME_VERSION: u16 = 3;
 const MAGIC: [u8; 6] = *b"macula";
 
 /// The newest version that this node has in common with one that speaks these.
@@ -137,10 +139,10 @@ mod tests {
 
     #[test]
     fn common_version_is_the_newest_that_both_speak() {
-        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((2, 9), 2)] {
+        for (theirs, common) in [((1, 1), 1), ((0, 1), 1), ((1, 2), 2), ((2, 9), 3)] {
             assert_eq!(common_version(theirs), Some(common), "{theirs:?}");
         }
-        for theirs in [(0, 0), (3, 3), (2, 1)] {
+        for theirs in [(0, 0), (4, 4), (2, 1)] {
             assert_eq!(common_version(theirs), None, "{theirs:?}");
         }
     }

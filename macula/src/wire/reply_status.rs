@@ -48,6 +48,8 @@ pub(crate) enum ReplyStatus {
     InputUnreadable,
     /// It began and was stopped, since its caller has not read its items for too long.
     Idle,
+    /// The node passed it on, and does not know whether it ran; the body contains the reason.
+    OutcomeUnknown,
 }
 
 impl ReplyStatus {
@@ -83,6 +85,7 @@ impl ReplyStatus {
             Self::Overran => out.put_u8(15),
             Self::InputUnreadable => out.put_u8(16),
             Self::Idle => out.put_u8(17),
+            Self::OutcomeUnknown => out.put_u8(18),
         }
     }
 
@@ -106,6 +109,7 @@ impl ReplyStatus {
             15 => Self::Overran,
             16 => Self::InputUnreadable,
             17 => Self::Idle,
+            18 => Self::OutcomeUnknown,
             _ => return Err(WireError::BadField),
         })
     }

@@ -1,5 +1,6 @@
 //! A member that speaks only version 1 of the protocol, as the releases `ec25fa9` and `88b674cd`
-//! do. They close the connection at long headers, so it must never get any.
+//! do. They close the connection at long headers, so it must never get any. The same holds for the status
+//! of an unknown outcome.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, DeadlineBudget, Executed, Handler, HandlerError, Headers, Incoming, Method, Request,
-    Service,
+    RpcError, Service, StopReason,
 };
 use tokio::time::{Instant, timeout};
 
@@ -104,4 +105,37 @@ async fn reply_with_long_headers_becomes_an_error_when_the_caller_has_an_old_rel
     assert_eq!(reply[4], REPLY_UNWRITABLE);
     assert!(reply.ends_with(b"upgrade that node"));
     expect_no_headers(&mut lane).await;
+}
+
+/// Has passed its call on to a node that was then lost. If it is `true`, items were flowing by then.
+struct LosesItsWay(bool);
+
+impl Handler for LosesItsWay {
+    fn handle(
+        &self,
+        call: Incoming,
+    ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
+        if self.0 {
+            call.lease.lift_deadline();
+        }
+        call.lease.set_stop_reason(StopReason::PassedOn(RpcError::Disconnected));
+        Box::pin(async { Err(HandlerError::Overran) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_release_is_told_that_a_method_began_only_when_that_is_known() {
+    const ABORTED: u8 = 11;
+    let victim = Victim::new().await;
+    for (name, id, has_begun) in [("Unknown", TOKEN, false), ("Begun", TOKEN + 1, true)] {
+        let method = Method::new("pass", id, KEY, Gate::new(1, 0));
+        victim.mesh.serve(Service::new(name, [method], Arc::new(LosesItsWay(has_begun)))).unwrap();
+    }
+    let (_old, mut lane) = RawPeer::member(&victim, 10).await;
+    lane.send_frame(&long_request(2, TOKEN)).await;
+    lane.send_frame(&long_request(4, TOKEN + 1)).await;
+    // Both handlers end at once, so a reply to the first request would come first.
+    let reply = timeout(PATIENCE, lane.frame_of(REPLY)).await.unwrap();
+    assert_eq!((reply[1], reply[4]), (4, ABORTED));
+    expect_open(&mut lane).await;
 }

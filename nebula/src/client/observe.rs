@@ -267,7 +267,7 @@ fn word(outcome: &Outcome) -> &'static str {
         Outcome::Denied(_) => "denied",
         Outcome::RequestTooLarge | Outcome::ReplyTooLarge => "too_large",
         Outcome::Panicked => "panicked",
-        Outcome::Reset(_) => "reset",
+        Outcome::Reset(_) | Outcome::LostBeyond(_) => "reset",
         Outcome::TimedOut => "timed_out",
         Outcome::Overran => "overran",
         Outcome::Stopped => "stopped",

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
+use super::passed_on::status_of_passed_on;
 use super::polls::{BLOCKING_THRESHOLD, note, time_polls};
 use crate::limits::{MAX_DENIED_BYTES, UNSENT_REPLIES};
 use crate::rpc::admission::Permit;
@@ -216,14 +217,32 @@ impl IncomingCall {
                     Some(StopReason::Closing) => (ReplyStatus::Aborted, Bytes::new()),
                     Some(StopReason::Input(text)) => (ReplyStatus::InputUnreadable, text.into()),
                     Some(StopReason::Idle) => (ReplyStatus::Idle, Bytes::new()),
+                    Some(StopReason::PassedOn(error)) => status_of_passed_on(error),
                     None => status_of(fault),
                 };
+                let link = &self.channel.link;
+                if status == ReplyStatus::OutcomeUnknown && !link.takes_unknown_outcome() {
+                    return self.end_unknown_for_old_release();
+                }
                 self.channel.server.rejections.note(status);
                 (status, body.into())
             }
         };
         self.reply(status, answer);
         status
+    }
+
+    /// Ends a call with an unknown outcome for a caller that lacks this status. Each of its statuses says that the
+    /// method has begun or that it has not, so it gets none, and reports "may have run" at its deadline. A call has
+    /// no deadline once its items flow, which proves that the method has begun.
+    fn end_unknown_for_old_release(self) -> ReplyStatus {
+        if self.control.has_no_deadline() || cfg!(mutant = "unknown_outcome_told_as_run") {
+            self.reply(ReplyStatus::Aborted, Answer::default());
+        } else {
+            self.channel.leave_unanswered(self.control.deadline());
+            self.dismiss();
+        }
+        ReplyStatus::OutcomeUnknown
     }
 
     /// Rejects the call before its handler runs.

@@ -29,6 +29,7 @@ fn status() -> impl Strategy<Value = ReplyStatus> {
             ReplyStatus::Overran,
             ReplyStatus::InputUnreadable,
             ReplyStatus::Idle,
+            ReplyStatus::OutcomeUnknown,
             ReplyStatus::ReplyUnwritable,
             ReplyStatus::Replaced,
             ReplyStatus::HeldForDead,

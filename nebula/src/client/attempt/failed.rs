@@ -104,6 +104,10 @@ fn consequences(
             let retry = RetryFacts { lost: executed != Executed::No, ..any_node };
             (Outcome::Reset(lost.to_string().into()), Some(retry), with(Disconnected))
         }
+        Rpc(RpcError::OutcomeUnknown(why)) => {
+            let retry = RetryFacts { lost: executed != Executed::No, ..any_node };
+            (Outcome::LostBeyond(why.into()), Some(retry), with(Disconnected))
+        }
         // Like a call whose node died. The node does nothing for it any more, so a call that waits
         // for a provider goes on waiting.
         Rpc(RpcError::Aborted) => {

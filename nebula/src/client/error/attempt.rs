@@ -134,6 +134,8 @@ pub enum Outcome {
     Panicked,
     /// The connection ended while the call was under way; the text is the reason.
     Reset(Box<str>),
+    /// The node is a bridge that passed the call on and got no reply; the text is the reason.
+    LostBeyond(Box<str>),
     /// The deadline passed.
     TimedOut,
     /// The method exceeded the time limit of its service, and was stopped.
@@ -178,6 +180,7 @@ impl fmt::Display for Outcome {
             Self::ReplyTooLarge => f.write_str("the reply is too large"),
             Self::Panicked => f.write_str("the method panicked"),
             Self::Reset(why) => write!(f, "connection lost: {}", Safe(why)),
+            Self::LostBeyond(why) => write!(f, "passed on, and lost: {}", Safe(why)),
             Self::TimedOut => f.write_str("timed out"),
             Self::Overran => f.write_str("stopped, since it took longer than the service allows"),
             Self::Stopped => f.write_str("stopped before it returned"),

@@ -1,0 +1,75 @@
+//! The reply of a node that has passed a call on to another one, where it failed.
+
+use bytes::Bytes;
+
+use super::call::status_of;
+use crate::rpc::{HandlerError, Phase, RpcError};
+use crate::wire::ReplyStatus;
+
+/// The status and the body of that reply. They say the same as `error` about whether the method ran.
+pub(super) fn status_of_passed_on(error: RpcError) -> (ReplyStatus, Bytes) {
+    let status = match error {
+        RpcError::Denied(why) => return status_of(HandlerError::Denied(why)),
+        RpcError::Malformed(why) => return (ReplyStatus::Malformed, why.into()),
+        RpcError::Panicked(why) => return (ReplyStatus::Panicked, why.into()),
+        RpcError::ReplyUnwritable(why) => return (ReplyStatus::ReplyUnwritable, why.into()),
+        RpcError::Input(why) => return (ReplyStatus::InputUnreadable, why.into()),
+        RpcError::OutcomeUnknown(why) => return (ReplyStatus::OutcomeUnknown, why.into()),
+        RpcError::Deadline { phase: Phase::Dial | Phase::Queue } => ReplyStatus::Expired,
+        RpcError::Deadline { .. } | RpcError::Disconnected | RpcError::Silent => {
+            return (ReplyStatus::OutcomeUnknown, error.to_string().into());
+        }
+        RpcError::Unreachable(_) | RpcError::Parted { .. } | RpcError::Draining => {
+            ReplyStatus::Draining
+        }
+        RpcError::Overloaded { retry_after } => ReplyStatus::Overloaded { retry_after },
+        RpcError::UnknownMethod => ReplyStatus::UnknownMethod,
+        RpcError::Incompatible { theirs } => ReplyStatus::Incompatible { theirs },
+        RpcError::RequestTooLarge { limit } => ReplyStatus::RequestTooLarge { limit: limit as u64 },
+        RpcError::ReplyTooLarge { limit } => ReplyStatus::ReplyTooLarge { limit: limit as u64 },
+        RpcError::Aborted => ReplyStatus::Aborted,
+        RpcError::Idle => ReplyStatus::Idle,
+        RpcError::Overran => ReplyStatus::Overran,
+    };
+    (status, Bytes::new())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::rpc::client::result_of;
+
+    #[test]
+    fn caller_learns_the_same_about_the_method_when_an_error_is_passed_on() {
+        let text = || "why".to_owned();
+        let deadlines = [Phase::Dial, Phase::Queue, Phase::Run, Phase::Reply]
+            .map(|phase| RpcError::Deadline { phase });
+        let others = [
+            RpcError::Unreachable(text()),
+            RpcError::Disconnected,
+            RpcError::Silent,
+            RpcError::Overloaded { retry_after: Duration::from_millis(5) },
+            RpcError::UnknownMethod,
+            RpcError::Incompatible { theirs: [1; 8] },
+            RpcError::Draining,
+            RpcError::Parted { held_for_dead: true },
+            RpcError::Denied(text().into()),
+            RpcError::Malformed(text()),
+            RpcError::RequestTooLarge { limit: 1 },
+            RpcError::ReplyTooLarge { limit: 1 },
+            RpcError::Panicked(text()),
+            RpcError::ReplyUnwritable(text()),
+            RpcError::Aborted,
+            RpcError::Input(text()),
+            RpcError::Idle,
+            RpcError::Overran,
+            RpcError::OutcomeUnknown(text()),
+        ];
+        for error in deadlines.into_iter().chain(others) {
+            let (status, body) = status_of_passed_on(error.clone());
+            assert_eq!(result_of(status, body).unwrap_err().executed(), error.executed(), "{error}");
+        }
+    }
+}
