@@ -100,6 +100,8 @@ incident_kinds! {
     VoterStopped = "voter_stopped",
     /// The voter of this node grants no locks, until somebody or something comes.
     VoterWaits = "voter_waits",
+    /// The bridge of this node cannot offer this import, such as `Stock@hq`.
+    MissingImport = "missing_import",
     /// A kind of a later release.
     Other = "other",
 }

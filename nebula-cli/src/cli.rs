@@ -175,6 +175,11 @@ pub(crate) enum CliCommand {
     Gateway(GatewayCommand),
     /// Runs a relay for nodes behind NATs and firewalls
     Relay(RelayCommand),
+    /// Runs a bridge to other clusters
+    ///
+    /// It joins this cluster, and an outer realm that only bridges join. The cookie of that realm is in
+    /// NEBULA_OUTER_COOKIE or `--outer-cookie-file`. Nothing crosses that is not named.
+    Bridge(Box<crate::bridge::BridgeCommand>),
     /// Manages cookies, the secrets that the nodes of a realm share
     Cookie {
         #[command(subcommand)]
@@ -388,7 +393,7 @@ fn token(text: &str) -> Result<String, &'static str> {
     }
 }
 
-fn realm(text: &str) -> Result<String, String> {
+pub(crate) fn realm(text: &str) -> Result<String, String> {
     Realm::new(text, Cookie::generate()).map(|_| text.to_owned()).map_err(|error| error.to_string())
 }
 

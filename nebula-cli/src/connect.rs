@@ -79,11 +79,14 @@ pub(crate) async fn join(
     own: &NodeOptions,
     change: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> Result<Node, CommandError> {
-    let mut builder = builder(target, own.name.as_deref().unwrap_or(default_name));
-    if let Some(identity) = &own.identity {
-        builder = builder.identity(identity);
-    }
+    let builder = member(default_name, target, own);
     change(builder).start().await.map_err(|error| CommandError::Alone(error.to_string()))
+}
+
+/// Prepares such a node.
+pub(crate) fn member(default_name: &str, target: &TargetCluster, own: &NodeOptions) -> NodeBuilder {
+    let builder = builder(target, own.name.as_deref().unwrap_or(default_name));
+    own.identity.iter().fold(builder, NodeBuilder::identity)
 }
 
 /// The address on which a node must listen to reach all others, if the cluster has nodes beyond the loopback interface.

@@ -2,6 +2,7 @@
 //!
 //! Most commands connect as a hidden node, so that the cluster does not notice them. `gateway` and `relay` join it.
 
+mod bridge;
 mod call;
 mod cli;
 mod complete;
@@ -102,6 +103,7 @@ async fn run(cli: &Cli) -> CommandResult {
         }
         CliCommand::Doctor => return doctor::doctor(&cli.cluster, output).await,
         CliCommand::Relay(relay) => return serve::relay(&cli.cluster, relay).await,
+        CliCommand::Bridge(options) => return bridge::run(&cli.cluster, options).await,
         CliCommand::Gateway(gateway) => return serve::gateway(&cli.cluster, gateway).await,
         _ => {}
     }
@@ -171,6 +173,7 @@ async fn ask(
         | CliCommand::Lock(_)
         | CliCommand::Context { .. }
         | CliCommand::Relay(_)
+        | CliCommand::Bridge(_)
         | CliCommand::Gateway(_)
         | CliCommand::Cookie { .. }
         | CliCommand::Completions { .. } => Ok(()),

@@ -1,6 +1,8 @@
 //! Runs the commands against a cluster on this machine.
 
 mod commands {
+    #[cfg(target_os = "linux")]
+    mod bridge;
     mod finding;
     #[cfg(unix)]
     mod lock;

@@ -59,6 +59,7 @@
 //! | run on several machines | [`NodeBuilder`], [`Node::run_until_signal`] | [Deployment](guide::deployment) |
 //! | see what the cluster does | [`ClusterHandle`], [`diagnostics`] | [Observability](guide::observability) |
 //! | offer services over HTTP | the crate `nebula-gateway` | [Gateway](guide::gateway) |
+//! | call services of other clusters | the crate `nebula-federation` | [Bridges](guide::bridges) |
 //!
 //! # Promises
 //!
@@ -97,6 +98,7 @@ extern crate self as nebula;
 #[path = "fuzz.rs"]
 pub mod __fuzz;
 mod boot;
+pub mod bridging;
 mod builtin;
 pub mod call;
 mod client;

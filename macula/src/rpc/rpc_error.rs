@@ -130,7 +130,9 @@ impl RpcError {
             | Self::Denied(_)
             | Self::Malformed(_)
             | Self::RequestTooLarge { .. } => Executed::No,
-            Self::Disconnected | Self::Silent | Self::Deadline { .. } | Self::OutcomeUnknown(_) => Executed::Unknown,
+            Self::Disconnected | Self::Silent | Self::Deadline { .. } | Self::OutcomeUnknown(_) => {
+                Executed::Unknown
+            }
             Self::ReplyTooLarge { .. }
             | Self::ReplyUnwritable(_)
             | Self::Panicked(_)
@@ -190,9 +192,12 @@ mod tests {
         ] {
             assert_eq!(refused.executed(), Executed::No, "{refused}");
         }
-        for lost in
-            [RpcError::Disconnected, RpcError::Silent, RpcError::Deadline { phase: Phase::Run }, RpcError::OutcomeUnknown("lost".into())]
-        {
+        for lost in [
+            RpcError::Disconnected,
+            RpcError::Silent,
+            RpcError::Deadline { phase: Phase::Run },
+            RpcError::OutcomeUnknown("lost".into()),
+        ] {
             assert_eq!(lost.executed(), Executed::Unknown, "{lost}");
         }
         for ran in [

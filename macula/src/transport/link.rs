@@ -29,7 +29,9 @@ use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;
 use crate::identity::tls::has_hidden_node;
 use crate::limits;
-use crate::wire::{FrameDecoder, Headers, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION, WireError};
+use crate::wire::{
+    FrameDecoder, Headers, LONG_HEADERS_VERSION, Message, UNKNOWN_OUTCOME_VERSION, WireError,
+};
 
 /// The label under which both ends derive the token of a link.
 const TOKEN_LABEL: &[u8] = b"EXPORTER-macula-link";

@@ -20,7 +20,8 @@ mod reply_status;
 
 pub(crate) use frame::{FrameDecoder, put_frame};
 pub(crate) use handshake::{
-    Hello, Introduction, LONG_HEADERS_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome, common_version,
+    Hello, Introduction, LONG_HEADERS_VERSION, UNKNOWN_OUTCOME_VERSION, VERSIONS, Welcome,
+    common_version,
 };
 pub(crate) use headers::Headers;
 pub(crate) use message::{ItemStreamId, Message, StreamReplyState};

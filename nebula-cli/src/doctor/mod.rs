@@ -1,5 +1,6 @@
 //! Looks for problems of the cluster, and says how to solve them.
 
+mod bridges;
 mod nodes;
 mod setup;
 pub(crate) mod voters;
@@ -56,6 +57,7 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
             let survey = Survey::take(&node, Attempts::Two).await;
             findings.push(fine("cluster", describe_cluster(&target, &survey)));
             findings.extend(check_own_seeds(&node));
+            findings.extend(shorten(bridges::check_bridges(&node)));
             findings.extend(examine(&survey));
             let _ = node.shutdown().await;
         }

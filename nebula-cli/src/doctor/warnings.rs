@@ -73,6 +73,13 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             SHOWN,
             "mend what it needs: the node starts it again by itself, and its log has more",
         ),
+        IncidentKind::MissingImport => (
+            "bridges",
+            Some(LASTS),
+            SHOWN,
+            "check that a bridge of that cluster runs and exports it, and that both bridges have the same outer \
+             realm and cookie",
+        ),
         IncidentKind::Other => ("nodes", None, SHOWN, "a later release of this tool says more"),
         _ => return None,
     };

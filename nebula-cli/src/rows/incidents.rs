@@ -45,7 +45,7 @@ pub(crate) fn incident_rows(
                 IncidentKind::Moved | IncidentKind::VoterStopped | IncidentKind::VoterWaits => {
                     *node
                 }
-                IncidentKind::Refused => &incident.detail,
+                IncidentKind::Refused | IncidentKind::MissingImport => &incident.detail,
                 _ => "",
             };
             let key = (incident.kind, &incident.subject, apart);
@@ -108,11 +108,13 @@ fn is_part_of_start(incident: &Incident) -> bool {
 /// Whether incidents of this kind are noted again and again while they last.
 fn lasts(kind: IncidentKind) -> bool {
     use IncidentKind::{
-        NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed, Storage, VoterStopped, VoterWaits,
+        MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed, Storage, VoterStopped,
+        VoterWaits,
     };
     matches!(
         kind,
         NoRelay
+            | MissingImport
             | NoSeed
             | SameKey
             | ServiceFailed
@@ -194,6 +196,7 @@ impl IncidentRow {
             IncidentKind::ServiceFailed => format!("`{subject}` has failed on {nodes}: {detail}"),
             IncidentKind::VoterStopped => format!("{nodes} does not vote: {detail}"),
             IncidentKind::VoterWaits => format!("{nodes} grants no locks: {detail}"),
+            IncidentKind::MissingImport => format!("{nodes} cannot offer `{subject}`: {detail}"),
             _ => format!("{nodes}: {subject} {detail}"),
         }
     }

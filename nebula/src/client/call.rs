@@ -114,6 +114,12 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
         self
     }
 
+    /// Keeps the call in this cluster: see [`Options::near_only`](crate::Options::near_only).
+    pub fn near_only(mut self) -> Self {
+        self.spec.options = self.spec.options.near_only();
+        self
+    }
+
     /// Sets the order in which the candidates are asked: `users.find(1).policy(Policy::sticky(1))`.
     /// It applies to a call to one node, hedged or not; `all`, `first` and `quorum` ask every node,
     /// whatever the policy.

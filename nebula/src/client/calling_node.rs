@@ -59,6 +59,8 @@ pub(crate) struct CallingNode {
     pub(crate) retries: RetryBudget,
     pub(crate) choices: CallRandomSource,
     pub(crate) routes: ProviderCache,
+    /// The same for bridges.
+    pub(crate) far_routes: ProviderCache,
     pub(crate) histories: MethodHistories,
     pub(crate) interceptors: InterceptorChain,
     /// The last calls that failed.

@@ -5,6 +5,7 @@
 //! attempts that are under way.
 
 mod confirm;
+mod far;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -159,6 +160,7 @@ impl CallDriver {
         let Some(own_node) = &self.own_node else { return Ok(()) };
         let candidates = found
             .map_err(|none| none.into_call_error(&self.plan, self.log.take(&self.plan.method)))?;
+        self.plan.bridged_id = candidates.bridged_id;
         self.plan.settle_key(own_node, &candidates.nodes);
         let order = candidates.order(own_node, &self.plan, &mut self.draw);
         match &self.order {
@@ -346,6 +348,9 @@ impl CallDriver {
         if self.order.is_none() {
             self.find_other_candidates();
         }
+        if !is_waiting {
+            self.go_far_after(failed);
+        }
         let Self { own_node: Some(own_node), plan, candidates, draw, failover, .. } = self else {
             return Some(self.end(error));
         };
@@ -393,6 +398,7 @@ impl CallDriver {
         let Some(own_node) = own_node.as_ref().filter(|_| for_others) else { return };
         own_node.retries.deposit();
         let others = Candidates::now(own_node, plan).unwrap_or_default();
+        plan.bridged_id = others.bridged_id;
         plan.settle_key(own_node, &others.nodes);
         let order = others.order(own_node, plan, draw);
         self.failover = FailoverMachine::new(order.len() + 1, plan.idempotent);

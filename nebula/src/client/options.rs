@@ -39,6 +39,7 @@ struct RareOptions {
     idle: Option<Duration>,
     /// The header `traceparent` is the parent of the call's own span.
     continues_trace: bool,
+    is_near_only: bool,
 }
 
 impl Options {
@@ -121,6 +122,13 @@ impl Options {
         self
     }
 
+    /// Keeps calls in this cluster, even if no node here serves the method and a
+    /// [bridge](crate::guide::bridges) leads to a cluster that does.
+    pub fn near_only(mut self) -> Self {
+        self.extra().is_near_only = true;
+        self
+    }
+
     /// Asks only services of such a version, as their nodes announce it; this applies to the
     /// service on the own node too. A service without a version, or with one that does not have
     /// three numbers, is not asked. The shape of the method must still be the caller's. A majority
@@ -160,6 +168,11 @@ impl Options {
     #[inline]
     pub(crate) fn chosen_by(&self) -> Option<Policy> {
         self.extra.as_ref()?.policy
+    }
+
+    #[inline]
+    pub(crate) fn is_near_only(&self) -> bool {
+        self.extra.as_ref().is_some_and(|extra| extra.is_near_only)
     }
 
     pub(crate) fn idle_timeout(&self) -> Option<Duration> {

@@ -62,6 +62,10 @@ pub(crate) struct CallPlan {
     pub(crate) metadata: Option<ReplyMetadataSlot>,
     /// Set if the method takes or returns a stream.
     pub(crate) streams: Option<StreamOptions>,
+    /// Whether the call stays in this cluster.
+    pub(crate) is_near_only: bool,
+    /// The wire id of the method on bridges, while the candidates are bridges.
+    pub(crate) bridged_id: Option<u64>,
 }
 
 /// The options of a call with streams.
@@ -120,6 +124,8 @@ impl CallPlan {
             types,
             headers: start.headers,
             metadata: options.metadata().cloned(),
+            is_near_only: options.is_near_only() || shared.options.is_near_only(),
+            bridged_id: None,
             streams: (spec.wants_stream || info.is_some_and(MethodInfo::has_streams)).then(|| {
                 let idle = options.idle_timeout().or(shared.options.idle_timeout());
                 let idle = idle.or(info.and_then(MethodInfo::idle_timeout));
@@ -129,6 +135,12 @@ impl CallPlan {
                 }
             }),
         }
+    }
+
+    /// The wire id under which the present candidates have the method.
+    #[inline]
+    pub(crate) fn wire_id(&self) -> u64 {
+        self.bridged_id.unwrap_or_else(|| self.method.wire_id())
     }
 
     /// The service of this node, if it takes calls.
@@ -182,7 +194,7 @@ impl CallPlan {
     /// the node.
     fn find_key(&self, own_node: &CallingNode, node: &NodeId, own: Option<[u8; 8]>) -> [u8; 8] {
         let view = own_node.mesh.view();
-        let providers = view.providers(self.method.wire_id()).iter();
+        let providers = view.providers(self.wire_id()).iter();
         let keys = || providers.clone().filter(|one| one.node == *node).map(|one| one.key);
         let served = own.filter(|own| keys().any(|key| key == *own));
         let served = served.or_else(|| keys().find(|key| self.takes(*key)));

@@ -166,7 +166,8 @@ impl ClusterHandle<'_> {
         if let Some(served) = self.0.calls().slots.served(service) {
             return Ok(ServiceDescription::of(served.info(), served.version()));
         }
-        let instances = self.instances(service);
+        let bridged = self.instances(&crate::bridging::any_cluster(service));
+        let instances = [self.instances(service), bridged].concat();
         let method = instances.iter().flat_map(|instance| &instance.methods).next();
         // Without a method, the call fails and says which services there are.
         let method = method.map_or("", |method| &method.name);

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::announce::follow_publishers;
 use super::contract::{EventSource, KeptEvents};
-use super::event::Event;
+use super::event::{Event, EventInfo};
 use super::group_sender::call_workers;
 use super::logic::frames;
 use super::logic::interest::{FilterUpdate, Interest, KeyFilter};
@@ -56,11 +56,20 @@ impl EventHub {
 
     /// The topic for events of the type `E`.
     pub(super) fn topic<E: Event>(&self, node: &Node) -> Result<Arc<Topic>, SameName> {
-        let name = (E::INFO.name, E::INFO.version);
+        self.topic_of::<E>(E::INFO, || Topic::new::<E>(node))
+    }
+
+    /// The topic with the name and version of `info`, whose events have the type `E` here.
+    pub(super) fn topic_of<E: Event>(
+        &self,
+        info: EventInfo,
+        make: impl FnOnce() -> Topic,
+    ) -> Result<Arc<Topic>, SameName> {
+        let name = (info.name, info.version);
         let known = self.topics.read().get(&name).cloned();
         let topic = known.unwrap_or_else(|| {
             // Made without the lock, since it runs code of the application.
-            let topic = Arc::new(Topic::new::<E>(node));
+            let topic = Arc::new(make());
             Arc::clone(self.topics.write().entry(name).or_insert(topic))
         });
         if topic.type_id != TypeId::of::<E>() {

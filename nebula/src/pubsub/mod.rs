@@ -48,6 +48,7 @@ mod group_sender;
 mod group_worker;
 mod hub;
 mod logic;
+mod opaque;
 mod publish;
 #[cfg(feature = "json")]
 mod raw;
@@ -75,6 +76,7 @@ pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
 pub use logic::buffer::{Missed, MissedReason};
 pub use logic::keys::{BadPattern, Pattern};
+pub use opaque::{OpaqueEvent, OpaqueEvents};
 pub use publish::{Publish, Published, Publishing};
 #[cfg(feature = "json")]
 #[expect(deprecated)]

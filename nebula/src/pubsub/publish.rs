@@ -212,6 +212,19 @@ type EncodeEventFn = fn(
     Option<TraceContext>,
 ) -> Result<OutgoingEvent, PublishError>;
 
+/// Publishes an event that `encode` writes, with the default options.
+pub(super) async fn publish_encoded(
+    node: &Node,
+    topic: Arc<Topic>,
+    event: SharedEvent,
+    encode: EncodeEventFn,
+) -> Result<(), PublishError> {
+    // A loop that publishes must let the tasks that send events run.
+    tokio::task::coop::consume_budget().await;
+    let options = Options { waits: false, at_least: 0, acknowledged: false, timeout: TIMEOUT };
+    PendingPublish { topic, event, encode, options }.publish_in_span(node, None).await.map(drop)
+}
+
 /// An event that cannot be published at once.
 struct PendingPublish {
     topic: Arc<Topic>,

@@ -172,9 +172,16 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
     }
 
     async fn begin(self) -> Result<Subscription<E>, SubscribeError> {
+        let topic = EventHub::of(self.node).topic::<E>(self.node)?;
+        self.begin_on(topic).await
+    }
+
+    pub(super) async fn begin_on(
+        self,
+        topic: Arc<Topic>,
+    ) -> Result<Subscription<E>, SubscribeError> {
         let Self { node, wanted, buffer, is_lossless, skips_own, .. } = self;
         let hub = EventHub::of(node);
-        let topic = hub.topic::<E>(node)?;
         let skipped = skips_own.then_some(node.id());
         let subscriber = LocalSubscription::new(wanted?, is_lossless, skipped, buffer);
         let registration = SubscriptionGuard::new(&topic, node, subscriber)?;

@@ -21,6 +21,7 @@ use super::logic::interest::InterestPosition;
 use super::logic::peer_queue::{BatchHeader, EventBatch, PeerQueue};
 use super::logic::sequence::{BatchSequencer, OrderedBatch};
 use super::logic::subscribing_nodes::{EventTypeKeys, KEY_TYPE_METADATA, TYPE_KEY_METADATA};
+use super::opaque::OpaqueEvent;
 use super::subscribers::{AfterUnlock, DeliveredEvent, SharedEvent};
 use super::topic::Topic;
 use crate::builtin::{StopHook, since_epoch, spawn};
@@ -167,6 +168,8 @@ impl Topic {
         let sent_key = |frame: &EventFrame<'b>| {
             (has_same_keys && (!frame.key.is_empty() || !self.has_keys)).then_some(frame.key)
         };
+        // Kept events are not passed on, since a newer one of their key may have been.
+        let from = batch.head.opened.filter(|_| self.is_opaque()).map_or(from, |at| at.max(from));
         let subscribers = self.subscribers.read();
         let wants = |frame: &EventFrame<'b>| {
             frame.number >= from && sent_key(frame).is_none_or(|key| subscribers.wants(key))
@@ -174,9 +177,10 @@ impl Topic {
         let wanted: Vec<_> = frames.filter(wants).collect();
         drop(subscribers);
         let decode = |frame: EventFrame<'b>| {
-            let event = match (self.decode)(frame.body, frame.format) {
-                Ok(event) => Some(event),
-                Err(error) => {
+            let event = match (!self.is_opaque()).then(|| (self.decode)(frame.body, frame.format)) {
+                None => OpaqueEvent::read(&frame, batch.head.run),
+                Some(Ok(event)) => Some(event),
+                Some(Err(error)) => {
                     tracing::debug!(event = self.info.name, %error, "an event cannot be read");
                     None
                 }

@@ -10,6 +10,8 @@ mod headers;
 use macula::rpc::Headers;
 use tracing::level_filters::LevelFilter;
 
+use crate::bridging::VIA_HEADER;
+
 pub use headers::{BadTraceContext, TraceContext};
 
 /// Whether a subscriber may record spans. This is one atomic load while there is none.
@@ -47,6 +49,10 @@ pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
 #[cold]
 #[inline(never)]
 pub(crate) fn continued(mut said: Headers, outer: &Headers, own: Option<TraceContext>) -> Headers {
+    // Bridges recognise a loop by it, also one that runs through handlers.
+    if let Some(via) = outer.get(VIA_HEADER).filter(|_| said.get(VIA_HEADER).is_none()) {
+        said.insert_optional(VIA_HEADER, via);
+    }
     if said.get(PARENT).is_some() {
         return said;
     }
@@ -73,6 +79,9 @@ pub(crate) fn below(headers: &Headers, own: &TraceContext) -> Headers {
         && let Some(state) = valid_state(headers)
     {
         let _ = handed.insert(STATE, state);
+    }
+    if let Some(via) = headers.get(VIA_HEADER) {
+        handed.insert_optional(VIA_HEADER, via);
     }
     handed
 }

@@ -69,7 +69,11 @@ mod tests {
         ];
         for error in deadlines.into_iter().chain(others) {
             let (status, body) = status_of_passed_on(error.clone());
-            assert_eq!(result_of(status, body).unwrap_err().executed(), error.executed(), "{error}");
+            assert_eq!(
+                result_of(status, body).unwrap_err().executed(),
+                error.executed(),
+                "{error}"
+            );
         }
     }
 }

@@ -10,6 +10,7 @@ use macula::rpc::{
 use tokio::time::Instant;
 
 use super::encoding::{EncodedArgs, NegotiatedEncoding};
+use crate::bridging::{CallHints, HINTS_HEADER};
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
@@ -54,7 +55,7 @@ impl RemoteRequest {
         let (encoding, body) = self.encoding.encode((args, payload), missing, keeps_args)?;
         self.encoding = encoding;
         let mut request = Request {
-            method: plan.method.wire_id(),
+            method: plan.wire_id(),
             key: encoding.key(self.key),
             body,
             headers: encoding.describe(&plan.headers)?,
@@ -63,6 +64,14 @@ impl RemoteRequest {
             moved: self.moved.clone(),
             sent: self.sent.clone(),
         };
+        if plan.bridged_id.is_some() {
+            let hints = CallHints {
+                is_idempotent: plan.idempotent,
+                leaves_if_silent: self.leaves_if_silent,
+                has_streams: plan.streams.is_some(),
+            };
+            request.headers.insert_optional(HINTS_HEADER, hints.text());
+        }
         // A call whose headers are full does not ask.
         self.asks_for_run_time =
             self.asks_for_run_time && request.headers.insert_optional(RUN_TIME_HEADER, "");

@@ -1,8 +1,10 @@
 //! Finds the nodes to which a call may be sent.
 //!
 //! [`query`] finds them in one view of the cluster and explains why there is none, [`waiting`] waits
-//! while there is no candidate, and [`order`] sorts the candidates.
+//! while there is no candidate, and [`order`] sorts the candidates. [`far`] finds bridges to other
+//! clusters.
 
+mod far;
 pub(crate) mod order;
 pub(crate) mod query;
 mod waiting;
@@ -30,6 +32,7 @@ use crate::cluster::choices::{CallRandom, RoundRobinKey};
 use crate::cluster::live::info;
 use crate::cluster::logic::snapshot::Path;
 use crate::cluster::{NodeInfo, Nodes, Policy, Selector, Topology};
+use crate::service::info::ProviderWaitLimit;
 use crate::service::info::method::SignatureKey;
 use crate::util::panics::panic_message;
 
@@ -41,6 +44,8 @@ pub(crate) struct Candidates {
     pub(crate) itself: Option<usize>,
     /// Whether this node had joined its cluster, and knew the services of each living node.
     pub(crate) complete: bool,
+    /// The wire id of the method on the nodes, if they are bridges.
+    pub(crate) bridged_id: Option<u64>,
 }
 
 /// The condition for which a call waits before it is sent.
@@ -156,11 +161,19 @@ impl Candidates {
             && matches!(plan.targets, TargetFilter::AnyNode);
         let key = plan.key.filter(|_| is_plain).map(|shape| (plan.method.wire_id(), shape));
         if let Some(nodes) = key.and_then(|key| own_node.routes.get(view, &key)) {
-            return Ok(Self { nodes, itself: None, complete: false });
+            let near = Self { nodes, itself: None, complete: false, bridged_id: None };
+            return Ok(near.or_far_if_silent(own_node, plan, view));
         }
         let query = ProviderQuery { own_node, plan };
         let FoundProviders { nodes, other_shape } = query.find(view);
         if nodes.is_empty() {
+            // A node whose record has not arrived may serve the method.
+            let knows_all = view.is_complete() && own_node.mesh.has_joined();
+            if (knows_all || plan.wait == ProviderWaitLimit::No)
+                && let Some(far) = Self::far(own_node, plan, view)
+            {
+                return Ok(far);
+            }
             return Err(match other_shape {
                 Some((node, theirs)) if !matches!(plan.targets, TargetFilter::PickPending) => {
                     NoCandidates::Incompatible(node, theirs)
@@ -172,13 +185,13 @@ impl Candidates {
         if let Some(key) = key {
             own_node.routes.put(view, key, &found.nodes);
         }
-        Ok(found)
+        Ok(found.or_far_if_silent(own_node, plan, view))
     }
 
     /// Creates candidates from these nodes, which are sorted by name.
     fn from_nodes(own_node: &CallingNode, nodes: Vec<NodeRef>) -> Self {
         let itself = nodes.iter().position(|node| node.id == own_node.id());
-        Self { nodes: nodes.into(), itself, complete: false }
+        Self { nodes: nodes.into(), itself, complete: false, bridged_id: None }
     }
 
     /// Runs the closure of a call, if it has one, on the nodes that were found. It runs only once:

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use macula::directory::{NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
 
+use super::far::is_bridged;
 use crate::client::calling_node::CallingNode;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter};
@@ -39,7 +40,7 @@ pub(crate) struct FoundProviders {
 
 impl TargetFilter {
     /// Returns the reason why a node does not match, if there is one.
-    fn rejects(&self, record: &NodeRecord) -> Option<String> {
+    pub(super) fn rejects(&self, record: &NodeRecord) -> Option<String> {
         match self {
             Self::AnyNode | Self::PickPending => None,
             Self::Selector(selector) => selector.rejecting_clause(&record.name, &record.tags),
@@ -93,7 +94,7 @@ impl ProviderQuery<'_> {
             named.extend(others.filter_map(|node| matching(&node.id)));
         }
         for provider in view.providers(plan.method.wire_id()) {
-            if provider.node == own_node.id() {
+            if provider.node == own_node.id() || is_bridged(view, provider, plan.method.wire_id()) {
                 continue;
             }
             let Some(target) = matching(&provider.node) else { continue };
@@ -116,7 +117,9 @@ impl ProviderQuery<'_> {
             SameContractServices::new(self.plan.method.client(), service, view, self.own_node);
         let reason = |known: &NodeView| match &known.record {
             None => (known.id.short(), Some("has not said yet what it serves".to_owned())),
-            Some(record) => (record.name.clone(), self.obstacle(view, &others, known, record)),
+            Some(record) => self.bridge_with_obstacle(view, record).unwrap_or_else(|| {
+                (record.name.clone(), self.obstacle(view, &others, known, record))
+            }),
         };
         let mut reasons: Vec<_> = view.nodes().iter().map(reason).collect();
         reasons.sort_by(|(a, kept), (b, also)| {
@@ -195,7 +198,7 @@ impl ProviderQuery<'_> {
 }
 
 /// Returns the reason why a node that serves a method in these shapes cannot be asked.
-fn wrong_shape(
+pub(super) fn wrong_shape(
     takes: impl Fn([u8; 8]) -> bool,
     served: impl Iterator<Item = [u8; 8]>,
 ) -> Option<String> {

@@ -174,7 +174,10 @@ impl Candidates {
                 Ok(()) = here.changed() => {}
                 _ = joining.changed() => {}
                 () = sleep_until(until.min(plan.term.deadline())) => match none {
-                    Some(none) => return Err(none.after_wait(own_node, plan, &view, began)),
+                    Some(none) => {
+                        let far = Self::far(own_node, plan, &view);
+                        return far.ok_or_else(|| none.after_wait(own_node, plan, &view, began));
+                    }
                     None => accepts_partial_view = true,
                 },
             }

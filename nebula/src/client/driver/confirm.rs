@@ -22,6 +22,7 @@ impl CallDriver {
     pub(crate) fn confirm<'a>(mut self: Box<Self>) -> CandidateSearch<'a> {
         let node = self.own_node.clone();
         let confirm = async move {
+            let mut are_all_silent = false;
             if let (Some(own_node), Some(order)) = (&self.own_node, &mut self.order) {
                 let nodes = &self.candidates.nodes;
                 let token = self.plan.cancellation.as_ref();
@@ -46,8 +47,12 @@ impl CallDriver {
                     }
                     silent.extend(next);
                 }
+                are_all_silent = order.len() == 0;
                 // They may be slow, and are asked if no other candidate is left.
                 order.append(silent);
+            }
+            if are_all_silent && let Some(bridges) = self.go_far() {
+                self.failover.recount(bridges);
             }
             self.starts_next = true;
             Ok(self)

@@ -80,9 +80,19 @@ impl<E> CallError<E> {
                  or moved to another node{}",
                 advice(ran)
             )?,
-            Self::Disconnected(_) => {
-                write!(f, "the connection to {node} failed, and the method {ran}{}", advice(ran))?
-            }
+            Self::Disconnected(log) => match log.attempts().last() {
+                Some(Attempt { outcome: Outcome::LostBeyond(why), .. }) => write!(
+                    f,
+                    "{node} passed the call on and got no reply ({}), and the method {ran}{}",
+                    Safe(why),
+                    advice(ran)
+                )?,
+                _ => write!(
+                    f,
+                    "the connection to {node} failed, and the method {ran}{}",
+                    advice(ran)
+                )?,
+            },
             Self::Overloaded { log, .. } if log.ends_with(&Outcome::TooManyStreams) => write!(
                 f,
                 "this node has {STREAMING_CALLS} calls with streams open to {node}, the most between \

@@ -36,6 +36,8 @@ impl FanoutCall {
     ) -> Self {
         let (start, mut may_begin) = CallStart::now(&spec);
         let mut plan = CallPlan::new(&spec, start, spec.types(&*payload));
+        // A bridge is no replica, and two of them may lead to the same node.
+        plan.is_near_only = true;
         let mut call = Self::new(&plan, spec.stragglers());
         match &spec.shared.place {
             ClientHome::Alone(served) => {

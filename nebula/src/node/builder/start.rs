@@ -164,6 +164,7 @@ impl NodeBuilder {
                 retries: RetryBudget::new(RETRY_PERMILLE, RETRY_RESERVE),
                 choices: CallRandomSource::new(settings.random_seed),
                 routes: ProviderCache::default(),
+                far_routes: ProviderCache::default(),
                 histories: MethodHistories::default(),
                 interceptors: settings.interceptors.clone(),
                 failed_calls: FailedCallLog::default(),

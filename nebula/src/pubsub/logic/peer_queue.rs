@@ -192,6 +192,12 @@ impl PeerQueue {
         self.lost - before
     }
 
+    /// Counts events that were lost before they came to this node.
+    pub(crate) fn add_lost(&mut self, count: u64) {
+        // The number comes from another node, and more are added later.
+        self.lost = self.lost.saturating_add(count).min(u64::MAX / 4);
+    }
+
     /// Whether there is a batch to send. While others are under way, only a full one is sent: so events
     /// leave at once when the connection is idle, and in large batches when it is busy.
     pub(crate) fn has_batch(&self) -> bool {

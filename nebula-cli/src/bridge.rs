@@ -1,0 +1,116 @@
+//! The command that runs a bridge to other clusters.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::{Args, ValueHint};
+use nebula::{Node, NodeBuilder};
+use nebula_federation::{Bridge, BridgeError, Quota};
+
+use crate::cli::{self, ClusterOptions, NodeOptions};
+use crate::connect::{address_for_cluster, member};
+use crate::locate::TargetCluster;
+use crate::serve::log_to_stderr;
+use crate::{CommandError, CommandResult};
+
+const COOKIE_VARIABLE: &str = "NEBULA_OUTER_COOKIE";
+
+#[derive(Args, Debug)]
+pub(crate) struct BridgeCommand {
+    /// The name by which other clusters know this one, such as `hq`
+    cluster: String,
+    /// A service that other clusters may call, such as `Stock`
+    #[arg(long, value_name = "SERVICE", value_delimiter = ',')]
+    export: Vec<String>,
+    /// A service of another cluster that this one may call: `Stock@hq`, or `Stock@*` for any cluster
+    #[arg(long, value_name = "SERVICE@CLUSTER", value_delimiter = ',')]
+    import: Vec<String>,
+    /// A type of events that other clusters may get, such as `PriceChanged`
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    export_events: Vec<String>,
+    /// A type of events of another cluster to publish in this one, such as `PriceChanged@hq`
+    #[arg(long, value_name = "NAME@CLUSTER", value_delimiter = ',')]
+    import_events: Vec<String>,
+    /// The realm that only bridges join
+    #[arg(long, value_name = "REALM", value_parser = cli::realm)]
+    outer_realm: String,
+    /// A file with the cookie of that realm, in place of NEBULA_OUTER_COOKIE
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    outer_cookie_file: Option<PathBuf>,
+    /// An address of a bridge or a relay in that realm
+    #[arg(long, value_name = "HOST:PORT", value_parser = cli::seed)]
+    outer_seed: Vec<String>,
+    /// The UDP address to listen on in that realm
+    #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:9444")]
+    #[arg(value_parser = macula::parse_listen)]
+    outer_listen: SocketAddr,
+    /// The address at which other bridges reach it, if that is another one
+    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_advertise)]
+    outer_advertise: Option<SocketAddr>,
+    /// The UDP address to listen on in this cluster, if it must be a fixed one
+    #[arg(long, value_name = "IP:PORT", value_parser = macula::parse_listen)]
+    listen: Option<SocketAddr>,
+    /// The most calls that one other cluster may have under way
+    #[arg(long, value_name = "CALLS", default_value_t = Quota::default().calls)]
+    max_calls: u32,
+    /// The most bytes per second that it passes on for one other cluster
+    #[arg(long, value_name = "BYTES", default_value_t = Quota::default().bytes_per_second)]
+    limit: u64,
+    #[command(flatten)]
+    node: NodeOptions,
+}
+
+pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> CommandResult {
+    let lists = [&command.export, &command.import, &command.export_events, &command.import_events];
+    if lists.iter().all(|list| list.is_empty()) {
+        return Err(usage("name what may cross: `--export Stock`, `--import Stock@hq`"));
+    }
+    let (target, cookie) = (TargetCluster::find(options)?, outer_cookie(command)?);
+    let own_cookie = target.cookie.clone().or_else(|| std::env::var("MACULA_COOKIE").ok());
+    if command.outer_realm == target.realm || own_cookie.as_ref() == Some(&cookie) {
+        return Err(usage(
+            "the outer realm needs a name and a cookie of its own: other clusters get both",
+        ));
+    }
+    log_to_stderr();
+    let listen = match command.listen {
+        None => address_for_cluster(&target).await,
+        listen => listen,
+    };
+    let inner = member("bridge", &target, &command.node);
+    let inner = listen.into_iter().fold(inner, NodeBuilder::listen);
+    let name = command.node.name.as_deref().unwrap_or("bridge").replace('@', "-");
+    let outer = Node::builder(format!("{name}@{}", command.cluster));
+    let outer = outer.realm(&command.outer_realm).cookie(cookie).listen(command.outer_listen);
+    let outer = command.outer_seed.iter().fold(outer, NodeBuilder::seed);
+    let outer = command.outer_advertise.into_iter().fold(outer, NodeBuilder::advertise);
+    let mut quota = Quota::default();
+    (quota.calls, quota.bytes_per_second) = (command.max_calls, command.limit);
+    let bridge = Bridge::builder(&command.cluster, inner, outer).quota(quota);
+    let bridge = bridge.export(&command.export).import(&command.import);
+    let bridge = bridge.export_events(&command.export_events).import_events(&command.import_events);
+    let bridge = bridge.start().await.map_err(|error| match error {
+        BridgeError::Node(text) => CommandError::Alone(text),
+        error => usage(error),
+    })?;
+    eprintln!("nebula: the bridge of `{}` is at {}", command.cluster, bridge.outer().local_addr());
+    bridge.run_until_signal().await.map_err(|error| CommandError::NotRun(error.to_string()))
+}
+
+fn outer_cookie(command: &BridgeCommand) -> Result<String, CommandError> {
+    let text = match &command.outer_cookie_file {
+        Some(file) => std::fs::read_to_string(file)
+            .map_err(|error| usage(format!("{} cannot be read: {error}", file.display())))?,
+        None => std::env::var(COOKIE_VARIABLE).unwrap_or_default(),
+    };
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(usage(format!(
+            "give the cookie of the outer realm in {COOKIE_VARIABLE} or `--outer-cookie-file`"
+        ))),
+        cookie => Ok(cookie.to_owned()),
+    }
+}
+
+fn usage(text: impl ToString) -> CommandError {
+    CommandError::Usage(text.to_string())
+}

@@ -1,0 +1,335 @@
+//! Starts and stops a bridge.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+use macula::IncidentKind;
+use macula::rpc::admission::Gate;
+use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
+use macula::text::Safe;
+use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
+use nebula::{Node, NodeBuilder, NodeId};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::directory::Follower;
+use crate::events;
+use crate::names::{AllowList, cluster_of, is_cluster_name};
+use crate::quota::{Quota, Usages};
+
+/// The default time that calls have to end when the bridge stops.
+const GRACE: Duration = Duration::from_secs(10);
+/// How often a bridge that stops looks whether calls are left.
+const STOP_PERIOD: Duration = Duration::from_millis(10);
+
+/// Why a bridge did not start, or did not stop in order.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BridgeError {
+    /// This is no valid name of a cluster.
+    #[error("`{}` is no name of a cluster: use 1 to 32 letters, digits and `-_.`", Safe(.0))]
+    Cluster(String),
+    /// This cannot be exported.
+    #[error(
+        "`{}` cannot be exported: name a service or an event of the application, such as `Stock`, in at most 80 \
+         bytes and without `@`",
+        Safe(.0)
+    )]
+    Export(String),
+    /// This cannot be imported.
+    #[error(
+        "`{}` cannot be imported: name a service or an event of the application and another cluster, as in \
+         `Stock@hq`, or `Stock@*` for any cluster",
+        Safe(.0)
+    )]
+    Import(String),
+    /// One of its nodes has failed, for this reason.
+    #[error("{0}")]
+    Node(String),
+    /// Calls were still under way after this grace period. The bridge has stopped anyway.
+    #[error(
+        "calls were still crossing the bridge after its grace period of {0:?}: give it a longer one"
+    )]
+    CallsCutOff(Duration),
+}
+
+impl BridgeError {
+    pub(crate) fn node(error: impl fmt::Display) -> Self {
+        Self::Node(error.to_string())
+    }
+}
+
+impl From<BridgeError> for nebula::Error {
+    fn from(error: BridgeError) -> Self {
+        Self::msg(error.to_string())
+    }
+}
+
+/// Whose services a call uses.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Direction {
+    /// Those of this cluster: the call comes from another one.
+    Export,
+    /// Those of another cluster.
+    Import,
+}
+
+/// What the tasks and handlers of a bridge share.
+#[derive(Debug)]
+pub(crate) struct BridgeState {
+    pub(crate) cluster: String,
+    pub(crate) inner: Node,
+    pub(crate) outer: Node,
+    pub(crate) usages: Usages,
+    pub(crate) stopping: CancellationToken,
+}
+
+impl BridgeState {
+    /// The node in whose realm the services are.
+    pub(crate) fn source_of(&self, direction: Direction) -> &Node {
+        match direction {
+            Direction::Export => &self.inner,
+            Direction::Import => &self.outer,
+        }
+    }
+
+    /// The node in whose realm their callers are.
+    pub(crate) fn callers_of(&self, direction: Direction) -> &Node {
+        match direction {
+            Direction::Export => &self.outer,
+            Direction::Import => &self.inner,
+        }
+    }
+
+    /// Calls `look` with the cluster of a node of the outer realm, if that is known as a bridge.
+    pub(crate) fn with_cluster_of<T>(
+        &self,
+        node: NodeId,
+        look: impl FnOnce(&str) -> T,
+    ) -> Option<T> {
+        self.outer.mesh().with_view(|view| cluster_of(view.node(&node)?.record.as_ref()?).map(look))
+    }
+
+    /// Tells the operators of this cluster why an import is missing.
+    pub(crate) fn note_missing(&self, import: &str, why: &str) {
+        self.inner.mesh().note_incident(IncidentKind::MissingImport, import, why);
+    }
+}
+
+/// A service that is there only to be seen in the directory.
+pub(crate) fn listed_only(name: String, methods: impl IntoIterator<Item = Method>) -> Service {
+    struct Refuses;
+
+    impl Handler for Refuses {
+        fn handle(&self, _: Incoming) -> HandlerFuture {
+            Box::pin(async { Err(HandlerError::Malformed("this method is only listed".into())) })
+        }
+    }
+
+    Service::new(name, methods, Arc::new(Refuses))
+}
+
+/// A bridge that has not started: see [`Bridge::builder`]. Nothing crosses it that is not named here.
+#[derive(Debug)]
+#[must_use = "a bridge does nothing until it is started"]
+pub struct BridgeBuilder {
+    cluster: String,
+    inner: NodeBuilder,
+    outer: NodeBuilder,
+    services: AllowList,
+    events: AllowList,
+    quota: Quota,
+    grace: Duration,
+}
+
+impl BridgeBuilder {
+    /// Lets each cluster in the outer realm call all methods of these services, such as `Stock`.
+    pub fn export(mut self, services: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.services.exports.extend(services.into_iter().map(Into::into));
+        self
+    }
+
+    /// Lets the nodes of this cluster call these services of other ones: `Stock@hq`, or `Stock@*` for each cluster
+    /// that exports it.
+    pub fn import(mut self, services: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.services.imports.extend(services.into_iter().map(Into::into));
+        self
+    }
+
+    /// Lets each cluster in the outer realm get the events of these names. From version 2 on, a name ends with the
+    /// version: `PriceChanged:2`.
+    pub fn export_events(mut self, events: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.events.exports.extend(events.into_iter().map(Into::into));
+        self
+    }
+
+    /// Publishes these events of other clusters in this one: `PriceChanged@hq`, or `PriceChanged@*`.
+    pub fn import_events(mut self, events: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.events.imports.extend(events.into_iter().map(Into::into));
+        self
+    }
+
+    /// Sets how much each foreign cluster may ask through this bridge.
+    pub fn quota(mut self, quota: Quota) -> Self {
+        self.quota = quota;
+        self
+    }
+
+    /// Sets the time that calls have to end at a [shutdown](Bridge::shutdown): 10 seconds unless set.
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.grace = grace;
+        self
+    }
+
+    /// Starts both nodes. It waits neither for other clusters nor for the services that it names.
+    ///
+    /// # Errors
+    ///
+    /// A name is invalid, or a node does not start. Nothing runs then.
+    pub async fn start(self) -> Result<Bridge, BridgeError> {
+        self.start_boxed().await
+    }
+
+    fn start_boxed(self) -> BoxFuture<'static, Result<Bridge, BridgeError>> {
+        Box::pin(async move {
+            let Self { cluster, inner, outer, services, events, quota, grace } = self;
+            if !is_cluster_name(&cluster) {
+                return Err(BridgeError::Cluster(cluster));
+            }
+            services.check(&cluster)?;
+            events.check(&cluster)?;
+            let inner = start_node("inner", inner, &cluster).await?;
+            // The seeds in the environment are those of the cluster.
+            let outer = match start_node("outer", outer.seeds_from_env(false), &cluster).await {
+                Ok(outer) => outer,
+                Err(error) => {
+                    let _ = inner.shutdown().await;
+                    return Err(error);
+                }
+            };
+            let (usages, stopping) = (Usages::new(quota), CancellationToken::new());
+            let state = Arc::new(BridgeState { cluster, inner, outer, usages, stopping });
+            let exported = events::export(&state, &events).await;
+            let mut follower = Follower::new(Arc::clone(&state), services, events);
+            follower.update(false);
+            let follower = tokio::spawn(follower.run().boxed()).map(drop).boxed().shared();
+            let bridge = Bridge { state, follower, grace };
+            if exported.is_err() {
+                let _ = bridge.shutdown().await;
+            }
+            exported.map(|()| bridge)
+        })
+    }
+}
+
+/// Starts a node that says for which cluster it is a bridge.
+async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node, BridgeError> {
+    let failed = |error: &dyn fmt::Display| {
+        BridgeError::Node(format!("the {side} node of the bridge does not start: {error}"))
+    };
+    let node = node.start().await.map_err(|error| failed(&error))?;
+    let (service, method) = BRIDGE_METHOD;
+    let method = Method::new(method, method_id(service, method), [0; 8], Gate::new(1, 0));
+    let service = listed_only(service.to_owned(), [method]).metadata(CLUSTERS_METADATA, cluster);
+    if let Err(error) = node.mesh().serve(service) {
+        let _ = node.shutdown().await;
+        return Err(failed(&error));
+    }
+    Ok(node)
+}
+
+/// A running bridge. The [documentation of the crate](crate) has an example.
+///
+/// A clone is another handle of the same bridge. It runs until [`shutdown`](Self::shutdown), also if all handles
+/// are dropped.
+#[derive(Clone, Debug)]
+pub struct Bridge {
+    state: Arc<BridgeState>,
+    /// Resolves when the offers are withdrawn.
+    follower: Shared<BoxFuture<'static, ()>>,
+    grace: Duration,
+}
+
+impl Bridge {
+    /// Prepares a bridge of the cluster with this name, which has 1 to 32 letters, digits and `-_.`. All bridges of
+    /// a cluster have the same one.
+    ///
+    /// `inner` becomes its node in the cluster, and `outer` its node among the bridges, with another realm and
+    /// another [cookie](NodeBuilder::cookie). Both belong to the bridge: services of `inner` are not exported, and
+    /// its own calls do not cross this bridge.
+    pub fn builder(
+        cluster: impl Into<String>,
+        inner: NodeBuilder,
+        outer: NodeBuilder,
+    ) -> BridgeBuilder {
+        let (services, events, quota) = Default::default();
+        BridgeBuilder {
+            cluster: cluster.into(),
+            inner,
+            outer,
+            services,
+            events,
+            quota,
+            grace: GRACE,
+        }
+    }
+
+    /// Its node in its own cluster.
+    pub fn inner(&self) -> &Node {
+        &self.state.inner
+    }
+
+    /// Its node in the realm of the bridges.
+    pub fn outer(&self) -> &Node {
+        &self.state.outer
+    }
+
+    /// Runs until ctrl-c or SIGTERM, or until one of its nodes is shut down, and then [shuts down](Self::shutdown).
+    ///
+    /// # Errors
+    ///
+    /// Signals cannot be received, or the shutdown fails.
+    pub async fn run_until_signal(&self) -> Result<(), BridgeError> {
+        tokio::select! {
+            signal = self.inner().until_signal() => signal.map_err(BridgeError::node)?,
+            () = self.follower.clone() => {}
+        }
+        self.shutdown().await
+    }
+
+    /// Refuses new calls as not run, so that they take another bridge. Waits for the others, at most for the
+    /// [grace period](BridgeBuilder::grace), and leaves both realms. A stream that pauses for a second is ended.
+    ///
+    /// # Errors
+    ///
+    /// Calls were cut off, or a node did not stop in order. The bridge has stopped anyway.
+    pub async fn shutdown(&self) -> Result<(), BridgeError> {
+        self.shutdown_boxed().await
+    }
+
+    fn shutdown_boxed(&self) -> BoxFuture<'_, Result<(), BridgeError>> {
+        Box::pin(async move {
+            let (inner, outer) = (self.inner().mesh(), self.outer().mesh());
+            inner.drain();
+            outer.drain();
+            self.state.stopping.cancel();
+            self.follower.clone().await;
+            // Each call needs both nodes, so neither may leave before.
+            let idle = async {
+                while inner.serving() + outer.serving() > 0 {
+                    sleep(STOP_PERIOD).await;
+                }
+            };
+            let ended = timeout(self.grace, idle).await;
+            if ended.is_err() {
+                tokio::join!(inner.shutdown(Duration::ZERO), outer.shutdown(Duration::ZERO));
+            }
+            let (inner, outer) = tokio::join!(self.inner().shutdown(), self.outer().shutdown());
+            ended.map_err(|_| BridgeError::CallsCutOff(self.grace))?;
+            inner.and(outer).map_err(BridgeError::node)
+        })
+    }
+}

@@ -1,0 +1,172 @@
+//! Keeps the offers of a bridge in step with the directories of both realms.
+//!
+//! A service is offered while one of its nodes answers. Each second a few of them get a ping, so that an offer is
+//! withdrawn long before the realm declares them dead.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use macula::Mesh;
+use nebula::NodeId;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+
+use crate::bridge::{BridgeState, Direction};
+use crate::events::{EventImports, event_name};
+use crate::forward;
+use crate::names::{AllowList, cluster_of};
+use crate::offers::{self, Offer, Source};
+
+const PING_PERIOD: Duration = Duration::from_secs(1);
+/// The time after its start in which a bridge does not report missing imports.
+const START_TIME: Duration = Duration::from_secs(10);
+
+/// What a bridge offers in one realm.
+#[derive(Default)]
+struct Offered {
+    wanted: BTreeMap<String, Offer>,
+    /// Why some of them are not served, by name.
+    failed: BTreeMap<String, String>,
+}
+
+impl Offered {
+    fn set(
+        &mut self,
+        bridge: &Arc<BridgeState>,
+        direction: Direction,
+        wanted: BTreeMap<String, Offer>,
+    ) {
+        if wanted == self.wanted {
+            return;
+        }
+        let mesh = bridge.callers_of(direction).mesh();
+        let _held = mesh.hold_services();
+        let before = std::mem::replace(&mut self.wanted, wanted);
+        let failed = std::mem::take(&mut self.failed);
+        let is_kept =
+            |name: &String| before.get(name) == self.wanted.get(name) && !failed.contains_key(name);
+        for name in before.keys().filter(|name| !is_kept(name)) {
+            mesh.remove_service(name);
+        }
+        let mut new = Vec::from_iter(self.wanted.iter().filter(|(name, _)| !is_kept(name)));
+        // If the record has no room for all, those for calls that name no cluster matter most.
+        new.sort_by_key(|(name, _)| name.contains('@'));
+        for (name, offer) in new {
+            if let Err(error) = mesh.serve(forward::service(bridge, direction, name, offer)) {
+                if !failed.contains_key(name) {
+                    tracing::warn!(service = name, %error, "a bridge cannot offer a service");
+                }
+                self.failed.insert(name.clone(), error.to_string());
+            }
+        }
+    }
+}
+
+/// The task of a bridge that follows both directories.
+pub(crate) struct Follower {
+    bridge: Arc<BridgeState>,
+    services: AllowList,
+    events: AllowList,
+    exports: Offered,
+    imports: Offered,
+    event_imports: EventImports,
+    started: Instant,
+    pings: JoinSet<Vec<NodeId>>,
+}
+
+impl Follower {
+    pub(crate) fn new(bridge: Arc<BridgeState>, services: AllowList, events: AllowList) -> Self {
+        let (exports, imports, event_imports) = Default::default();
+        let (started, pings) = (Instant::now(), JoinSet::new());
+        Self { bridge, services, events, exports, imports, event_imports, started, pings }
+    }
+
+    /// Runs until the bridge stops.
+    pub(crate) async fn run(mut self) {
+        let bridge = Arc::clone(&self.bridge);
+        let (inner, outer) = (bridge.inner.mesh(), bridge.outer.mesh());
+        let (mut inner_views, mut outer_views) = (inner.watch_view(), outer.watch_view());
+        let mut ticks = interval(PING_PERIOD);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // A node that is shut down by itself leaves the other one nothing to pass calls to.
+        while !inner.is_draining() && !outer.is_draining() {
+            tokio::select! {
+                biased;
+                () = bridge.stopping.cancelled() => break,
+                _ = ticks.tick() => self.update(true),
+                Ok(()) = inner_views.changed() => self.update(false),
+                Ok(()) = outer_views.changed() => self.update(false),
+            }
+        }
+        self.event_imports.update(&bridge, &self.events, &[]);
+        // Their handlers would also keep both nodes in memory.
+        self.exports.set(&bridge, Direction::Export, BTreeMap::new());
+        self.imports.set(&bridge, Direction::Import, BTreeMap::new());
+    }
+
+    /// Offers what can be reached now. `is_tick` once a second.
+    pub(crate) fn update(&mut self, is_tick: bool) {
+        let bridge = Arc::clone(&self.bridge);
+        let (inner, outer, own) = (bridge.inner.mesh(), bridge.outer.mesh(), &*bridge.cluster);
+        let (near, far) = (inner.view(), outer.view());
+        let mut exported = offers::exported(&near, inner.id(), own, &self.services);
+        let mut imported = offers::imported(&far, own, &self.services, offers::service_name);
+        let mut feeds = offers::imported(&far, own, &self.events, event_name);
+        if is_tick {
+            while self.pings.try_join_next().is_some() {}
+            self.ping(inner, &exported);
+            self.ping(outer, &[&imported[..], &feeds].concat());
+        }
+        for (mesh, sources) in [(inner, &mut exported), (outer, &mut imported), (outer, &mut feeds)]
+        {
+            sources.retain(|source| !mesh.peer(&source.node).suspect);
+        }
+        self.exports.set(&bridge, Direction::Export, offers::offers(&exported, false));
+        self.imports.set(&bridge, Direction::Import, offers::offers(&imported, true));
+        self.event_imports.update(&bridge, &self.events, &feeds);
+        if is_tick {
+            bridge.usages.forget_idle(Instant::now());
+            self.note_missing(&self.services, &imported);
+            self.note_missing(&self.events, &feeds);
+            self.imports.failed.iter().for_each(|(name, why)| bridge.note_missing(name, why));
+        }
+    }
+
+    /// The mesh remembers a node that does not answer as silent.
+    fn ping(&mut self, mesh: &Mesh, sources: &[Source<'_>]) {
+        for node in offers::to_ping(sources, |node| mesh.peer(node).suspect) {
+            let mesh = mesh.clone();
+            self.pings.spawn(async move { mesh.answering(&[node], PING_PERIOD).await }.boxed());
+        }
+    }
+
+    /// Tells operators which entries of the list have no source, and why.
+    fn note_missing(&self, list: &AllowList, sources: &[Source<'_>]) {
+        if self.started.elapsed() < START_TIME {
+            return;
+        }
+        let found = sources.iter().filter_map(|source| list.import_of(source.name, source.cluster));
+        let (found, outer) = (BTreeSet::from_iter(found), self.bridge.outer.mesh());
+        let view = outer.view();
+        for import in list.distinct_imports().filter(|import| !found.contains(import)) {
+            let answering = offers::serving(&view).filter(|it| !outer.peer(&it.node).suspect);
+            let mut clusters = answering.filter_map(cluster_of);
+            let tried = outer.joining().borrow().tried.first().cloned();
+            let why = match (import.split_once('@').map_or("", |(_, cluster)| cluster), tried) {
+                (_, Some(tried)) if view.nodes().len() < 2 => {
+                    format!("it is alone in the outer realm ({}: {})", tried.target, tried.outcome)
+                }
+                ("*", _) => "no cluster that answers offers it".to_owned(),
+                (from, _) if clusters.any(|cluster| cluster == from) => {
+                    format!(
+                        "the cluster `{from}` does not export it, or has no node that serves it"
+                    )
+                }
+                (from, _) => format!("no bridge of the cluster `{from}` answers"),
+            };
+            self.bridge.note_missing(import, &why);
+        }
+    }
+}

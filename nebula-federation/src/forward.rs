@@ -1,0 +1,300 @@
+//! Passes a call from one realm on to the other, without decoding it.
+//!
+//! Promise: the caller learns the truth about whether the method ran. Another node is asked only if the method has
+//! not run, or once after a lost node if the caller says that it may run twice.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::Mesh;
+use macula::rpc::admission::Gate;
+use macula::rpc::{
+    Answer, CallControl, DeadlineExtension, Executed, Handled, Handler, HandlerError,
+    HandlerFuture, Headers, Incoming, Method, Request, RpcError, Service, StopReason,
+};
+use nebula::bridging::{CLUSTERS_METADATA, CallHints, HINTS_HEADER, VIA_HEADER, method_id};
+use nebula::{NodeId, Status};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use crate::bridge::{BridgeState, Direction};
+use crate::names::{Via, loop_text};
+use crate::offers::Offer;
+use crate::quota::Usage;
+
+/// The most nodes that are asked for one call.
+const MAX_ATTEMPTS: usize = 4;
+/// The most nodes of one cluster whose load is compared.
+const COMPARED: usize = 8;
+/// The most calls of one offered service that are under way.
+const MAX_CALLS: usize = 16_384;
+
+/// Creates the service that passes the calls of an offer on.
+pub(crate) fn service(
+    bridge: &Arc<BridgeState>,
+    direction: Direction,
+    name: &str,
+    offer: &Offer,
+) -> Service {
+    let gate = Gate::new(MAX_CALLS, 0);
+    let methods = offer.methods.iter().filter_map(|(method, keys)| {
+        let (key, more) = keys.split_first()?;
+        let method = Method::new(method, method_id(name, method), *key, Arc::clone(&gate));
+        Some(method.more_keys(more.iter().copied()))
+    });
+    let clusters = Vec::from_iter(offer.targets.keys().cloned());
+    let ids = |method: &String| offer.targets.values().map(|it| method_id(it, method)).collect();
+    let route = Route {
+        bridge: Arc::clone(bridge),
+        direction,
+        clusters,
+        ids: offer.methods.keys().map(ids).collect(),
+        turn: AtomicUsize::new(0),
+    };
+    let service = Service::new(name, methods, Arc::new(Forwarder(Arc::new(route))));
+    service.version(&offer.version).metadata(CLUSTERS_METADATA, offer.clusters())
+}
+
+/// Where the calls of an offered service go.
+pub(crate) struct Route {
+    pub(crate) bridge: Arc<BridgeState>,
+    direction: Direction,
+    clusters: Vec<String>,
+    /// For each method, its wire id in each of the clusters.
+    ids: Vec<Vec<u64>>,
+    /// Spreads calls over nodes with equal load.
+    turn: AtomicUsize,
+}
+
+/// A node that may be asked. The order is that of the fields.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct Target {
+    is_silent: bool,
+    /// The shortest one to a node of its cluster.
+    round_trip: Duration,
+    load: usize,
+    place: usize,
+    node: NodeId,
+    cluster: usize,
+    method: u64,
+}
+
+impl Route {
+    /// The realm to which the calls are passed.
+    pub(crate) fn mesh(&self) -> &Mesh {
+        self.bridge.source_of(self.direction).mesh()
+    }
+
+    /// The nodes to ask, the best one first.
+    fn targets(&self, method: usize, key: [u8; 8], via: Via<'_>) -> Vec<Target> {
+        let (mesh, mut targets) = (self.mesh(), Vec::new());
+        let (view, turn) = (mesh.view(), self.turn.fetch_add(1, Ordering::Relaxed));
+        let ids = self.ids.get(method).map_or(&[][..], Vec::as_slice);
+        // Any other key is one of types, which only the node that has them can compare.
+        let is_signature = ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == key);
+        for (cluster, (name, &id)) in self.clusters.iter().zip(ids).enumerate() {
+            let (providers, first) = (view.providers(id), targets.len());
+            let (before, after) = providers.split_at(turn % providers.len().max(1));
+            let mut round_trip = Duration::MAX;
+            for provider in after.iter().chain(before).filter(|_| !via.contains(name)) {
+                let (node, known): (_, &[Target]) = (provider.node, &targets[first..]);
+                if known.len() == COMPARED {
+                    break;
+                }
+                let is_known = known.iter().any(|target| target.node == node);
+                if is_known || node == mesh.id() || (is_signature && provider.key != key) {
+                    continue;
+                }
+                let peer = mesh.peer(&node);
+                round_trip = round_trip.min(peer.round_trip.unwrap_or(Duration::MAX));
+                targets.push(Target {
+                    is_silent: peer.suspect,
+                    round_trip,
+                    load: peer.in_flight + usize::from(peer.foreign_load),
+                    place: targets.len(),
+                    node,
+                    cluster,
+                    method: id,
+                });
+            }
+            targets[first..].iter_mut().for_each(|target| target.round_trip = round_trip);
+        }
+        targets.sort_unstable();
+        targets.truncate(MAX_ATTEMPTS);
+        targets
+    }
+
+    /// Checks that the call may cross, and prepares it.
+    fn admit(self: &Arc<Self>, call: Incoming, key: [u8; 8]) -> Result<PassedCall, HandlerError> {
+        let Incoming { method, body, mut headers, caller, lease: control } = call;
+        let (own, hints) = (&self.bridge.cluster, CallHints::read(headers.get(HINTS_HEADER)));
+        let via = Via::read(headers.get(VIA_HEADER));
+        let (targets, mut usage) = (self.targets(method, key, via), None);
+        match self.direction {
+            Direction::Import => {
+                if let Some(left) = self.clusters.first()
+                    && self.clusters.iter().all(|cluster| via.contains(cluster))
+                {
+                    return Err(denied(loop_text(left)));
+                }
+                let via = via.leave(own).map_err(denied)?;
+                let inserted = headers.insert(VIA_HEADER, &via);
+                inserted.map_err(|full| HandlerError::Malformed(full.to_string()))?;
+            }
+            Direction::Export => {
+                let now = Instant::now();
+                // The record of a new bridge may be on its way.
+                let used = self.bridge.with_cluster_of(caller.node, |from| {
+                    via.enter(from, own).map(|()| self.bridge.usages.of(from, now))
+                });
+                let used = used.ok_or(HandlerError::Draining)?.map_err(denied)?;
+                let permit = used.admit(body.len(), now);
+                let permit =
+                    permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
+                usage = Some((used, permit));
+                headers.remove(HINTS_HEADER);
+            }
+        }
+        let (route, has_items) = (Arc::clone(self), AtomicBool::new(false));
+        Ok(PassedCall { route, targets, key, body, headers, hints, control, usage, has_items })
+    }
+}
+
+fn denied(reason: String) -> HandlerError {
+    HandlerError::Denied(Status::forbidden(reason).to_bytes().into())
+}
+
+/// A call on its way through the bridge.
+pub(crate) struct PassedCall {
+    pub(crate) route: Arc<Route>,
+    targets: Vec<Target>,
+    key: [u8; 8],
+    body: Bytes,
+    headers: Headers,
+    hints: CallHints,
+    pub(crate) control: CallControl,
+    /// That of the foreign cluster from which it comes, if it does.
+    pub(crate) usage: Option<(Arc<Usage>, OwnedSemaphorePermit)>,
+    /// Items have begun to flow, so that no other node can take the call.
+    pub(crate) has_items: AtomicBool,
+}
+
+impl PassedCall {
+    async fn run(self) -> Result<Answer, HandlerError> {
+        self.ask().await.map_err(|error| {
+            // The caller gets this in place of the returned error.
+            self.control.set_stop_reason(StopReason::PassedOn(error));
+            HandlerError::Overran
+        })
+    }
+
+    /// Asks one node after the other.
+    async fn ask(&self) -> Result<Answer, RpcError> {
+        let (mut refusal, mut lost) = (RpcError::Draining, None);
+        for (at, target) in self.targets.iter().enumerate() {
+            let has_other = self.targets.get(at + 1).is_some_and(|next| !next.is_silent);
+            let may_repeat = self.hints.is_idempotent && lost.is_none() && has_other;
+            let error = match self.attempt(target, may_repeat).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            match error {
+                RpcError::Disconnected | RpcError::Silent => {
+                    lost = Some(self.unknown_outcome(target, &error));
+                    if !may_repeat || self.has_items.load(Ordering::Relaxed) {
+                        break;
+                    }
+                }
+                RpcError::Unreachable(_)
+                | RpcError::Parted { .. }
+                | RpcError::Draining
+                | RpcError::UnknownMethod => {}
+                RpcError::Overloaded { .. } => refusal = error,
+                // The nodes of a cluster may have different types during an upgrade. The next cluster is not
+                // asked, since the caller can use the nearest one with another encoding.
+                RpcError::Incompatible { .. } | RpcError::Malformed(_)
+                    if self.route.direction == Direction::Export =>
+                {
+                    refusal = error;
+                }
+                error if error.executed() == Executed::No => {
+                    refusal = error;
+                    break;
+                }
+                error => return Err(error),
+            }
+        }
+        // A refusal must not hide that an earlier node may have run the method.
+        Err(lost.unwrap_or(refusal))
+    }
+
+    async fn attempt(&self, target: &Target, may_repeat: bool) -> Result<Answer, RpcError> {
+        let term = self.control.budget();
+        let extension = || DeadlineExtension::passed_to(self.control.clone());
+        let request = Request {
+            method: target.method,
+            key: self.key,
+            body: self.body.clone(),
+            headers: self.headers.clone(),
+            term,
+            moved: (term.extensions() > 0).then(extension),
+            sent: None,
+            leave_if_silent: may_repeat || self.hints.leaves_if_silent,
+        };
+        let answer = match self.hints.has_streams {
+            true => Box::pin(self.attempt_with_streams(target.node, request)).await?,
+            false => {
+                let response = self.route.mesh().call_to(target.node, request).await;
+                Answer { body: response.result?, headers: response.headers }
+            }
+        };
+        if let Some((usage, _)) = &self.usage {
+            usage.count(answer.body.len(), Instant::now());
+        }
+        Ok(answer)
+    }
+
+    /// The error for a lost node. It names the cluster, and none of its nodes.
+    fn unknown_outcome(&self, target: &Target, error: &RpcError) -> RpcError {
+        let cluster = &self.route.clusters[target.cluster];
+        RpcError::OutcomeUnknown(match self.route.direction {
+            Direction::Import => format!("on the way to the cluster `{cluster}`, {error}"),
+            Direction::Export => format!("in the cluster `{cluster}`, {error}"),
+        })
+    }
+}
+
+struct Forwarder(Arc<Route>);
+
+impl Handler for Forwarder {
+    fn handle(&self, call: Incoming) -> HandlerFuture {
+        // The mesh calls `start`, which has the key.
+        match self.start(call, [0; 8]) {
+            Handled::Done(ended) => Box::pin(std::future::ready(ended)),
+            Handled::Running(running) => running,
+        }
+    }
+
+    fn start(&self, call: Incoming, key: [u8; 8]) -> Handled {
+        let mut running: HandlerFuture = match self.0.admit(call, key) {
+            Ok(call) => Box::pin(call.run()),
+            Err(refusal) => return Handled::Done(Err(refusal)),
+        };
+        // This sends the request before a task is spawned for the call.
+        match running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(ended) => Handled::Done(ended),
+            Poll::Pending => Handled::Running(running),
+        }
+    }
+
+    fn passes_calls_on(&self) -> bool {
+        true
+    }
+
+    fn is_internal(&self) -> bool {
+        true
+    }
+}

@@ -1,0 +1,169 @@
+//! The names of clusters, the lists of what may cross, and the way that a call has taken.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeSet;
+
+use macula::directory::NodeRecord;
+use macula::text::is_hidden;
+use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, in_cluster};
+use nebula::diagnostics::is_internal_service;
+
+use crate::BridgeError;
+
+/// With these lengths in bytes, each name that is made of both fits into a record.
+const MAX_CLUSTER_BYTES: usize = 32;
+const MAX_NAME_BYTES: usize = 80;
+/// The most clusters that a call may have left.
+const MAX_VIA: usize = 4;
+/// Stands for each cluster in an import.
+const ANY: &str = "*";
+
+pub(crate) fn is_cluster_name(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    (1..=MAX_CLUSTER_BYTES).contains(&name.len()) && name.bytes().all(is_plain)
+}
+
+/// The cluster for which a node says that it is a bridge.
+pub(crate) fn cluster_of(record: &NodeRecord) -> Option<&str> {
+    let service = record.services.iter().find(|service| service.name == BRIDGE_METHOD.0)?;
+    service.metadata.get(CLUSTERS_METADATA).filter(|name| is_cluster_name(name))
+}
+
+/// Whether a service or an event may cross. What a bridge has imported has an `@` or is internal, so that it is
+/// never exported again.
+fn may_cross(name: &str) -> bool {
+    let is_odd = |c: char| c.is_whitespace() || is_hidden(c) || "@/*".contains(c);
+    (1..=MAX_NAME_BYTES).contains(&name.len())
+        && !name.contains(is_odd)
+        && !is_internal_service(name)
+}
+
+/// The services, or the events, that cross a bridge.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AllowList {
+    /// Such as `Stock`.
+    pub(crate) exports: BTreeSet<String>,
+    /// Such as `Stock@hq` and `Stock@*`.
+    pub(crate) imports: BTreeSet<String>,
+}
+
+impl AllowList {
+    pub(crate) fn check(&self, own_cluster: &str) -> Result<(), BridgeError> {
+        if let Some(name) = self.exports.iter().find(|name| !may_cross(name)) {
+            return Err(BridgeError::Export(name.clone()));
+        }
+        let is_valid = |(name, cluster): (&str, &str)| {
+            may_cross(name)
+                && (cluster == ANY || is_cluster_name(cluster))
+                && cluster != own_cluster
+        };
+        match self.imports.iter().find(|import| !import.split_once('@').is_some_and(is_valid)) {
+            Some(import) => Err(BridgeError::Import(import.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// The entry that allows this import.
+    pub(crate) fn import_of(&self, name: &str, cluster: &str) -> Option<&str> {
+        let entry = |cluster| self.imports.get(&in_cluster(name, cluster));
+        entry(ANY).or_else(|| entry(cluster)).map(String::as_str)
+    }
+
+    /// The entries that no other one includes.
+    pub(crate) fn distinct_imports(&self) -> impl Iterator<Item = &str> {
+        self.imports.iter().map(String::as_str).filter(|import| {
+            import.split_once('@').and_then(|(name, from)| self.import_of(name, from))
+                == Some(import)
+        })
+    }
+}
+
+/// The clusters that a call has left, the first one first.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Via<'h>(&'h str);
+
+impl<'h> Via<'h> {
+    pub(crate) fn read(header: Option<&'h str>) -> Self {
+        Self(header.unwrap_or_default())
+    }
+
+    fn clusters(self) -> impl Iterator<Item = &'h str> {
+        self.0.split(',').filter(|_| !self.0.is_empty())
+    }
+
+    pub(crate) fn contains(self, cluster: &str) -> bool {
+        self.clusters().any(|left| left == cluster)
+    }
+
+    /// The header of a call that leaves this cluster too, or the reason why it may not.
+    pub(crate) fn leave(self, cluster: &str) -> Result<String, String> {
+        match self.clusters().count() {
+            0 => Ok(cluster.to_owned()),
+            MAX_VIA.. => {
+                Err(format!("the call has left {MAX_VIA} clusters, and may leave no more"))
+            }
+            _ => Ok(format!("{},{cluster}", self.0)),
+        }
+    }
+
+    /// Checks that a call from a bridge of the cluster `from` may enter this one.
+    pub(crate) fn enter(self, from: &str, cluster: &str) -> Result<(), String> {
+        if self.contains(cluster) {
+            return Err(loop_text(cluster));
+        }
+        let is_valid = self.clusters().count() <= MAX_VIA && self.clusters().all(is_cluster_name);
+        match is_valid && self.clusters().last() == Some(from) {
+            true => Ok(()),
+            false => Err(format!("the call does not say that it comes from the cluster `{from}`")),
+        }
+    }
+}
+
+/// Why a call does not go to a cluster that it has left.
+pub(crate) fn loop_text(cluster: &str) -> String {
+    format!("the call comes from the cluster `{cluster}`, and would go there in a loop")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(exports: &[&str], imports: &[&str]) -> AllowList {
+        let set = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        AllowList { exports: set(exports), imports: set(imports) }
+    }
+
+    #[test]
+    fn list_is_refused_when_it_names_something_internal_or_imported() {
+        assert!(list(&["Stock", "Price:2"], &["Stock@hq", "Till@*"]).check("shop").is_ok());
+        for name in ["nebula.locks", "nebula.node", "event:Price", "Stock@hq", "*", "", "a b"] {
+            assert!(list(&[name], &[]).check("shop").is_err(), "{name}");
+            assert!(list(&[], &[&format!("{name}@hq")]).check("shop").is_err(), "{name}");
+        }
+        for import in ["Stock", "Stock@", "Stock@shop", "Stock@a,b", "hq/Stock"] {
+            assert!(list(&[], &[import]).check("shop").is_err(), "{import}");
+        }
+    }
+
+    #[test]
+    fn import_from_any_cluster_includes_that_from_one() {
+        let list = list(&[], &["Stock@hq", "Till@*", "Till@hq"]);
+        assert_eq!(list.import_of("Stock", "us"), None);
+        assert_eq!(list.import_of("Till", "hq"), Some("Till@*"));
+        assert_eq!(Vec::from_iter(list.distinct_imports()), ["Stock@hq", "Till@*"]);
+    }
+
+    #[test]
+    fn call_is_refused_when_it_returns_goes_too_far_or_hides_its_origin() {
+        let via = |text| Via::read(Some(text));
+        assert_eq!(Via::read(None).leave("a").as_deref(), Ok("a"));
+        assert_eq!(via("a,b,c").leave("d").as_deref(), Ok("a,b,c,d"));
+        assert!(via("a,b,c,d").leave("e").is_err());
+        assert!(via("a,b,c,d").enter("d", "e").is_ok());
+        for text in ["e,d", "", "d,a", "a,b,c,f,d", "a b,d"] {
+            assert!(via(text).enter("d", "e").is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Decides from the directory of one realm what a bridge offers in the other.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use macula::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord, NodeStatus, ServiceRecord, View};
+use nebula::NodeId;
+use nebula::bridging::{any_cluster, in_cluster};
+
+use crate::names::{AllowList, cluster_of};
+
+/// The most signatures of one method that are offered.
+const MAX_KEYS: usize = 16;
+
+/// An instance of a service whose calls may cross the bridge.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Source<'v> {
+    pub(crate) node: NodeId,
+    pub(crate) cluster: &'v str,
+    /// The name of the service in its own cluster.
+    pub(crate) name: &'v str,
+    pub(crate) service: &'v ServiceRecord,
+}
+
+/// The records of the nodes that take calls.
+pub(crate) fn serving(view: &View) -> impl Iterator<Item = &NodeRecord> {
+    let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+    records.filter(|record| record.status == NodeStatus::Serving)
+}
+
+/// The exported instances on the other nodes of the bridge's cluster.
+pub(crate) fn exported<'v>(
+    inner: &'v View,
+    own_node: NodeId,
+    cluster: &'v str,
+    list: &AllowList,
+) -> Vec<Source<'v>> {
+    let mut sources = Vec::new();
+    for record in serving(inner).filter(|record| record.node != own_node) {
+        for service in record.services.iter().filter(|it| list.exports.contains(&it.name)) {
+            sources.push(Source { node: record.node, cluster, name: &service.name, service });
+        }
+    }
+    sources
+}
+
+/// The imported instances on the bridges of other clusters. `name_of` gets the name of a service there and the
+/// cluster, and returns its name in the list.
+pub(crate) fn imported<'v>(
+    outer: &'v View,
+    own_cluster: &str,
+    list: &AllowList,
+    name_of: impl Fn(&'v str, &str) -> Option<&'v str>,
+) -> Vec<Source<'v>> {
+    let mut sources = Vec::new();
+    for record in serving(outer) {
+        let Some(cluster) = cluster_of(record).filter(|it| *it != own_cluster) else { continue };
+        for service in &record.services {
+            let name = name_of(&service.name, cluster);
+            if let Some(name) = name.filter(|name| list.import_of(name, cluster).is_some()) {
+                sources.push(Source { node: record.node, cluster, name, service });
+            }
+        }
+    }
+    sources
+}
+
+/// `Stock` for `Stock@hq`, if the cluster is `hq`.
+pub(crate) fn service_name<'v>(offered: &'v str, cluster: &str) -> Option<&'v str> {
+    offered.strip_suffix(cluster)?.strip_suffix('@')
+}
+
+/// A service as a bridge offers it.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct Offer {
+    /// Empty unless all instances have the same one, since a call may go to each of them.
+    pub(crate) version: String,
+    /// The name of the service on the nodes that its calls are passed to, by their cluster.
+    pub(crate) targets: BTreeMap<String, String>,
+    /// The keys of the signatures of each method.
+    pub(crate) methods: BTreeMap<String, Vec<[u8; 8]>>,
+}
+
+impl Offer {
+    fn add(&mut self, Source { cluster, service, .. }: &Source<'_>) {
+        if self.targets.is_empty() {
+            self.version.clone_from(&service.version);
+        } else if self.version != service.version {
+            self.version.clear();
+        }
+        self.targets.insert((*cluster).to_owned(), service.name.clone());
+        for method in &service.methods {
+            let keys = self.methods.entry(method.name.clone()).or_default();
+            if !keys.contains(&method.key) && keys.len() < MAX_KEYS {
+                keys.push(method.key);
+            }
+        }
+    }
+
+    /// The names of its clusters between commas, as many as fit into the metadata of a service.
+    pub(crate) fn clusters(&self) -> String {
+        const MORE: &str = ",…";
+        let mut text = String::new();
+        for cluster in self.targets.keys() {
+            if text.len() + 1 + cluster.len() + MORE.len() > MAX_METADATA_VALUE_BYTES {
+                return text + MORE;
+            }
+            text.extend((!text.is_empty()).then_some(','));
+            text.push_str(cluster);
+        }
+        text
+    }
+}
+
+/// The offers for these instances, by name: one for each service of each cluster, and `with_any_cluster` also one
+/// for each service of all clusters together.
+pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap<String, Offer> {
+    let mut offers = BTreeMap::<_, Offer>::new();
+    for source in sources {
+        offers.entry(in_cluster(source.name, source.cluster)).or_default().add(source);
+        if with_any_cluster {
+            offers.entry(any_cluster(source.name)).or_default().add(source);
+        }
+    }
+    offers
+}
+
+/// The nodes to ping: for each service of each cluster, a few that answer and a few that do not.
+pub(crate) fn to_ping(
+    sources: &[Source<'_>],
+    is_silent: impl Fn(&NodeId) -> bool,
+) -> BTreeSet<NodeId> {
+    const FEW: usize = 4;
+    let mut counts = BTreeMap::<_, usize>::new();
+    let is_among_few = |source: &&Source<'_>| {
+        let kind = (source.cluster.to_owned(), source.name.to_owned(), is_silent(&source.node));
+        let count = counts.entry(kind).or_default();
+        *count += 1;
+        *count <= FEW
+    };
+    sources.iter().filter(is_among_few).map(|source| source.node).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use macula::directory::MethodRecord;
+
+    use super::*;
+
+    fn stock(version: &str, key: u8) -> ServiceRecord {
+        let methods = vec![MethodRecord { name: "left".into(), id: 1, key: [key; 8] }];
+        ServiceRecord {
+            name: "Stock".into(),
+            version: version.into(),
+            methods,
+            ..Default::default()
+        }
+    }
+
+    fn source<'v>(cluster: &'v str, service: &'v ServiceRecord) -> Source<'v> {
+        Source { node: NodeId::from_bytes([1; 32]), cluster, name: "Stock", service }
+    }
+
+    #[test]
+    fn offer_has_all_signatures_and_no_version_when_instances_differ() {
+        let (old, new) = (stock("1.0.0", 1), stock("2.0.0", 2));
+        let all = offers(&[source("eu", &old), source("us", &new), source("eu", &old)], true);
+        assert_eq!((&*all["Stock@eu"].version, &*all["Stock@us"].version), ("1.0.0", "2.0.0"));
+        let any = &all[&any_cluster("Stock")];
+        assert_eq!((&*any.version, &*any.clusters()), ("", "eu,us"));
+        assert_eq!(any.methods["left"], [[1; 8], [2; 8]]);
+    }
+
+    #[test]
+    fn names_of_clusters_are_cut_when_they_do_not_fit_into_a_record() {
+        let (service, names) =
+            (stock("", 1), Vec::from_iter((0..300).map(|n| format!("shop-{n}"))));
+        let all = offers(&Vec::from_iter(names.iter().map(|name| source(name, &service))), true);
+        let text = all[&any_cluster("Stock")].clusters();
+        assert!(text.len() <= MAX_METADATA_VALUE_BYTES && text.ends_with(",…"), "{text}");
+    }
+}

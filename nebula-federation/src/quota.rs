@@ -1,0 +1,134 @@
+//! How much each foreign cluster may ask of this one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep};
+
+/// The time for which unused bytes are saved up.
+const BURST: Duration = Duration::from_secs(1);
+/// When a cluster with too many calls should try again.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
+/// How much each foreign cluster may ask through one bridge. A call beyond that is refused as overloaded, and has
+/// not run. Streams and events are slowed down.
+///
+/// ```
+/// let mut quota = nebula_federation::Quota::default();
+/// quota.bytes_per_second = 1_000_000;
+/// ```
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Quota {
+    /// The calls that are under way at once, streams included: 1024. Zero allows none.
+    pub calls: u32,
+    /// The bytes of arguments, results, items and events in a second: 100 MiB. Zero counts as one. A call that has
+    /// begun is completed, and later ones are refused until its bytes are made up for.
+    pub bytes_per_second: u64,
+}
+
+impl Default for Quota {
+    fn default() -> Self {
+        Self { calls: 1024, bytes_per_second: 100 << 20 }
+    }
+}
+
+/// What one foreign cluster has used.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    calls: Arc<Semaphore>,
+    bytes_per_second: f64,
+    /// The time until which the bytes so far have used up the quota, plus [`BURST`].
+    used_until: Mutex<Instant>,
+}
+
+impl Usage {
+    fn new(quota: Quota, now: Instant) -> Self {
+        let calls = Arc::new(Semaphore::new((quota.calls as usize).min(Semaphore::MAX_PERMITS)));
+        let bytes_per_second = quota.bytes_per_second.max(1) as f64;
+        Self { calls, bytes_per_second, used_until: Mutex::new(now) }
+    }
+
+    /// Admits a call with so many bytes of arguments, or returns when to try again.
+    pub(crate) fn admit(
+        &self,
+        bytes: usize,
+        now: Instant,
+    ) -> Result<OwnedSemaphorePermit, Duration> {
+        let wait = self.count(0, now);
+        if !wait.is_zero() {
+            return Err(wait);
+        }
+        let permit = Arc::clone(&self.calls).try_acquire_owned().map_err(|_| RETRY_AFTER)?;
+        self.count(bytes, now);
+        Ok(permit)
+    }
+
+    /// Counts bytes, and returns the time until more may follow.
+    pub(crate) fn count(&self, bytes: usize, now: Instant) -> Duration {
+        let mut until = self.used_until.lock();
+        *until = (*until).max(now) + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second);
+        until.saturating_duration_since(now + BURST)
+    }
+
+    /// Counts bytes, and waits until more may follow.
+    pub(crate) async fn pace(&self, bytes: usize) {
+        let wait = self.count(bytes, Instant::now());
+        if !wait.is_zero() {
+            sleep(wait).await;
+        }
+    }
+}
+
+/// The usage of all foreign clusters.
+#[derive(Debug)]
+pub(crate) struct Usages {
+    quota: Quota,
+    clusters: Mutex<BTreeMap<String, Arc<Usage>>>,
+}
+
+impl Usages {
+    pub(crate) fn new(quota: Quota) -> Self {
+        Self { quota, clusters: Mutex::default() }
+    }
+
+    pub(crate) fn of(&self, cluster: &str, now: Instant) -> Arc<Usage> {
+        let mut clusters = self.clusters.lock();
+        if let Some(usage) = clusters.get(cluster) {
+            return Arc::clone(usage);
+        }
+        let usage = Arc::new(Usage::new(self.quota, now));
+        clusters.insert(cluster.to_owned(), Arc::clone(&usage));
+        usage
+    }
+
+    /// Forgets the clusters that use nothing.
+    pub(crate) fn forget_idle(&self, now: Instant) {
+        let is_used =
+            |usage: &Arc<Usage>| Arc::strong_count(usage) > 1 || *usage.used_until.lock() > now;
+        self.clusters.lock().retain(|_, usage| is_used(usage));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn call_is_refused_until_earlier_bytes_are_made_up_for() {
+        let (usages, now) =
+            (Usages::new(Quota { calls: 9, bytes_per_second: 1000 }), Instant::now());
+        assert!(usages.of("us", now).admit(3000, now).is_ok());
+        usages.forget_idle(now + SECOND);
+        assert_eq!(usages.of("us", now).admit(1, now + SECOND).unwrap_err(), SECOND);
+        assert!(usages.of("eu", now).admit(1, now + SECOND).is_ok());
+        assert!(usages.of("us", now).admit(1, now + 2 * SECOND).is_ok());
+        usages.forget_idle(now + 9 * SECOND);
+        assert!(usages.clusters.lock().is_empty());
+    }
+}

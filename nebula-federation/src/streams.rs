@@ -1,0 +1,176 @@
+//! Passes the items of a call on, in both directions. A reader that stands still stops the writer at the other end.
+
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use macula::rpc::{
+    Answer, CallInput, Headers, ItemBuffer, ItemWriter, ReplyItems, Request, RpcError,
+};
+use nebula::NodeId;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::forward::PassedCall;
+
+/// A longer item keeps its memory, and a shorter one is copied.
+const COPIED_BYTES: usize = 4 << 10;
+/// A bridge that stops ends a result whose items have paused for this time.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+
+/// Why items were not passed on to their end.
+enum Interrupted<E> {
+    /// The items have failed.
+    Source(E),
+    /// Nobody reads them any more.
+    Unread,
+}
+
+impl PassedCall {
+    /// Makes an attempt for a method that may take or return a stream.
+    pub(crate) async fn attempt_with_streams(
+        &self,
+        node: NodeId,
+        request: Request,
+    ) -> Result<Answer, RpcError> {
+        let (sender, input) = oneshot::channel();
+        let start = Box::new(move |input: CallInput| drop(sender.send(input)));
+        let mut calling = self.route.mesh().open_to(node, request, Some(start));
+        let upload = async {
+            if let Ok(input) = input.await {
+                self.pass_input(input).await;
+            }
+            pending::<Infallible>().await
+        };
+        let reply = async {
+            let response = (&mut calling).await;
+            match calling.take_items() {
+                Some(items) => self.pass_result(items, &response.headers).await,
+                None => Ok(Answer { body: response.result?, headers: response.headers }),
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = reply => answer,
+            never = upload => match never {},
+        }
+    }
+
+    /// Asks the caller for its input once the handler reads it, so that another node can have it until then.
+    async fn pass_input(&self, mut input: CallInput) {
+        if poll_fn(|task| input.writer.poll_wanted(task)).await.is_err() {
+            return;
+        }
+        let Some(mut items) = self.control.input_items() else { return };
+        self.has_items.store(true, Ordering::Relaxed);
+        // The caller keeps the time from now on, and cancels the call when that is over.
+        self.control.lift_deadline();
+        input.begin();
+        let next = |writer: &mut ItemWriter, task: &mut Context<'_>| match items.poll_next(task) {
+            Poll::Pending => writer.poll_done(task).map(|_| Err(Interrupted::Unread)),
+            ready => ready.map_err(Interrupted::Source),
+        };
+        let passed = self.pass_items(next, &mut input.writer, &AtomicBool::default()).await;
+        drop(items);
+        match passed {
+            Ok(()) => drop(poll_fn(|task| input.writer.poll_done(task)).await),
+            // The handler must not take an input that was cut off for a complete one.
+            Err(Interrupted::Source(error)) => input.fail(RpcError::Input(error.to_string())),
+            Err(Interrupted::Unread) => {}
+        }
+    }
+
+    async fn pass_result(
+        &self,
+        mut items: Box<ReplyItems>,
+        headers: &Headers,
+    ) -> Result<Answer, RpcError> {
+        self.has_items.store(true, Ordering::Relaxed);
+        for (key, value) in headers.iter() {
+            let set = self.control.reply_header(key, value);
+            set.map_err(|error| RpcError::ReplyUnwritable(error.to_string()))?;
+        }
+        let mut writer = self.control.reply_items().map_err(|_| RpcError::Aborted)?;
+        let has_moved = AtomicBool::new(false);
+        let quiet_at_stop = async {
+            self.route.bridge.stopping.cancelled().await;
+            sleep(QUIET_TIME).await;
+            while has_moved.swap(false, Ordering::Relaxed) {
+                sleep(QUIET_TIME).await;
+            }
+        };
+        let next = |_: &mut ItemWriter, task: &mut Context<'_>| {
+            items.poll_next(task).map_err(Interrupted::Source)
+        };
+        let passed = tokio::select! {
+            biased;
+            passed = self.pass_items(next, &mut writer, &has_moved) => passed,
+            () = quiet_at_stop => Err(Interrupted::Unread),
+        };
+        match passed {
+            Ok(()) if writer.finish().await.is_ok() => Ok(Answer::default()),
+            Err(Interrupted::Source(error)) => Err(error),
+            Ok(()) | Err(Interrupted::Unread) => Err(RpcError::Aborted),
+        }
+    }
+
+    /// Writes the items that `next` returns, and their end.
+    async fn pass_items<E>(
+        &self,
+        mut next: impl FnMut(
+            &mut ItemWriter,
+            &mut Context<'_>,
+        ) -> Poll<Result<Option<Bytes>, Interrupted<E>>>,
+        writer: &mut ItemWriter,
+        has_moved: &AtomicBool,
+    ) -> Result<(), Interrupted<E>> {
+        // A result begins with the first write, also if it has no item yet.
+        let (mut buffer, mut is_first) = (ItemBuffer::default(), true);
+        loop {
+            let mut bytes = 0;
+            let gather = poll_fn(|task| {
+                while !buffer.is_full() {
+                    match next(writer, task) {
+                        Poll::Ready(Ok(Some(item))) => {
+                            bytes += item.len();
+                            push(&mut buffer, item);
+                        }
+                        Poll::Ready(end) => return Poll::Ready(Some(end.map(drop))),
+                        Poll::Pending if buffer.is_empty() && !is_first => return Poll::Pending,
+                        Poll::Pending => break,
+                    }
+                }
+                Poll::Ready(None)
+            });
+            let end = gather.await;
+            is_first = false;
+            if let Some(Ok(())) = end {
+                buffer.push_end();
+            }
+            let flushed = poll_fn(|task| writer.poll_flush(&mut buffer, task)).await;
+            flushed.map_err(|_| Interrupted::Unread)?;
+            has_moved.store(true, Ordering::Relaxed);
+            if let Some((usage, _)) = &self.usage {
+                usage.pace(bytes).await;
+            }
+            if let Some(end) = end {
+                return end;
+            }
+            // Neither side may have a reason to wait.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+}
+
+fn push(buffer: &mut ItemBuffer, item: Bytes) {
+    let Ok(()) = buffer.push(|out| {
+        if item.len() > COPIED_BYTES {
+            return Ok::<_, Infallible>(Some(item));
+        }
+        out.extend_from_slice(&item);
+        Ok(None)
+    });
+}

@@ -1,0 +1,150 @@
+//! Which calls cross a bridge, and where they go.
+
+use std::time::Duration;
+
+use nebula::Service;
+use nebula::prelude::*;
+use tokio::time::Instant;
+
+use crate::world::{SECOND, Shelf, Shop, StockClient, World, offered, until};
+
+#[tokio::test(start_paused = true)]
+async fn call_goes_far_only_when_no_near_node_is_left() {
+    let mut shop = Shop::start(2).await;
+    let (near, _) = shop.add_near("near").await;
+    for _ in 0..50 {
+        assert_eq!(shop.stock.left(0).await.unwrap(), "near");
+    }
+    let why = shop.stock.left(0).why().to_string();
+    assert!(why.contains("shop-1 → hq: leads to another cluster, which is asked if"), "{why}");
+    near.shutdown().await.unwrap();
+    let reply = shop.stock.take(0, false).reply().await.unwrap();
+    assert_eq!((&*reply.value, shop.far.runs()), ("far", 1));
+    assert!(reply.node.name.ends_with(" → hq"), "{}", reply.node);
+    shop.add_near("again").await;
+    assert_eq!(shop.stock.left(0).await.unwrap(), "again");
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_goes_far_within_its_deadline_when_the_near_nodes_fall_silent() {
+    for count in 1..=3 {
+        let mut shop = Shop::start(1).await;
+        let mut nodes = Vec::new();
+        for name in &["near-1", "near-2", "near-3"][..count] {
+            let (node, _) = shop.add_near(name).await;
+            shop.stock.left(0).to(node.id()).await.unwrap();
+            nodes.push(node);
+        }
+        nodes.iter().for_each(|node| shop.world.kill(node));
+        assert_eq!(shop.stock.left(0).timeout(3 * SECOND).await.unwrap(), "far", "{count}");
+        // A method that may not run twice is not sent to a node that is known to be silent.
+        until(|| nodes.iter().all(|node| shop.till.mesh().peer(&node.id()).suspect)).await;
+        assert_eq!(shop.stock.take(0, false).timeout(SECOND).await.unwrap(), "far");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_stays_near_when_it_may_have_run_there() {
+    let mut shop = Shop::start(1).await;
+    let (node, near) = shop.add_near("near").await;
+    let kill = async {
+        until(|| near.runs() == 1).await;
+        shop.world.kill(&node);
+    };
+    let (result, ()) = tokio::join!(shop.stock.take(1000, false).timeout(60 * SECOND), kill);
+    assert_eq!((result.unwrap_err().executed(), shop.far.runs()), (Executed::Unknown, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_goes_far_when_the_near_node_or_its_own_refuses_it() {
+    let mut shop = Shop::start(1).await;
+    let node = shop.world.start("shop", "near").await;
+    let near = node.serve(Service::new(Shelf::new("near"))).await.unwrap();
+    offered(&shop.till, "Stock", 1).await;
+    assert_eq!(StockClient::new(&node).left(0).await.unwrap(), "near");
+    // The till has not heard of it yet.
+    near.pause("inventory").await.unwrap();
+    assert_eq!(shop.stock.take(0, false).await.unwrap(), "far");
+    assert_eq!(StockClient::new(&node).take(0, false).await.unwrap(), "far");
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_stays_in_its_cluster_when_it_is_near_only_or_names_nodes() {
+    let shop = Shop::start(1).await;
+    let client = shop.stock.with(|options| options.near_only());
+    let results = [
+        shop.stock.left(0).near_only().await,
+        client.left(0).await,
+        shop.stock.left(0).on(!tag("db")).await,
+        shop.stock.left(0).to(shop.shop_bridges[0].inner().id()).await,
+    ];
+    for result in results {
+        let text = format!("{:#}", result.unwrap_err());
+        assert!(text.contains("this call stays in its own"), "{text}");
+    }
+    assert_eq!(shop.far.runs(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bridge_is_no_replica_for_a_fan_out_a_quorum_or_an_older_caller() {
+    let mut shop = Shop::start(2).await;
+    assert!(shop.stock.left(0).first().await.is_err());
+    shop.add_near("near").await;
+    assert_eq!(shop.stock.left(0).all().await.unwrap().len(), 1);
+    assert!(shop.stock.left(0).quorum(at_least(2)).await.is_err());
+    assert!(shop.stock.left(0).quorum(majority()).await.is_ok());
+    let named = StockClient::named(&shop.till, "Stock@hq").unwrap();
+    assert!(named.left(0).all().await.is_err());
+    assert_eq!(shop.far.runs(), 0);
+    // Older releases ask the nodes of this list, and no others.
+    let view = shop.till.mesh().view();
+    assert_eq!(view.providers(nebula::bridging::method_id("Stock", "left")).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_goes_to_the_closest_cluster_unless_it_names_one() {
+    let mut world = World::new();
+    let (till, mut bridges) = (world.start("shop", "till").await, Vec::new());
+    let own = world.bridge("shop", "bridge").import(["Stock@*"]).start().await.unwrap();
+    for (cluster, millis) in [("asia", 80), ("eu", 10), ("us", 40)] {
+        let (node, _) = world.stock(cluster, cluster).await;
+        let bridge = world.bridge(cluster, cluster).export(["Stock"]).start().await.unwrap();
+        let (here, there) = (own.outer().local_addr(), bridge.outer().local_addr());
+        world.network.link_delay(here, there, Duration::from_millis(millis));
+        offered(&till, &format!("Stock@{cluster}"), 1).await;
+        bridges.push((node, bridge));
+    }
+    let trip = |at: usize| own.outer().mesh().peer(&bridges[at].1.outer().id()).round_trip;
+    until(|| trip(1).is_some() && trip(1) < trip(2) && trip(2) < trip(0)).await;
+    assert_eq!(StockClient::new(&till).left(0).await.unwrap(), "eu");
+    assert_eq!(StockClient::named(&till, "Stock@asia").unwrap().left(0).await.unwrap(), "asia");
+    bridges[1].0.shutdown().await.unwrap();
+    assert_eq!(StockClient::new(&till).left(0).await.unwrap(), "us");
+}
+
+#[tokio::test(start_paused = true)]
+async fn deadline_and_its_extension_hold_when_the_call_crosses() {
+    let shop = Shop::start(1).await;
+    let began = Instant::now();
+    let late = shop.stock.take(1500, false).timeout(SECOND).await.unwrap_err();
+    assert!(matches!(late, CallError::Deadline(_)) && began.elapsed() < SECOND * 11 / 10, "{late}");
+    assert_eq!(shop.stock.take(1500, true).timeout(SECOND).await.unwrap(), "far");
+}
+
+#[tokio::test(start_paused = true)]
+async fn far_handler_is_cancelled_when_its_caller_gives_up() {
+    let shop = Shop::start(1).await;
+    tokio::select! {
+        result = shop.stock.left(3_600_000).timeout(3600 * SECOND) => panic!("{result:?}"),
+        () = until(|| shop.far_node.mesh().serving() == 1) => {}
+    }
+    until(|| shop.far_node.mesh().serving() == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn version_requirement_applies_to_the_far_service() {
+    let shop = Shop::start(1).await;
+    let wanting = |text: &str| shop.stock.with(|options| options.version(text.parse().unwrap()));
+    assert_eq!(wanting("^1.1").left(0).await.unwrap(), "far");
+    assert!(matches!(wanting("^2").left(0).await, Err(CallError::NoProvider(_))));
+}

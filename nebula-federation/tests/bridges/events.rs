@@ -1,0 +1,109 @@
+//! Events that cross bridges.
+
+use nebula::event;
+use nebula::prelude::*;
+use nebula::pubsub::Subscription;
+use nebula_federation::Bridge;
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+use crate::world::{SECOND, World, offered, until};
+
+#[event(key = item)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Price {
+    item: String,
+    cents: u32,
+}
+
+#[event]
+#[derive(Debug, Deserialize, Serialize)]
+struct Salary(u32);
+
+async fn publish(node: &Node, item: &str, all: impl IntoIterator<Item = u32>) {
+    for cents in all {
+        node.publish(Price { item: item.to_owned(), cents }).await.unwrap();
+    }
+}
+
+/// What comes until nothing does for two seconds: the cents of events, and the numbers of missed ones.
+async fn received(prices: &mut Subscription<Price>) -> Vec<Result<u32, u64>> {
+    let mut all = Vec::new();
+    while let Ok(Some(next)) = timeout(2 * SECOND, prices.next()).await {
+        all.push(next.map(|price| price.cents).map_err(|missed| missed.count));
+    }
+    all
+}
+
+/// Two clusters with a node and two bridges each, which export and import prices both ways.
+async fn start(world: &mut World) -> ([Node; 2], Vec<Bridge>) {
+    let nodes = [world.start("hq", "office").await, world.start("shop", "till").await];
+    let mut bridges = Vec::new();
+    for (cluster, name) in [("hq", "hq-1"), ("hq", "hq-2"), ("shop", "shop-1"), ("shop", "shop-2")]
+    {
+        let bridge = world.bridge(cluster, name).export_events(["Price"]);
+        bridges.push(bridge.import_events(["Price@*", "Salary@*"]).start().await.unwrap());
+    }
+    for node in &nodes {
+        offered(node, "nebula.imports.Price@*", 2).await;
+    }
+    flowing(&bridges[..2]).await;
+    flowing(&bridges[2..]).await;
+    (nodes, bridges)
+}
+
+/// Waits until one stream is read from these bridges, and has been for two seconds.
+async fn flowing(bridges: &[Bridge]) {
+    let is_read =
+        || bridges.iter().map(|bridge| bridge.outer().mesh().serving()).sum::<usize>() == 1;
+    until(is_read).await;
+    sleep(2 * SECOND).await;
+    assert!(is_read());
+}
+
+#[tokio::test(start_paused = true)]
+async fn event_arrives_once_and_in_order_when_two_bridges_lead_both_ways() {
+    let ([office, till], _) = start(&mut World::new()).await;
+    let mut own = office.subscribe::<Price>().await.unwrap();
+    let mut all = till.subscribe::<Price>().await.unwrap();
+    let mut tea = till.subscribe::<Price>().key("tea").await.unwrap();
+    let mut salaries = till.subscribe::<Salary>().await.unwrap();
+    publish(&office, "salt", 0..500).await;
+    publish(&office, "tea", [500]).await;
+    let salary = office.publish(Salary(1)).await.unwrap();
+    assert_eq!(received(&mut all).await, Vec::from_iter((0..=500).map(Ok)));
+    assert_eq!(received(&mut own).await.len(), 501, "none comes back");
+    assert_eq!(received(&mut tea).await, [Ok(500)]);
+    assert!(
+        salary.nodes == 0 && timeout(SECOND, salaries.next()).await.is_err(),
+        "it is not exported"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn subscription_learns_how_many_events_were_lost_when_the_clusters_were_cut_off() {
+    let mut world = World::new();
+    let ([office, till], bridges) = start(&mut world).await;
+    let mut prices = till.subscribe::<Price>().await.unwrap();
+    publish(&office, "tea", [1]).await;
+    assert_eq!(received(&mut prices).await, [Ok(1)]);
+    let used = bridges[..2].iter().position(|it| it.outer().mesh().serving() == 1).unwrap();
+    world.kill_bridge(&bridges[used]);
+    publish(&office, "tea", [2, 3, 4]).await;
+    flowing(&bridges[1 - used..=1 - used]).await;
+    publish(&office, "tea", [5]).await;
+    assert_eq!(received(&mut prices).await, [Err(3), Ok(5)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_bridge_goes_on_with_the_events_when_the_reading_one_stops() {
+    let ([office, till], bridges) = start(&mut World::new()).await;
+    let mut prices = till.subscribe::<Price>().await.unwrap();
+    publish(&office, "tea", [1]).await;
+    let first = prices.next().await.unwrap().unwrap();
+    let reading = nebula::pubsub::Received::publisher(&first).id;
+    bridges.iter().find(|it| it.inner().id() == reading).unwrap().shutdown().await.unwrap();
+    flowing(&bridges[..2]).await;
+    publish(&office, "tea", [2]).await;
+    assert_eq!(received(&mut prices).await, [Ok(2)]);
+}

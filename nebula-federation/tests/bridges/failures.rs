@@ -1,0 +1,125 @@
+//! Bridges and far nodes that are lost, cut off or stopped.
+
+use std::cell::Cell;
+
+use futures_util::future::join_all;
+use nebula::diagnostics::IncidentKind;
+use nebula::prelude::*;
+use tokio::time::{Instant, sleep};
+
+use crate::world::{SECOND, Shop, offered, until};
+
+/// Makes calls in 16 loops until `change` and three more seconds are over. None may fail.
+async fn under_load(shop: &Shop, is_idempotent: bool, change: impl Future<Output = ()>) -> u32 {
+    let (is_over, count) = (Cell::new(false), Cell::new(0));
+    let calls = (0..16).map(async |_| {
+        while !is_over.get() {
+            let result = match is_idempotent {
+                true => shop.stock.left(200).await,
+                false => shop.stock.take(200, false).await,
+            };
+            result.unwrap_or_else(|error| panic!("{error:#}"));
+            count.set(count.get() + 1);
+        }
+    });
+    let change = async {
+        until(|| shop.far.runs() > 32).await;
+        change.await;
+        sleep(3 * SECOND).await;
+        is_over.set(true);
+    };
+    tokio::join!(join_all(calls), change);
+    count.get()
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_repeatable_call_is_lost_when_one_of_two_bridges_is_killed() {
+    for side in ["shop", "hq", "both"] {
+        let shop = Shop::start(2).await;
+        let kill = async {
+            if side != "hq" {
+                shop.world.kill_bridge(&shop.shop_bridges[0]);
+            }
+            if side != "shop" {
+                shop.world.kill_bridge(&shop.hq_bridges[0]);
+            }
+        };
+        let calls = under_load(&shop, true, kill).await;
+        assert!(shop.far.runs() > calls, "{side}: no call was under way on the killed bridge");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_repeatable_call_is_lost_when_a_bridge_is_cut_off_from_the_outer_realm() {
+    let shop = Shop::start(2).await;
+    let cut = async { shop.world.network.unplug(shop.shop_bridges[0].outer().local_addr()) };
+    under_load(&shop, true, cut).await;
+    offered(&shop.till, "Stock@hq", 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_call_runs_once_when_bridges_stop_in_order() {
+    let shop = Shop::start(2).await;
+    let stop = async {
+        shop.shop_bridges[0].shutdown().await.unwrap();
+        shop.hq_bridges[1].shutdown().await.unwrap();
+    };
+    let calls = under_load(&shop, false, stop).await;
+    assert_eq!(shop.far.runs(), calls);
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_learns_that_the_method_may_have_run_when_a_node_behind_the_bridge_is_lost() {
+    for (kills_bridge, place) in
+        [(true, "on the way to the cluster `hq`"), (false, "in the cluster `hq`")]
+    {
+        let shop = Shop::start(2).await;
+        let kill = async {
+            until(|| shop.far.runs() == 1).await;
+            let used = shop.hq_bridges.iter().find(|bridge| bridge.outer().mesh().serving() > 0);
+            match kills_bridge {
+                true => shop.world.kill_bridge(used.unwrap()),
+                false => shop.world.kill(&shop.far_node),
+            }
+        };
+        let (result, ()) = tokio::join!(shop.stock.take(1000, false).timeout(600 * SECOND), kill);
+        let error = result.unwrap_err();
+        assert_eq!((error.executed(), shop.far.runs()), (Executed::Unknown, 1), "{error:#}");
+        assert!(matches!(error, CallError::Disconnected(_)), "{error:#}");
+        let attempt = error.attempts()[0].to_string();
+        assert!(attempt.contains(" → hq") && attempt.contains(place), "{attempt}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn far_service_is_withdrawn_within_three_seconds_when_it_is_gone_or_cut_off() {
+    for is_cut in [false, true] {
+        let shop = Shop::start(1).await;
+        let (near, far) = (shop.shop_bridges[0].outer(), shop.hq_bridges[0].outer());
+        assert_eq!(shop.stock.left(0).await.unwrap(), "far");
+        match is_cut {
+            true => shop.world.network.partition(near.local_addr(), far.local_addr()),
+            false => shop.world.kill(&shop.far_node),
+        }
+        let began = Instant::now();
+        offered(&shop.till, "Stock@hq", 0).await;
+        assert!(began.elapsed() <= 3 * SECOND, "{is_cut}: {:?}", began.elapsed());
+        assert_eq!(shop.stock.take(0, false).await.unwrap_err().executed(), Executed::No);
+
+        let reason =
+            if is_cut { "`hq` answers" } else { "`hq` does not export it, or has no node" };
+        until(|| {
+            shop.shop_bridges[0].inner().mesh().incidents().iter().any(|it| {
+                it.kind == IncidentKind::MissingImport
+                    && it.subject == "Stock@hq"
+                    && (it.detail.contains(reason) || (is_cut && it.detail.contains("alone")))
+            })
+        })
+        .await;
+        if is_cut {
+            shop.world.network.heal();
+            offered(&shop.till, "Stock@hq", 1).await;
+            assert_eq!(shop.stock.left(0).await.unwrap(), "far");
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Clusters and their bridges on a network in memory, in virtual time.
+
+mod calls;
+mod events;
+mod failures;
+mod streams;
+mod trust;
+mod types;
+mod world;

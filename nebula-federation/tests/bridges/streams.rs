@@ -1,0 +1,66 @@
+//! Streams that cross a bridge.
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use nebula::prelude::*;
+use nebula::stream;
+use tokio::time::{Instant, sleep};
+
+use crate::world::{SECOND, Shop, until};
+
+#[tokio::test(start_paused = true)]
+async fn items_arrive_in_order_in_both_directions() {
+    let shop = Shop::start(1).await;
+    for (count, length) in [(0, 0), (3, 1), (2000, 100), (3, 100_000)] {
+        let pieces = shop.stock.pieces(count, length, true).await.unwrap();
+        let numbers = pieces.map_ok(|piece| piece.trim().parse::<u32>().unwrap());
+        assert_eq!(numbers.try_collect::<Vec<_>>().await.unwrap(), Vec::from_iter(0..count));
+    }
+    assert_eq!(shop.stock.sum(usize::MAX, stream::iter(1..=10_000)).await.unwrap(), 50_005_000);
+    assert_eq!(shop.stock.sum(3, stream::iter(1..)).await.unwrap(), 6, "it reads no more");
+    let slow = stream::iter([1, 2]).then(async |number: u64| {
+        sleep(10 * SECOND).await;
+        number
+    });
+    let doubled = shop.stock.double(slow).timeout(SECOND).await.unwrap();
+    assert_eq!(doubled.try_collect::<Vec<_>>().await.unwrap(), [2, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn far_handler_waits_for_a_reader_that_stands_still_and_ends_with_it() {
+    let shop = Shop::start(1).await;
+    let pieces = shop.stock.pieces(u32::MAX, 10_000, true).await.unwrap();
+    sleep(20 * SECOND).await;
+    assert!(shop.far.runs() < 1000, "{} pieces were made", shop.far.runs());
+    drop(pieces);
+    until(|| shop.far_node.mesh().serving() == 0).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn far_handler_does_not_finish_when_its_input_fails() {
+    let shop = Shop::start(1).await;
+    let input = stream::iter([Ok(1_u64), Err(std::io::Error::other("the disk"))]);
+    let input = input.then(async |item| {
+        sleep(SECOND).await;
+        item
+    });
+    assert!(shop.stock.sum(9, input).await.is_err());
+    until(|| shop.far_node.mesh().serving() == 0).await;
+    assert_eq!(shop.far.runs(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_ends_with_an_error_when_a_bridge_stops_or_is_lost() {
+    for is_killed in [false, true] {
+        let shop = Shop::start(1).await;
+        let mut pieces = shop.stock.pieces(1, 0, false).await.unwrap();
+        assert_eq!(pieces.next().await.unwrap().unwrap(), "0");
+        if is_killed {
+            shop.world.kill_bridge(&shop.hq_bridges[0]);
+        } else {
+            let began = Instant::now();
+            shop.hq_bridges[0].shutdown().await.unwrap();
+            assert!(began.elapsed() < 3 * SECOND);
+        }
+        assert_eq!(pieces.next().await.unwrap().unwrap_err().executed(), Executed::Yes);
+    }
+}

@@ -1,0 +1,129 @@
+//! Finds the bridges through which a call may go to another cluster, when no node of its own is left.
+//!
+//! Such a candidate has the id of the bridge, and a name such as `bridge-1 → hq`. So replies, errors and logs name
+//! the cluster.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::sync::Arc;
+
+use macula::directory::{NodeRecord, NodeStatus, Provider, ServiceRecord, View};
+
+use super::Candidates;
+use super::query::{ProviderQuery, wrong_shape};
+use crate::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, bridged_method_id, method_id};
+use crate::client::calling_node::CallingNode;
+use crate::client::plan::{CallPlan, TargetFilter};
+use crate::client::reply::NodeRef;
+
+const BRIDGE_METHOD_ID: u64 = method_id(BRIDGE_METHOD.0, BRIDGE_METHOD.1);
+
+#[inline]
+fn has_bridges(view: &View) -> bool {
+    view.provider_list(BRIDGE_METHOD_ID).is_some()
+}
+
+/// The service with this method, and the clusters that it is passed on to, if it is.
+fn bridged_service(record: &NodeRecord, method: u64) -> Option<(&ServiceRecord, &str)> {
+    record.services.iter().find_map(|service| {
+        let clusters = service.metadata.get(CLUSTERS_METADATA)?;
+        service.methods.iter().any(|it| it.id == method).then_some((service, clusters))
+    })
+}
+
+/// Whether the provider only passes calls of the method on.
+pub(super) fn is_bridged(view: &View, provider: &Provider, method: u64) -> bool {
+    let record = || view.node(&provider.node)?.record.as_deref();
+    has_bridges(view) && record().is_some_and(|record| bridged_service(record, method).is_some())
+}
+
+impl Candidates {
+    /// Finds the bridges that take the call. `None` if there is none.
+    pub(crate) fn far(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Option<Self> {
+        if !has_bridges(view) || plan.is_near_only {
+            return None;
+        }
+        let (query, (service, method)) = (ProviderQuery { own_node, plan }, plan.method.names());
+        let id = bridged_method_id(service, method);
+        let is_plain = plan.version.is_none() && matches!(plan.targets, TargetFilter::AnyNode);
+        let key = plan.key.filter(|_| is_plain && plan.method.is_global()).map(|shape| (id, shape));
+        let nodes = key.and_then(|key| own_node.far_routes.get(view, &key)).unwrap_or_else(|| {
+            let nodes = query.find_bridges(view, id);
+            key.inspect(|key| own_node.far_routes.put(view, *key, &nodes));
+            nodes
+        });
+        let bridged_id = Some(id);
+        (!nodes.is_empty()).then_some(Self { nodes, itself: None, complete: false, bridged_id })
+    }
+
+    /// Returns bridges in place of these nodes if all of them are silent, and a bridge is not.
+    #[inline]
+    pub(super) fn or_far_if_silent(
+        self,
+        own_node: &CallingNode,
+        plan: &CallPlan,
+        view: &View,
+    ) -> Self {
+        if !has_bridges(view) || !self.are_silent(own_node) {
+            return self;
+        }
+        Self::far(own_node, plan, view).filter(|far| !far.are_silent(own_node)).unwrap_or(self)
+    }
+
+    fn are_silent(&self, own_node: &CallingNode) -> bool {
+        self.nodes.iter().all(|node| own_node.mesh.peer(&node.id).suspect)
+    }
+}
+
+impl ProviderQuery<'_> {
+    /// The bridges that take the call under this wire id, sorted by name.
+    fn find_bridges(&self, view: &View, id: u64) -> Arc<[NodeRef]> {
+        let bridge = |provider: &Provider| {
+            let record = view.node(&provider.node)?.record.as_deref()?;
+            let (name, obstacle) = self.bridge(record)?;
+            obstacle.is_none().then(|| NodeRef { id: record.node, name: name.into() })
+        };
+        let mut nodes: Vec<_> = view.providers(id).iter().filter_map(bridge).collect();
+        nodes.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+        nodes.dedup();
+        nodes.into()
+    }
+
+    /// The name of a bridge that offers the method, and the reason why it is not asked first, if there is one.
+    pub(super) fn bridge_with_obstacle(
+        &self,
+        view: &View,
+        record: &NodeRecord,
+    ) -> Option<(String, Option<String>)> {
+        let (name, obstacle) = self.bridge(record)?;
+        let near = || {
+            let near = Candidates::from_nodes(self.own_node, self.find(view).nodes);
+            let reason = "leads to another cluster, which is asked if no node of this one is left";
+            (!near.are_silent(self.own_node)).then(|| reason.to_owned())
+        };
+        Some((name, obstacle.or_else(near)))
+    }
+
+    /// The name of a bridge that offers the method, and the reason why it cannot be asked, if there is one.
+    fn bridge(&self, record: &NodeRecord) -> Option<(String, Option<String>)> {
+        let Self { own_node, plan } = self;
+        let (name, method) = plan.method.names();
+        let id = bridged_method_id(name, method);
+        let (service, clusters) = bridged_service(record, id)?;
+        let names_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
+        let picks = matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
+        let obstacle = if plan.is_near_only || names_nodes || picks || !plan.method.is_global() {
+            Some("leads to another cluster, and this call stays in its own".to_owned())
+        } else if record.node == own_node.id() {
+            Some("is this node, which cannot call itself as a bridge".to_owned())
+        } else if record.status != NodeStatus::Serving {
+            Some("is shutting down".to_owned())
+        } else {
+            let shapes = service.methods.iter().filter(|it| it.id == id).map(|it| it.key);
+            let shape = || wrong_shape(|key| plan.takes(key), shapes);
+            let version = || plan.version.as_ref()?.refusal(&service.version);
+            plan.targets.rejects(record).or_else(shape).or_else(version)
+        };
+        Some((format!("{} → {clusters}", record.name), obstacle))
+    }
+}

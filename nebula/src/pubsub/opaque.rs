@@ -1,0 +1,171 @@
+//! Events whose type this program does not have, for bridges that pass them on.
+
+use std::any::TypeId;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use nebula::codec::Format;
+use nebula::{Node, TraceContext};
+use serde::{Deserialize, Serialize};
+
+use super::error::{PublishError, SubscribeError};
+use super::event::{Event, EventInfo, NoKey};
+use super::hub::{EventHub, SameName};
+use super::logic::frames::{EncodedEvent, EventFrame};
+use super::logic::outbox::OutgoingEvent;
+use super::logic::subscribing_nodes::EventTypeKeys;
+use super::publish::{MAX_EVENT, MAX_KEY, publish_encoded};
+use super::subscribe::Subscribe;
+use super::subscribers::SharedEvent;
+use super::subscription::Subscription;
+use super::telemetry::TopicMetrics;
+use super::topic::Topic;
+use crate::builtin::in_runtime;
+
+/// An event as its publisher has encoded it, with the names of its fields: see [`OpaqueEvents`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct OpaqueEvent {
+    /// A random number of its publisher, which is new with each start.
+    pub run: u64,
+    /// Its number. The events of one type and run have consecutive ones.
+    pub number: u64,
+    key: Bytes,
+    body: Bytes,
+    trace: Option<String>,
+}
+
+impl OpaqueEvent {
+    /// The length of its key and its value, in bytes.
+    pub fn size(&self) -> usize {
+        self.key.len() + self.body.len()
+    }
+
+    pub(super) fn read(frame: &EventFrame<'_>, run: u64) -> Option<SharedEvent> {
+        let (key, body) = (Bytes::copy_from_slice(frame.key), Bytes::copy_from_slice(frame.body));
+        let trace = frame.trace.map(|trace| trace.to_string());
+        let event = Self { run, number: frame.number, key, body, trace };
+        (frame.format == Format::Cbor).then(|| Arc::new(event) as _)
+    }
+
+    fn encode(&self) -> Result<OutgoingEvent, PublishError> {
+        if self.key.len() > MAX_KEY {
+            return Err(PublishError::KeyTooLarge { bytes: self.key.len(), limit: MAX_KEY });
+        }
+        if self.size() > MAX_EVENT {
+            return Err(PublishError::TooLarge { bytes: self.size(), limit: MAX_EVENT });
+        }
+        let trace: Option<TraceContext> = self.trace.as_ref().and_then(|text| text.parse().ok());
+        let write = |out: &mut Vec<u8>, bytes: &[u8]| {
+            out.extend_from_slice(bytes);
+            Ok::<_, PublishError>(())
+        };
+        let named = EncodedEvent::encode(
+            Format::Cbor,
+            trace,
+            0,
+            |out| write(out, &self.key),
+            |out| write(out, &self.body),
+        )?;
+        Ok(OutgoingEvent { key: named.key(), compact: None, named: Some(named) })
+    }
+}
+
+impl Event for OpaqueEvent {
+    const INFO: EventInfo = EventInfo::new("nebula.opaque", 1);
+    type Key = NoKey;
+
+    fn key(&self) -> &NoKey {
+        &NoKey
+    }
+}
+
+/// The events of one name on a node that does not have their type. It can receive them, and publish such events
+/// that were received elsewhere.
+///
+/// ```no_run
+/// # use nebula::pubsub::OpaqueEvents;
+/// # async fn example(here: &nebula::Node, there: &nebula::Node) -> Result<(), Box<dyn std::error::Error>> {
+/// let mut prices = OpaqueEvents::new(here, "PriceChanged")?.subscribe(1024).await?;
+/// let copies = OpaqueEvents::new(there, "PriceChanged")?;
+/// while let Some(price) = prices.next().await {
+///     match price {
+///         Ok(price) => copies.publish((*price).clone()).await?,
+///         Err(missed) => copies.report_missed(missed.count),
+///     }
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct OpaqueEvents {
+    node: Node,
+    topic: Arc<Topic>,
+}
+
+impl OpaqueEvents {
+    /// The events of this name. From version 2 on, it ends with the version: `PriceChanged:2`. The name stays in
+    /// memory as long as the process runs.
+    ///
+    /// # Errors
+    ///
+    /// The node has a type for these events.
+    pub fn new(node: &Node, name: &str) -> Result<Self, SameName> {
+        let hub = EventHub::of(node);
+        let known = hub.topics_where(|topic| topic.info.name == name).pop();
+        let name = known.map_or_else(|| &*name.to_owned().leak(), |topic| topic.info.name);
+        let info = EventInfo::new(name, 1);
+        let topic = hub.topic_of::<OpaqueEvent>(info, || {
+            let mut topic = Topic::new::<OpaqueEvent>(node);
+            (topic.info, topic.service) = (info, info.service());
+            // Other nodes then send and get all events, with the names of their fields.
+            topic.types = EventTypeKeys::default();
+            topic.metrics = TopicMetrics::new(node.name(), name);
+            topic
+        })?;
+        Ok(Self { node: node.clone(), topic })
+    }
+
+    /// Subscribes to those that other nodes publish from now on, with a [`buffer`](Subscribe::buffer) of so many.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::subscribe`].
+    pub async fn subscribe(
+        &self,
+        buffer: usize,
+    ) -> Result<Subscription<OpaqueEvent>, SubscribeError> {
+        let subscribe = Subscribe::new(&self.node).buffer(buffer).from_others();
+        in_runtime(&self.node, subscribe.begin_on(Arc::clone(&self.topic))).await
+    }
+
+    /// Publishes an event as one of this node.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::publish`].
+    pub async fn publish(&self, event: OpaqueEvent) -> Result<(), PublishError> {
+        let topic = Arc::clone(&self.topic);
+        let published = publish_encoded(&self.node, topic, Arc::new(event), |event, _, _, _| {
+            event.downcast_ref().map_or(Err(PublishError::NodeStopped), OpaqueEvent::encode)
+        });
+        in_runtime(&self.node, published).await
+    }
+
+    /// Lets the subscriptions on other nodes report so many missed events before the next one.
+    pub fn report_missed(&self, count: u64) {
+        self.topic.outbox.lock().peers.values_mut().for_each(|peer| peer.queue.add_lost(count));
+    }
+}
+
+impl std::fmt::Debug for OpaqueEvents {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("OpaqueEvents").field(&self.topic.info.name).finish()
+    }
+}
+
+impl Topic {
+    /// Whether its events are not decoded.
+    pub(super) fn is_opaque(&self) -> bool {
+        self.type_id == TypeId::of::<OpaqueEvent>()
+    }
+}
