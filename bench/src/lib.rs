@@ -7,6 +7,7 @@
 
 pub mod all;
 pub mod args;
+pub mod bridges;
 pub mod cluster;
 pub mod compare;
 pub mod grow;

@@ -73,11 +73,14 @@ const MALLA_CASES: [(&str, &[u8]); 15] = [
     ("EV", &[1, 2, 3, 4]),
 ];
 
-const MACULA_CASES: [(&str, &[u8]); 1] =
-    [("CRDT", &[1, 2, 3, 4, 5, 6, 7, 8, 11, 12, 13, 15, 16, 17, 19])];
+const MACULA_CASES: [(&str, &[u8]); 2] = [
+    ("CRDT", &[1, 2, 3, 4, 5, 6, 7, 8, 11, 12, 13, 15, 16, 17, 19]),
+    ("BRIDGE", &[1, 2, 3, 4, 5, 6, 7, 8, 9]),
+];
 
 /// The directories with the tests that the tables name.
-const ROOTS: [&str; 10] = [
+const ROOTS: [&str; 11] = [
+    "nebula-federation/tests",
     "nebula/tests",
     "nebula/src",
     "macula/src",

@@ -59,7 +59,7 @@ fn every_page_is_in_the_table_of_contents() {
 
 #[test]
 fn every_page_with_rust_samples_is_compiled() {
-    let crates = ["nebula", "nebula-gateway", "nebula-voter"];
+    let crates = ["nebula", "nebula-federation", "nebula-gateway", "nebula-voter"];
     let sources = crates.map(|name| read(&format!("{name}/src/lib.rs"))).concat();
     // `.ci/first-service` compares the samples of the first with a project that it builds. The
     // sample of the second needs tonic, which is no dependency, and is not compiled.

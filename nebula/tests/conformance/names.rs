@@ -144,7 +144,7 @@ fn guide_has_the_names_of_the_metrics() {
 
 #[test]
 fn pages_and_alerts_name_only_metrics_that_exist() {
-    let (metrics, crates) = (metrics(), ["nebula_gateway", "nebula_voter"]);
+    let (metrics, crates) = (metrics(), ["nebula_federation", "nebula_gateway", "nebula_voter"]);
     for file in [files("docs/guide", ".md"), files("deploy", ".yaml")].concat() {
         let text = read(&file);
         for name in words(&text).filter(|word| word.starts_with("nebula_")) {
