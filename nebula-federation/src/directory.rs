@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::Mesh;
-use nebula::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -73,7 +72,7 @@ pub(crate) struct Follower {
     imports: Offered,
     event_imports: EventImports,
     started: Instant,
-    pings: JoinSet<Vec<NodeId>>,
+    pings: JoinSet<()>,
 }
 
 impl Follower {
@@ -138,7 +137,7 @@ impl Follower {
     fn ping(&mut self, mesh: &Mesh, sources: &[Source<'_>]) {
         for node in offers::to_ping(sources, |node| mesh.peer(node).suspect) {
             let mesh = mesh.clone();
-            self.pings.spawn(async move { mesh.answering(&[node], PING_PERIOD).await }.boxed());
+            self.pings.spawn(async move { mesh.probe(node).await }.boxed());
         }
     }
 

@@ -194,8 +194,11 @@ async fn read_stream(
     let feed = EventFeedClient::named(&bridge.outer, &format!("{FEED}{name}"));
     let feed = feed.map_err(|error| error.to_string())?;
     let mut events = feed.follow().to(from).await.map_err(|error| error.to_string())?;
+    let usage = bridge.with_cluster_of(from, |cluster| bridge.usages.of(cluster, Instant::now()));
+    let usage = usage.ok_or("the other bridge has left")?;
     // If the stream fails, the next one is opened from a bridge that is there.
     while let Some(Ok(event)) = events.next().await {
+        usage.pace(event.size()).await;
         if numbers.len() >= REMEMBERED && !numbers.contains_key(&event.run) {
             numbers.pop_first();
         }

@@ -97,6 +97,16 @@ impl Mesh {
         alive
     }
 
+    /// Pings a node, so that its [state](Self::peer) shows half a second later if it is silent, also without calls
+    /// to it. Without a connection it dials the node, and resolves when that has ended.
+    pub async fn probe(&self, node: NodeId) {
+        match self.0.channel(&node) {
+            Some(channel) => channel.check_peer(),
+            // The state shows a failed dial too.
+            None => drop(self.0.clone().connect(node).await),
+        }
+    }
+
     /// Returns the number of calls of other nodes that run or wait here.
     pub fn serving(&self) -> usize {
         self.0.server.serving()

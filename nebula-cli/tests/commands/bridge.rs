@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use nebula::prelude::*;
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const NEBULA: &str = env!("CARGO_BIN_EXE_nebula");
 const NETWORK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/wide-network");
@@ -142,7 +142,8 @@ impl Machines {
 
     /// Runs the tool until what it prints has all of these parts, and returns that.
     async fn expect(&self, realm: &str, args: &str, parts: &[&str]) -> String {
-        for tries in 0.. {
+        let began = Instant::now();
+        loop {
             let mut command = self.command(realm);
             command.args([NEBULA, "--table"]).args(args.split(' '));
             let output = tokio::process::Command::from(command).output().await.unwrap();
@@ -151,10 +152,9 @@ impl Machines {
                 println!("$ nebula {args}\n{said}");
                 return said;
             }
-            assert!(tries < 60, "`nebula {args}` lacks one of {parts:?}:\n{said}");
+            assert!(began.elapsed() < PATIENCE, "`nebula {args}` lacks one of {parts:?}:\n{said}");
             sleep(Duration::from_secs(1)).await;
         }
-        unreachable!()
     }
 }
 
@@ -197,7 +197,7 @@ async fn till() {
     assert!(way.starts_with("shop hq us ") && way.contains("would go there in a loop"), "{way}");
     let listed = all.expect("world", "services", &["Stock@hq", "Ring@us"]).await;
     assert!(!listed.contains("Payroll"), "{listed}");
-    all.expect("shop", "call Payroll@hq.total", &["no node"]).await;
+    all.expect("shop", "call Payroll@hq.total", &["none of the", "can be asked"]).await;
     all.expect("shop", "routes", &["Stock@hq"]).await;
     all.expect("shop", "why Stock.left", &["bridge-1 → hq", "if no node of this one is left"])
         .await;

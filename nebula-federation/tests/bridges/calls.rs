@@ -16,7 +16,7 @@ async fn call_goes_far_only_when_no_near_node_is_left() {
         assert_eq!(shop.stock.left(0).await.unwrap(), "near");
     }
     let why = shop.stock.left(0).why().to_string();
-    assert!(why.contains("shop-1 → hq: leads to another cluster, which is asked if"), "{why}");
+    assert!(why.contains("shop-1 → hq (leads to another cluster, which is asked if"), "{why}");
     near.shutdown().await.unwrap();
     let reply = shop.stock.take(0, false).reply().await.unwrap();
     assert_eq!((&*reply.value, shop.far.runs()), ("far", 1));

@@ -81,7 +81,7 @@ async fn event_arrives_once_and_in_order_when_two_bridges_lead_both_ways() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn subscription_learns_how_many_events_were_lost_when_the_clusters_were_cut_off() {
+async fn subscription_learns_how_many_events_were_lost_when_a_far_bridge_is_killed() {
     let mut world = World::new();
     let ([office, till], bridges) = start(&mut world).await;
     let mut prices = till.subscribe::<Price>().await.unwrap();
