@@ -107,3 +107,28 @@ async fn other_bridge_goes_on_with_the_events_when_the_reading_one_stops() {
     publish(&office, "tea", [2]).await;
     assert_eq!(received(&mut prices).await, [Ok(2)]);
 }
+
+#[event(key = tank, keep_last)]
+#[derive(Debug, Deserialize, Serialize)]
+struct Level {
+    tank: u32,
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_gets_new_events_and_not_those_that_were_kept() {
+    let mut world = World::new();
+    let (office, till) = (world.start("hq", "office").await, world.start("shop", "till").await);
+    office.publish(Level { tank: 1 }).await.unwrap();
+    let (sender, mut handled) = tokio::sync::mpsc::unbounded_channel();
+    let group = till.subscribe::<Level>().group("pumps");
+    let work = move |level: nebula::pubsub::Received<Level>| {
+        sender.send(level.tank).unwrap();
+        async {}
+    };
+    group.each(work).await.unwrap();
+    let hq = world.bridge("hq", "hq-1").export_events(["Level"]).start().await.unwrap();
+    world.bridge("shop", "shop-1").import_events(["Level@hq"]).start().await.unwrap();
+    flowing(&[hq]).await;
+    office.publish(Level { tank: 2 }).await.unwrap();
+    assert_eq!(timeout(9 * SECOND, handled.recv()).await.unwrap(), Some(2));
+}
