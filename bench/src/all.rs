@@ -55,6 +55,7 @@ const BENCHMARKS: [BenchmarkCommand; 11] = [
     benchmark("locks", "Locks", "locks", "cargo run --release"),
     benchmark("jobs", "Stored jobs", "jobs", "cargo run --release"),
     benchmark("gateway", "Gateway", "gateway", "cargo run --release"),
+    benchmark("bridges", "Bridges", ".", "cargo run --release -- bridges"),
     benchmark("compile-time", "Compile time and binary size", ".", "./methods"),
 ];
 
