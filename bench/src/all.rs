@@ -29,7 +29,7 @@ struct BenchmarkCommand {
     command: &'static str,
 }
 
-const BENCHMARKS: [BenchmarkCommand; 10] = [
+const BENCHMARKS: [BenchmarkCommand; 11] = [
     benchmark(
         "calls",
         "Calls",
@@ -54,6 +54,7 @@ const BENCHMARKS: [BenchmarkCommand; 10] = [
     benchmark("shared-state", "Shared state", "shared", "cargo run --release"),
     benchmark("locks", "Locks", "locks", "cargo run --release"),
     benchmark("gateway", "Gateway", "gateway", "cargo run --release"),
+    benchmark("relays", "Relays", "relays", "cargo run --release"),
     benchmark("compile-time", "Compile time and binary size", ".", "./methods"),
 ];
 

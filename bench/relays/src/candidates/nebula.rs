@@ -1,0 +1,81 @@
+//! nebula: a typed call between two members.
+
+use bytes::Bytes;
+use nebula::prelude::*;
+use nebula::{Limits, NodeBuilder, RelayLimits};
+
+use super::Product;
+use crate::Failure;
+use crate::network::RELAY_IP;
+
+/// The quota of each node at the relay. The default would be all that large bodies show.
+pub const BYTES_PER_SECOND: u64 = 10 << 30;
+/// The connections that an idle node keeps to others. With the default, one machine could not run
+/// as many nodes. The relay has one connection to each in any case.
+pub const KEPT_CONNECTIONS: usize = 16;
+
+/// The service.
+#[service(global)]
+pub trait Echo {
+    /// Returns its argument.
+    #[api(idempotent)]
+    async fn echo(&self, body: Bytes) -> Bytes;
+}
+
+struct EchoServer;
+
+impl Echo for EchoServer {
+    async fn echo(&self, body: Bytes) -> Bytes {
+        body
+    }
+}
+
+fn builder(name: &str) -> NodeBuilder {
+    Node::builder(name).realm("bench").cookie("bench").local_discovery(false).seeds_from_env(false)
+}
+
+/// The product.
+#[derive(Debug)]
+pub struct Nebula;
+
+impl Product for Nebula {
+    type Relay = Node;
+    type Node = Node;
+    type Client = (EchoClient, Node);
+
+    async fn relay() -> Result<(Node, String), Failure> {
+        let mut limits = RelayLimits::default();
+        limits.bytes_per_second = BYTES_PER_SECOND;
+        let relay = builder("relay").listen((RELAY_IP, 9443).into()).relay(limits);
+        let relay = relay.relay_tcp((RELAY_IP, 443).into()).start().await?;
+        let contact = relay.local_addr().to_string();
+        Ok((relay, contact))
+    }
+
+    async fn server(relay: &str) -> Result<(Node, String), Failure> {
+        let node = builder("server").seed(relay).serve(EchoServer).start().await?;
+        // Callers do not need the name: they ask the cluster who serves.
+        Ok((node, "server".to_owned()))
+    }
+
+    async fn client(relay: &str, _server: &str) -> Result<Self::Client, Failure> {
+        let node = builder("caller").seed(relay).start().await?;
+        Ok((EchoClient::new(&node), node))
+    }
+
+    async fn echo((client, _): &Self::Client, body: Bytes) -> Result<Bytes, Failure> {
+        Ok(client.echo(body).await?)
+    }
+
+    async fn idle_node(relay: &str, number: usize) -> Result<Node, Failure> {
+        let mut limits = Limits::default();
+        limits.kept_connections = KEPT_CONNECTIONS;
+        Ok(builder(&format!("idle-{number}")).seed(relay).limits(limits).start().await?)
+    }
+
+    fn is_connected(node: &Node) -> bool {
+        let view = node.mesh().view();
+        let mut records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+        records.any(|record| record.is_relay() && node.mesh().path(&record.node).is_some())
+    }
+}

@@ -1,0 +1,73 @@
+//! The main process, inside the network.
+
+use std::time::Duration;
+
+use crate::args::Args;
+use crate::candidates::iroh_version;
+use crate::machine::{self, Load};
+use crate::{Failure, calls, idle, targets};
+
+/// The length of a run.
+#[derive(Clone, Copy, Debug)]
+struct Plan {
+    /// The number of turns of each candidate.
+    turns: usize,
+    /// The time of each workload in a turn.
+    workload: Duration,
+    /// The numbers of idle nodes.
+    stages: &'static str,
+    /// The time for which nodes are idle before the relay is measured.
+    rest: Duration,
+}
+
+const QUICK: Plan = Plan {
+    turns: 1,
+    workload: Duration::from_millis(500),
+    stages: "5,20",
+    rest: Duration::from_secs(2),
+};
+const FULL: Plan = Plan {
+    turns: 5,
+    workload: Duration::from_secs(2),
+    stages: "100,250,500,1000",
+    rest: Duration::from_secs(20),
+};
+
+/// Measures the parts, and prints the targets and a table for each part.
+///
+/// # Errors
+/// An argument is invalid, or a firewall cannot be set. Turns and stages that fail are reported in
+/// the tables.
+pub fn run(mut args: Args) -> Result<(), Failure> {
+    let plan = if args.flag("--quick") { QUICK } else { FULL };
+    let parts = args.option("--part").unwrap_or_else(|| "calls,idle".to_owned());
+    let parts: Vec<_> = parts.split(',').collect();
+    if let Some(unknown) = parts.iter().find(|part| !["calls", "idle"].contains(part)) {
+        return Err(format!("no part `{unknown}`, but calls, idle").into());
+    }
+    let stages = args.option("--nodes").unwrap_or_else(|| plan.stages.to_owned());
+    let stages = stages.split(',').map(str::parse).collect::<Result<Vec<usize>, _>>();
+    let stages = stages.ok().filter(|stages| stages.is_sorted_by(|a, b| a < b));
+    let stages = stages.ok_or("--nodes takes growing numbers, such as 100,1000")?;
+    args.end()?;
+    let (mut loads, mut rows, mut tables) = (Vec::new(), Vec::new(), String::new());
+    if parts.contains(&"calls") {
+        let load = Load::begin()?;
+        let turns = calls::measure(plan.turns, plan.workload)?;
+        loads.push(load.others()?);
+        rows.extend(calls::targets(&turns));
+        tables += &calls::table(&turns, plan.turns, plan.workload);
+    }
+    // The last part, since it leaves the machine of the caller without UDP.
+    if parts.contains(&"idle") {
+        let load = Load::begin()?;
+        let [nebula, iroh] = idle::measure(&stages, plan.rest)?;
+        loads.push(load.others()?);
+        rows.push(idle::target(&nebula, &iroh));
+        tables += &idle::table(&nebula, &iroh, plan.rest);
+    }
+    print!("{}", machine::text(&loads));
+    println!("iroh {} with its own relay, over WebSocket.", iroh_version());
+    print!("\n{}{tables}", targets::table(&rows));
+    Ok(())
+}

@@ -1,0 +1,147 @@
+//! The memory of a relay with idle nodes that have only TCP. Their number grows in stages, until the
+//! machine cannot run more.
+
+use std::fmt::Write;
+use std::time::{Duration, Instant};
+
+use crate::candidates::nebula::KEPT_CONNECTIONS;
+use crate::network::{self, CALLER, Firewall, RELAY};
+use crate::process::Process;
+use crate::targets::TargetRow;
+use crate::{Failure, meter};
+
+const TARGET_NODES: usize = 1000;
+const MAX_MIB: f64 = 100.0;
+
+/// The memory of a relay as its nodes become more.
+#[derive(Debug, Default)]
+pub struct Growth {
+    /// The stages at which all nodes were connected. The first one has no nodes.
+    stages: Vec<Stage>,
+    /// Why the next stage was not reached.
+    failure: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Stage {
+    nodes: usize,
+    resident_mib: f64,
+    /// The cores that the nodes kept busy while they were idle.
+    busy_cores: f64,
+}
+
+/// Measures nebula and iroh with these numbers of nodes, each after this time of rest.
+///
+/// # Errors
+/// A firewall cannot be set.
+pub fn measure(counts: &[usize], rest: Duration) -> Result<[Growth; 2], Failure> {
+    Firewall::Tcp443.put_before(CALLER)?;
+    network::isolate_nodes_of(CALLER)?;
+    Ok(["nebula", "iroh"].map(|product| {
+        let mut stages = Vec::new();
+        let failure = grow(product, counts, rest, &mut stages).err().map(|error| error.to_string());
+        Growth { stages, failure }
+    }))
+}
+
+fn grow(
+    product: &str,
+    counts: &[usize],
+    rest: Duration,
+    stages: &mut Vec<Stage>,
+) -> Result<(), Failure> {
+    let (relay, contact) = network::start(RELAY, &["relay", product])?;
+    let (mut idle, _) = network::start(CALLER, &["idle", product, &contact])?;
+    stages.push(Stage { nodes: 0, resident_mib: resident_mib(&relay)?, busy_cores: 0.0 });
+    for &nodes in counts {
+        eprintln!("{nodes} idle nodes: {product}");
+        idle.order::<0>(&format!("grow {nodes}"))?;
+        let (began, used) = (Instant::now(), meter::cpu_time(idle.id())?);
+        std::thread::sleep(rest);
+        let busy_cores = (meter::cpu_time(idle.id())? - used).div_duration_f64(began.elapsed());
+        let resident_mib = resident_mib(&relay)?;
+        let [connected] = idle.order("connected")?;
+        if connected < nodes as f64 {
+            let load = format!("which kept {busy_cores:.2} cores busy");
+            return Err(format!("{connected} of {nodes} nodes, {load}, were connected").into());
+        }
+        stages.push(Stage { nodes, resident_mib, busy_cores });
+    }
+    Ok(())
+}
+
+fn resident_mib(process: &Process) -> Result<f64, Failure> {
+    Ok(meter::resident(process.id())? as f64 / f64::from(1 << 20))
+}
+
+impl Growth {
+    /// The last stage with nodes, up to those of the target.
+    fn largest(&self) -> Option<&Stage> {
+        self.stages.iter().rfind(|stage| (1..=TARGET_NODES).contains(&stage.nodes))
+    }
+
+    fn text(&self) -> String {
+        match self.largest() {
+            Some(Stage { nodes: TARGET_NODES, resident_mib, .. }) => {
+                format!("{resident_mib:.1} MiB")
+            }
+            Some(Stage { nodes, resident_mib, .. }) => {
+                format!("{resident_mib:.1} MiB with only {nodes} nodes")
+            }
+            None => "failed".to_owned(),
+        }
+    }
+}
+
+/// The row for the table of targets. Fewer nodes can miss the target, but not meet it.
+pub fn target(nebula: &Growth, iroh: &Growth) -> TargetRow {
+    let decisive = |stage: &&Stage| stage.nodes == TARGET_NODES || stage.resident_mib > MAX_MIB;
+    TargetRow {
+        what: format!("resident memory of a relay with {TARGET_NODES} idle nodes over TCP"),
+        limit: format!("≤ {MAX_MIB} MiB"),
+        measured: format!("{}; iroh: {}", nebula.text(), iroh.text()),
+        met: nebula.largest().filter(decisive).map(|stage| stage.resident_mib <= MAX_MIB),
+    }
+}
+
+/// The table of all stages.
+pub fn table(nebula: &Growth, iroh: &Growth, rest: Duration) -> String {
+    let mut text = format!(
+        "\n## Idle nodes\n\nOne run. All nodes are in one process and meet only through the relay, which is \
+         measured {rest:?} after the last start. Those of nebula are full members, which gossip and keep \
+         {KEPT_CONNECTIONS} connections in place of 128; those of iroh do not know of each other.\n\n\
+         | | nodes | relay, MiB | for each further node, KiB | cores that the nodes keep busy |\n\
+         |---|---:|---:|---:|---:|\n"
+    );
+    let mut failures = String::new();
+    for (name, Growth { stages, failure }) in [("nebula", nebula), ("iroh", iroh)] {
+        for [before, stage] in stages.array_windows() {
+            let Stage { nodes, resident_mib, busy_cores } = stage;
+            let each =
+                (resident_mib - before.resident_mib) * 1024.0 / (nodes - before.nodes) as f64;
+            let _ = writeln!(
+                text,
+                "| {name} | {nodes} | {resident_mib:.1} | {each:.0} | {busy_cores:.2} |"
+            );
+        }
+        if let Some(failure) = failure {
+            let _ = writeln!(failures, "\nThe next stage of {name} failed: {failure}.");
+        }
+    }
+    text + &failures
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn target_is_not_judged_as_met_when_fewer_nodes_ran() {
+        let met = |nodes, resident_mib| {
+            let stages = vec![Stage { nodes, resident_mib, busy_cores: 0.0 }];
+            target(&Growth { stages, failure: None }, &Growth::default()).met
+        };
+        assert_eq!([met(1000, 100.0), met(1000, 101.0)], [Some(true), Some(false)]);
+        assert_eq!([met(500, 50.0), met(500, 101.0), met(0, 5.0)], [None, Some(false), None]);
+    }
+}

@@ -1,0 +1,29 @@
+//! The entry point; see the library of this package.
+
+use relays::args::Args;
+use relays::{Failure, compare, network, roles};
+
+const USAGE: &str = "\
+options:
+  --quick                    a short run, which shows that everything works
+  --part calls,idle          these parts
+  --nodes 100,250,500,1000   the numbers of idle nodes, one stage after another";
+
+fn main() -> Result<(), Failure> {
+    let mut args = Args::new(std::env::args().skip(1));
+    if args.flag("--help") {
+        println!("{USAGE}");
+        return Ok(());
+    }
+    // This program starts itself again with one of these words.
+    if let Some(machine) = args.option("on") {
+        return Err(network::move_to(&machine, args));
+    }
+    if let Some(role) = args.option("as") {
+        return roles::run(&role, args);
+    }
+    if args.flag("inside") {
+        return compare::run(args);
+    }
+    network::run_inside(args)
+}

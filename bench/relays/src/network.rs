@@ -1,0 +1,106 @@
+//! The network of `tests/wide-network`: a relay with a public address, and two machines behind NATs
+//! with firewalls.
+
+use std::net::Ipv4Addr;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use crate::Failure;
+use crate::args::Args;
+use crate::process::Process;
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/wide-network");
+/// No proxy is in that network.
+const PROXY_VARIABLES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
+
+/// The address of [`RELAY`].
+pub const RELAY_IP: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 1);
+/// The machine of the relay.
+pub const RELAY: &str = "r";
+/// The machine of the caller, and of the idle nodes.
+pub const CALLER: &str = "a";
+/// The machine of the server.
+pub const SERVER: &str = "b";
+
+/// What a firewall lets out. Both leave a node only one way, so that it is known what is measured.
+#[derive(Clone, Copy, Debug)]
+pub enum Firewall {
+    /// UDP to the relay.
+    UdpToRelay,
+    /// TCP to port 443.
+    Tcp443,
+}
+
+impl Firewall {
+    /// Replaces the rules of the NAT in front of a machine.
+    ///
+    /// # Errors
+    /// `nft` fails.
+    pub fn put_before(self, machine: &str) -> Result<(), Failure> {
+        let allowed = match self {
+            Self::UdpToRelay => format!("ip daddr {RELAY_IP} meta l4proto udp"),
+            Self::Tcp443 => "tcp dport 443".to_owned(),
+        };
+        let rule = "add rule ip filter cut iifname lan";
+        let rules = format!("flush chain ip filter cut; {rule} {allowed} accept; {rule} drop");
+        nft(&format!("n{machine}"), &rules)
+    }
+}
+
+/// Drops all UDP within a machine from now on, so that its nodes meet only through the relay, as if
+/// each had a network of its own.
+///
+/// # Errors
+/// `nft` fails.
+pub fn isolate_nodes_of(machine: &str) -> Result<(), Failure> {
+    let chain = "add chain inet isolation arriving { type filter hook input priority 0; }";
+    let rule = "add rule inet isolation arriving meta l4proto udp drop";
+    nft(machine, &format!("add table inet isolation; {chain}; {rule}"))
+}
+
+fn nft(machine: &str, rules: &str) -> Result<(), Failure> {
+    let status = Command::new("ip").args(["netns", "exec", machine, "nft", rules]).status()?;
+    if status.success() { Ok(()) } else { Err(format!("`nft {rules}`: {status}").into()) }
+}
+
+/// Makes the network, and runs this program in it with `inside` and these arguments.
+///
+/// # Errors
+/// The network cannot be made, or the program fails.
+pub fn run_inside(args: Args) -> Result<(), Failure> {
+    let trial = Command::new(SCRIPT).args(["easy", "easy", "true"]).output()?;
+    if !trial.status.success() {
+        let why = String::from_utf8_lossy(&trial.stderr);
+        let needs = "it needs root, network namespaces, iproute2 and nftables";
+        return Err(format!("nothing was measured: {needs} ({})", why.trim()).into());
+    }
+    let words: Vec<_> = args.collect();
+    // Each idle node is an open file of the relay.
+    let inside = r#"ulimit -n hard; set -f; exec "$PROGRAM" inside $WORDS"#;
+    let mut command = Command::new(SCRIPT);
+    command.args(["easy", "easy", inside]);
+    command.env("PROGRAM", std::env::current_exe()?).env("WORDS", words.join(" "));
+    for name in PROXY_VARIABLES {
+        command.env_remove(name).env_remove(name.to_uppercase());
+    }
+    Err(command.exec().into())
+}
+
+/// Starts this program on a machine, with a role and its arguments. Returns when it is ready, with
+/// what others need to reach it.
+///
+/// # Errors
+/// The process does not start.
+pub fn start(machine: &str, role: &[&str]) -> Result<(Process, String), Failure> {
+    let mut process = Process::start(&[&["on", machine, "as"], role].concat())?;
+    let contact = process.line()?;
+    Ok((process, contact))
+}
+
+/// Replaces this process by the same program on a machine. Returns only if that fails.
+pub fn move_to(machine: &str, args: Args) -> Failure {
+    let exec = |program| {
+        Command::new("ip").args(["netns", "exec", machine]).arg(program).args(args).exec()
+    };
+    std::env::current_exe().map_or_else(Failure::from, |program| exec(program).into())
+}
