@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::runtime::Runtime;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::args::Args;
 use crate::candidates::Product;
@@ -121,12 +121,22 @@ fn idle_nodes<P: Product>(runtime: &Runtime, relay: &str) -> Result<(), Failure>
             let count: usize = args.number("NODES")?;
             while nodes.len() < count {
                 let group = nodes.len()..count.min(nodes.len() + GROUP);
-                let group = try_join_all(group.map(|number| P::idle_node(relay, number)));
-                nodes.extend(finish(runtime, PATIENCE, group)?);
+                let group = try_join_all(group.map(|number| connected_node::<P>(relay, number)));
+                let started = finish(runtime, PATIENCE, group);
+                nodes.extend(started.map_err(|why| format!("after {} nodes: {why}", nodes.len()))?);
             }
             Ok(Vec::new())
         }
         "connected" => Ok(vec![nodes.iter().filter(|node| P::is_connected(node)).count() as f64]),
         _ => Err(unknown(order)),
     })
+}
+
+/// Starts an idle node, and waits for its connection: on a busy machine the start ends before that.
+async fn connected_node<P: Product>(relay: &str, number: usize) -> Result<P::Node, Failure> {
+    let node = P::idle_node(relay, number).await?;
+    while !P::is_connected(&node) {
+        sleep(Duration::from_millis(50)).await;
+    }
+    Ok(node)
 }

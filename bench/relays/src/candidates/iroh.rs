@@ -84,9 +84,7 @@ impl Product for Iroh {
     }
 
     async fn idle_node(relay: &str, _number: usize) -> Result<Endpoint, Failure> {
-        let endpoint = endpoint(relay).await?;
-        endpoint.online().await;
-        Ok(endpoint)
+        endpoint(relay).await
     }
 
     fn is_connected(endpoint: &Endpoint) -> bool {
