@@ -29,7 +29,7 @@ struct BenchmarkCommand {
     command: &'static str,
 }
 
-const BENCHMARKS: [BenchmarkCommand; 11] = [
+const BENCHMARKS: &[BenchmarkCommand] = &[
     benchmark(
         "calls",
         "Calls",
@@ -56,6 +56,7 @@ const BENCHMARKS: [BenchmarkCommand; 11] = [
     benchmark("jobs", "Stored jobs", "jobs", "cargo run --release"),
     benchmark("gateway", "Gateway", "gateway", "cargo run --release"),
     benchmark("bridges", "Bridges", ".", "cargo run --release -- bridges"),
+    benchmark("relays", "Relays", "relays", "cargo run --release"),
     benchmark("compile-time", "Compile time and binary size", ".", "./methods"),
 ];
 
