@@ -23,6 +23,8 @@ use bytes::Bytes;
 use crate::error::Error;
 use crate::service::encoding::wire;
 pub use crate::service::encoding::wire::Wire;
+#[cfg(feature = "json")]
+use crate::service::schema;
 pub use crate::service::values::Format;
 use crate::service::values::{drop_deep, shape};
 use crate::util::panics::catch_panic;
@@ -162,6 +164,68 @@ pub fn decode<T: Wire>(bytes: &[u8], format: Format) -> Result<T, CodecError> {
 /// Computing it takes up to some milliseconds, so do it once for each type.
 pub fn type_key<T: Wire>() -> Option<u64> {
     shape::shape_of::<T>().ok()
+}
+
+/// The JSON schema (draft 2020-12) of `T`, with its structs and enums in `$defs`. Needs the feature
+/// `json`.
+///
+/// It is found by letting the type read and write samples, which takes up to some milliseconds. A
+/// part whose form is not found accepts more values than the type, and has a `description` that
+/// begins with `Not described`. See [Schemas](crate::guide::schemas).
+///
+/// ```
+/// #[derive(serde::Deserialize, serde::Serialize)]
+/// struct User {
+///     name: String,
+///     age: Option<u8>,
+/// }
+///
+/// let schema = nebula::codec::json_schema::<User>();
+/// assert_eq!(schema["$ref"], "#/$defs/User");
+/// assert_eq!(schema["$defs"]["User"]["required"], serde_json::json!(["name"]));
+/// ```
+#[cfg(feature = "json")]
+pub fn json_schema<T: Wire>() -> serde_json::Value {
+    schema::standalone_schema(schema::read_value::<T>)
+}
+
+/// States the JSON schema of a type whose form is not found. Call it in the type's `deserialize`,
+/// around the code that reads the value. It returns what `read` returns.
+///
+/// `schema` is a JSON object without `$ref`. Its `title`, if it has one, is the name of the type.
+/// Give it `examples` that the type accepts: without a value, nebula cannot find out which of the
+/// fields beside it are required.
+///
+/// ```
+/// use serde::{Deserialize, Deserializer, de::Error};
+///
+/// struct Sku(String);
+///
+/// impl<'de> Deserialize<'de> for Sku {
+///     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+///         let schema = r#"{"type": "string", "pattern": "^SKU-", "examples": ["SKU-7"]}"#;
+///         nebula::codec::with_schema(schema, || match String::deserialize(from)? {
+///             text if text.starts_with("SKU-") => Ok(Self(text)),
+///             _ => Err(D::Error::custom("it begins with `SKU-`")),
+///         })
+///     }
+/// }
+/// ```
+///
+/// # Errors
+///
+/// Those of `read`. While nebula looks for the schema, it may return an error without calling `read`.
+pub fn with_schema<T, E: serde::de::Error>(
+    schema: &'static str,
+    read: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    #[cfg(feature = "json")]
+    return schema::read_stated(schema, read);
+    #[cfg(not(feature = "json"))]
+    {
+        let _ = schema;
+        read()
+    }
 }
 
 /// Drops a value of any depth without overflowing the stack. It starts a thread, so use it only for

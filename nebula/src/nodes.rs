@@ -27,6 +27,8 @@ pub use crate::service::info::description::{
 pub use crate::service::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
 };
+#[cfg(feature = "json")]
+pub use crate::service::schema::{MethodSchemas, SchemaDefinitions};
 
 /// The former name of [`RouteOrder`].
 #[deprecated(note = "write `RouteOrder`")]

@@ -7,3 +7,7 @@ mod changes;
 mod depth;
 #[path = "values/kinds.rs"]
 mod kinds;
+#[path = "values/schemas/edges.rs"]
+mod schema_edges;
+#[path = "values/schemas.rs"]
+mod schemas;

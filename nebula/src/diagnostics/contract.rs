@@ -53,6 +53,11 @@ pub(crate) trait NodeDiagnostics {
     /// Puts the node back into use. Returns what has gone wrong.
     #[api(idempotent, timeout = "60s", max_concurrent = 4)]
     async fn resume(&self) -> Vec<String>;
+
+    /// The JSON schema of the events of this name as text, if the node knows their type.
+    #[cfg(feature = "json")]
+    #[api(idempotent, timeout = "5s", max_concurrent = 4)]
+    async fn event_schema(&self, name: String) -> Option<String>;
 }
 
 /// What a node has done lately.

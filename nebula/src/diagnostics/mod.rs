@@ -23,6 +23,8 @@ pub(crate) mod ask;
 mod contract;
 mod departures;
 #[cfg(feature = "json")]
+mod event_schema;
+#[cfg(feature = "json")]
 mod event_watch;
 mod figures;
 mod history;
@@ -36,6 +38,8 @@ pub use crate::cluster::logic::conflict::ContractConflict;
 pub use crate::service::info::is_internal_service;
 pub use contract::{MethodReport, NodeReport, PublishedEvents, RefusedPeer, ServiceReport};
 pub use departures::Departure;
+#[cfg(feature = "json")]
+pub(crate) use event_schema::describe_event;
 #[cfg(feature = "json")]
 pub use event_watch::{EventWatch, WatchedEvent};
 pub use figures::PastFigures;

@@ -79,6 +79,11 @@ impl NodeDiagnostics for DiagnosticsService {
         let Some(node) = self.node() else { return Vec::new() };
         resume(&node).await
     }
+
+    #[cfg(feature = "json")]
+    async fn event_schema(&self, name: String) -> Option<String> {
+        Some(crate::pubsub::event_schema(&self.node()?, &name).await?.to_string())
+    }
 }
 
 /// The wanted events that a node publishes, until it stops.

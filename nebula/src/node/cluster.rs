@@ -18,6 +18,8 @@ use crate::cluster::logic::snapshot::NodeRef;
 use crate::context::limits::TIMEOUT_MAX;
 use crate::node::Node;
 #[cfg(feature = "json")]
+use crate::service::describe::describe;
+#[cfg(feature = "json")]
 use crate::service::info::description::ServiceDescription;
 use crate::service::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 
@@ -164,7 +166,12 @@ impl ClusterHandle<'_> {
     #[cfg(feature = "json")]
     pub async fn describe(self, service: &str) -> Result<ServiceDescription, CallError> {
         if let Some(served) = self.0.calls().slots.served(service) {
-            return Ok(ServiceDescription::of(served.info(), served.version()));
+            let described = {
+                let _runtime = self.0.runtime().enter();
+                describe(&served)
+            };
+            drop(served);
+            return Ok(described.await.description.clone());
         }
         let instances = self.instances(service);
         let method = instances.iter().flat_map(|instance| &instance.methods).next();

@@ -9,9 +9,9 @@ use macula::identity::NodeId;
 
 use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
-#[cfg(feature = "json")]
-use crate::diagnostics::EventWatch;
 use crate::diagnostics::{ClusterHistory, NodeHistory, NodeReport, PastFigures, ask};
+#[cfg(feature = "json")]
+use crate::diagnostics::{EventWatch, describe_event};
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 
@@ -135,6 +135,22 @@ impl ClusterHandle<'_> {
     /// As for `drain`.
     pub async fn resume(self, node: NodeId) -> Result<Vec<String>, CallError> {
         self.0.on_own_runtime(ask::resume(self.0, node).boxed()).await
+    }
+
+    /// The [JSON schema](crate::codec::json_schema) of the events of this name, in the highest version that the first node
+    /// to answer knows. `None` until a running node has published such an event or subscribed to it. Nodes of `88b674cd`
+    /// do not answer. Needs the feature `json`, also on those nodes.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) {
+    /// if let Some(schema) = node.cluster().describe_event("Message").await {
+    ///     println!("{schema:#}");
+    /// }
+    /// # }
+    /// ```
+    #[cfg(feature = "json")]
+    pub async fn describe_event(self, name: &str) -> Option<serde_json::Value> {
+        self.0.on_own_runtime(describe_event(self.0, name).boxed()).await
     }
 
     /// Follows the events of this name that other nodes publish from now on, as JSON. It is no subscription: publishers

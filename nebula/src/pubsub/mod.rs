@@ -81,9 +81,9 @@ pub use publish::{Publish, Published, Publishing};
 pub use raw::{RawEvent, publish_raw, subscribe_raw};
 pub use subscribe::{AllKeys, SomeKeys, Subscribe};
 pub use subscription::{Received, Subscription};
-#[cfg(feature = "json")]
-pub(crate) use tap::has_key;
 pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};
+#[cfg(feature = "json")]
+pub(crate) use tap::{event_schema, has_key};
 
 #[deprecated(note = "write `node.publish(..)`")]
 #[doc(hidden)]

@@ -10,11 +10,11 @@ use bytes::Bytes;
 use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming};
 use tokio::time::Instant;
 
+use super::describe::describe;
 use super::encoding::args::complete_args;
 use super::encoding::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use super::encoding::reply_samples::{self, SAMPLES};
-use super::encoding::wire::encode as encode_value;
-use super::info::description::{DESCRIBE, ServiceDescription};
+use super::info::description::DESCRIBE;
 use super::info::{MethodInfo, ServiceInfo};
 use super::payload::TypedPayload;
 use super::running::{RunningCall, ServerSpan, Unfinished, decode, poll_in_place};
@@ -23,7 +23,6 @@ use super::streams::output::HandlerOutput;
 use super::streams::serve::StreamingCall;
 use super::streams::stop::StopRule;
 use super::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
-use super::values::Format;
 use crate::cluster::live::CallerDirectory;
 use crate::cluster::logic::conflict::add_module;
 use crate::context::Context;
@@ -106,7 +105,7 @@ impl ExportedService {
         let served = self.open().ok_or(HandlerError::Draining)?;
         match call.headers.get(HEADER) {
             Some(SAMPLES) => return Ok(Handled::Done(self.reply_samples(call.method))),
-            Some(DESCRIBE) => return Ok(Handled::Done(description(&served))),
+            Some(DESCRIBE) => return Ok(description(&served)),
             _ => {}
         }
         let encoding = self.encoding(&mut call, key)?;
@@ -185,12 +184,13 @@ impl ExportedService {
 }
 
 /// The reply to a request for the description of a service.
-fn description(served: &ServedService) -> Result<rpc::Answer, HandlerError> {
-    let description = ServiceDescription::of(served.info(), served.version());
-    let mut body = Vec::new();
-    let written = encode_value(&description, Format::Cbor, &mut body);
-    written.map_err(|error| HandlerError::Unwritable(error.to_string()))?;
-    named_answer(body.into(), Headers::new())
+fn description(served: &ServedService) -> Handled {
+    let described = describe(served);
+    Handled::Running(Box::pin(async move {
+        let body = described.await.encoded.clone();
+        let body = body.map_err(|error| HandlerError::Unwritable(error.to_string()))?;
+        named_answer(body, Headers::new())
+    }))
 }
 
 /// Returns a reply whose body is encoded with names, and whose headers say so.

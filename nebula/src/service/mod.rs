@@ -7,6 +7,7 @@
 
 pub(crate) mod children;
 pub(crate) mod config;
+pub(crate) mod describe;
 pub(crate) mod encoding;
 pub(crate) mod events;
 pub(crate) mod exported;
@@ -20,6 +21,8 @@ pub(crate) mod method;
 pub(crate) mod payload;
 pub mod plugin;
 pub(crate) mod running;
+#[cfg(feature = "json")]
+pub(crate) mod schema;
 pub(crate) mod serve;
 pub(crate) mod served;
 pub(crate) mod serving_node;

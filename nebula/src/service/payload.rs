@@ -12,6 +12,8 @@ use std::cell::Cell;
 #[cfg(feature = "json")]
 use std::collections::BTreeMap;
 use std::fmt;
+#[cfg(feature = "json")]
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use macula::rpc::CallControl;
@@ -26,7 +28,11 @@ use super::encoding::shape::ShapeOf as _;
 #[cfg(feature = "json")]
 use super::encoding::wire::encode_json;
 use super::encoding::wire::{Malformed, Unencodable};
+#[cfg(feature = "json")]
+use super::info::is_internal_service;
 use super::method::{Method, Value};
+#[cfg(feature = "json")]
+use super::schema::MethodTypes;
 use super::streams::input::{InputSlot, MethodInput};
 use super::types::{TypesKey, types_of};
 use super::values::drop_deep;
@@ -68,6 +74,9 @@ pub(crate) trait TypedPayload: CallPayload {
     fn write_reply(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
     /// Returns samples of the reply, encoded with names.
     fn reply_samples(&self) -> Vec<Vec<u8>>;
+    /// Returns the functions with which its schemas are found, unless it is a method of nebula itself.
+    #[cfg(feature = "json")]
+    fn schema_types(&self) -> Option<MethodTypes>;
     /// Returns samples of all arguments, encoded with names.
     #[cfg(feature = "testing")]
     fn arg_samples(&self) -> Vec<Vec<u8>>;
@@ -231,6 +240,17 @@ impl<M: Method> TypedPayload for CallValues<M> {
 
     fn reply_samples(&self) -> Vec<Vec<u8>> {
         M::Shape::samples()
+    }
+
+    #[cfg(feature = "json")]
+    fn schema_types(&self) -> Option<MethodTypes> {
+        // A constant, so that the other branch is not compiled.
+        if const { is_internal_service(M::INFO.service_name()) } {
+            None
+        } else {
+            let reply = M::Shape::schema_types::<PhantomData<M>>();
+            Some(MethodTypes { arguments: M::Args::schema_types(), reply })
+        }
     }
 
     #[cfg(feature = "testing")]

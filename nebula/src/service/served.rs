@@ -14,6 +14,8 @@ use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use tokio::sync::Notify;
 
+#[cfg(feature = "json")]
+use super::describe::SharedDescription;
 use super::info::ServiceInfo;
 use super::lifecycle::managed::log_panic;
 use super::plugin::chain::PluginChain;
@@ -61,6 +63,8 @@ pub(crate) struct ServiceCore {
     /// The version of the instance, if it differs from the version of the contract.
     version: OnceLock<Box<str>>,
     grace: OnceLock<Duration>,
+    #[cfg(feature = "json")]
+    description: OnceLock<SharedDescription>,
 }
 
 impl ServedService {
@@ -103,6 +107,12 @@ impl ServedService {
     /// The description of the contract: its names, methods and attributes.
     pub(crate) fn info(&self) -> &'static ServiceInfo {
         self.info
+    }
+
+    /// Its description, once somebody has asked for it.
+    #[cfg(feature = "json")]
+    pub(super) fn description(&self) -> &OnceLock<SharedDescription> {
+        &self.core.description
     }
 
     /// The type of the generated client.
@@ -246,7 +256,18 @@ impl ServiceCore {
         let closed = AtomicU8::new(0);
         let owner = Mutex::new(Some(service));
         let (closing, version, grace) = (Notify::new(), OnceLock::new(), OnceLock::new());
-        Self { shared, own: own.into(), others, closed, closing, owner, version, grace }
+        Self {
+            shared,
+            own: own.into(),
+            others,
+            closed,
+            closing,
+            owner,
+            version,
+            grace,
+            #[cfg(feature = "json")]
+            description: OnceLock::new(),
+        }
     }
 }
 

@@ -135,6 +135,7 @@ struct BinaryStatus<'a> {
 
 /// Both formats, for reading.
 #[derive(serde::Deserialize)]
+#[serde(rename = "Status", expecting = "struct Status")]
 struct Read {
     code: String,
     http: u16,

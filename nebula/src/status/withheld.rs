@@ -8,6 +8,8 @@ use crate::context::current_service;
 thread_local! {
     /// The service whose reply is being made public on this thread.
     static REPLYING: Cell<Option<&'static str>> = const { Cell::new(None) };
+    /// Whether the errors on this thread are samples, which belong into no log.
+    static IS_SAMPLE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs code outside of a handler, so that what it withholds is logged with this service.
@@ -23,8 +25,24 @@ pub(crate) fn for_service<T>(service: &'static str, run: impl FnOnce() -> T) -> 
     run()
 }
 
+/// Runs code that makes the statuses of sample errors public, without logging what it withholds.
+#[cfg(feature = "json")]
+pub(crate) fn unlogged<T>(run: impl FnOnce() -> T) -> T {
+    struct SampleGuard(bool);
+    impl Drop for SampleGuard {
+        fn drop(&mut self) {
+            IS_SAMPLE.set(self.0);
+        }
+    }
+    let _outer = SampleGuard(IS_SAMPLE.replace(true));
+    run()
+}
+
 /// Logs the status and returns the one for clients outside the cluster.
 pub(super) fn withhold(status: &Status, error: &str) -> Status {
+    if IS_SAMPLE.get() {
+        return Status::withheld(Reference::from_bits(0));
+    }
     let reference = Reference::from_bits(rand::random());
     tracing::warn!(
         %reference,

@@ -19,7 +19,11 @@ use super::source::{OpenedStream, ReplyStream, TypedItems};
 use crate::client::error::CallError;
 use crate::context::Context;
 use crate::service::encoding::shape::ShapeOf;
+#[cfg(feature = "json")]
+use crate::service::encoding::shape::StatusOf;
 use crate::service::encoding::wire::{self, Malformed, Unencodable, Wire};
+#[cfg(feature = "json")]
+use crate::service::schema::{ReadErrorFn, ReplyTypes, read_error};
 use crate::service::streams::output::send_all;
 use crate::service::values::Format;
 use crate::service::values::shape::{ShapeError, samples_of, shape_of};
@@ -181,6 +185,11 @@ where
         S::samples()
     }
 
+    #[cfg(feature = "json")]
+    fn schema_types<F: StatusOf<Self::Value>>() -> ReplyTypes {
+        S::schema_types::<()>()
+    }
+
     fn split(reply: Self::Value) -> Result<Self::Value, Infallible> {
         Ok(reply)
     }
@@ -239,6 +248,13 @@ where
 
     fn samples() -> Vec<Vec<u8>> {
         wire::result_samples(S::samples(), samples_of::<E>())
+    }
+
+    #[cfg(feature = "json")]
+    fn schema_types<F: StatusOf<Result<Self::Value, E>>>() -> ReplyTypes {
+        let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<()>();
+        let error: ReadErrorFn = |from, out| read_error::<E>(from, out, |_| None);
+        ReplyTypes { value, errors: [Some(error), of_items] }
     }
 
     fn split(reply: Result<Self::Value, E>) -> Result<Self::Value, E> {

@@ -15,6 +15,8 @@ use super::codec::CallCodec;
 use super::named_args::JsonArgs;
 use super::wire::{Malformed, Unencodable, Wire, decode, encode, expect_end, take};
 use crate::service::info::MethodInfo;
+#[cfg(feature = "json")]
+use crate::service::schema::{ReadFn, read_value};
 use crate::service::values::Format;
 use crate::service::values::cbor::{self, put_head, put_text};
 use crate::service::values::read::{self, ReadError, take_map_head};
@@ -40,6 +42,9 @@ pub trait Args: Sized + Send + 'static {
     /// describes the problem.
     #[cfg(feature = "json")]
     fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String>;
+    /// Returns the functions with which the schemas of the arguments are found.
+    #[cfg(feature = "json")]
+    fn schema_types() -> &'static [ReadFn];
 }
 
 macro_rules! args {
@@ -91,6 +96,11 @@ macro_rules! args {
             fn decode_json(bytes: &[u8], names: &[&str]) -> Result<Self, String> {
                 let _given = &mut JsonArgs::new(bytes, $count, names)?;
                 Ok(($(_given.next::<$name>()?,)*))
+            }
+
+            #[cfg(feature = "json")]
+            fn schema_types() -> &'static [ReadFn] {
+                &[$(read_value::<$name>),*]
             }
         }
     };

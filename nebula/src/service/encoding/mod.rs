@@ -9,4 +9,6 @@ mod named_args;
 pub(crate) mod reply_samples;
 pub(crate) mod shape;
 pub(super) mod shared_body;
+#[cfg(feature = "json")]
+mod whole_numbers;
 pub(crate) mod wire;

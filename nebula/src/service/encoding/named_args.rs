@@ -13,6 +13,7 @@ use serde::de::{DeserializeOwned, Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::args::wrong_count;
+use super::whole_numbers::as_integers;
 
 /// Decodes arguments one after the other. One that is not given is read from `null`, so that it may
 /// be optional.
@@ -45,8 +46,11 @@ impl<'j> JsonArgs<'j> {
     }
 
     pub(crate) fn next<T: DeserializeOwned>(&mut self) -> Result<T, String> {
-        let value = serde_json::from_str(self.json().map_or("null", RawValue::get));
-        let value = value.map_err(|error| self.explain(&error));
+        let json = self.json().map_or("null", RawValue::get);
+        let value = serde_json::from_str(json).or_else(|error| match as_integers(json) {
+            Some(json) => serde_json::from_str(&json).map_err(|error| self.explain(&json, &error)),
+            None => Err(self.explain(json, &error)),
+        });
         self.at += 1;
         value
     }
@@ -56,10 +60,10 @@ impl<'j> JsonArgs<'j> {
     }
 
     #[cold]
-    fn explain(&self, error: &serde_json::Error) -> String {
+    fn explain(&self, json: &str, error: &serde_json::Error) -> String {
         let name = self.names.get(self.at).filter(|name| !name.is_empty());
         let name = name.map_or_else(|| (self.at + 1).to_string(), |name| (*name).to_owned());
-        match self.json().map(|json| locate(json.get(), error)) {
+        match self.json().map(|_| locate(json, error)) {
             Some((path, reason)) => format!("argument `{name}{}`: {reason}", Safe(&path)),
             None => format!("the argument `{name}` is missing"),
         }

@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{MethodInfo, ServiceInfo};
 use crate::context::limits::TIMEOUT_DEFAULT;
+#[cfg(feature = "json")]
+use crate::service::schema::{MethodSchemas, SchemaDefinitions};
 
 /// The header value that requests a description.
 pub(crate) const DESCRIBE: &str = "describe";
@@ -29,9 +31,13 @@ pub struct ServiceDescription {
     pub docs: String,
     /// Its methods, in the order of the trait.
     pub methods: Vec<MethodDescription>,
+    /// The JSON schemas of the structs and enums in its methods. Needs the feature `json`.
+    #[cfg(feature = "json")]
+    #[serde(default)]
+    pub definitions: SchemaDefinitions,
 }
 
-/// A method as its author wrote it. Types are Rust types, which say nothing about their fields.
+/// A method as its author wrote it. Its types are given by their names in Rust.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MethodDescription {
@@ -56,6 +62,11 @@ pub struct MethodDescription {
     pub takes_stream: bool,
     /// Whether it returns a stream.
     pub returns_stream: bool,
+    /// The JSON schemas of its types. Needs the feature `json`. Nodes without it, nodes of `88b674cd`
+    /// and nebula's own services have none.
+    #[cfg(feature = "json")]
+    #[serde(default)]
+    pub schemas: Option<MethodSchemas>,
 }
 
 /// An argument of a method.
@@ -75,6 +86,8 @@ impl ServiceDescription {
             version: version.to_owned(),
             docs: info.docs().to_owned(),
             methods: info.methods().iter().map(|method| describe(info, method)).collect(),
+            #[cfg(feature = "json")]
+            definitions: SchemaDefinitions::default(),
         }
     }
 }
@@ -97,6 +110,8 @@ fn describe(service: &ServiceInfo, method: &MethodInfo) -> MethodDescription {
         idle: method.idle_timeout(),
         takes_stream: method.takes_a_stream(),
         returns_stream: method.returns_a_stream(),
+        #[cfg(feature = "json")]
+        schemas: None,
     }
 }
 

@@ -336,8 +336,9 @@ impl ServiceInfo {
 /// # use nebula::diagnostics::is_internal_service;
 /// assert!(is_internal_service("nebula.locks") && !is_internal_service("Users"));
 /// ```
-pub fn is_internal_service(name: &str) -> bool {
-    name.starts_with("nebula.") || name.starts_with("event:")
+pub const fn is_internal_service(name: &str) -> bool {
+    matches!(name.as_bytes().first_chunk(), Some(b"nebula."))
+        || matches!(name.as_bytes().first_chunk(), Some(b"event:"))
 }
 
 /// The name of the service. Nodes of `ec25fa9`, the first release, do not serve it.

@@ -1,0 +1,29 @@
+//! Asks the nodes that know a type of events for its JSON schema.
+
+use std::future::ready;
+
+use futures_util::{StreamExt as _, stream};
+use nebula::Node;
+use serde_json::Value;
+
+use super::contract::NodeDiagnosticsClient;
+use crate::builtin::others_serving;
+use crate::pubsub::{PUBLISHER, event_schema};
+
+/// The number of nodes that are asked at the same time.
+const AT_ONCE: usize = 8;
+
+pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
+    if let Some(own) = event_schema(node, name).await {
+        return Some(own);
+    }
+    // The subscribers of the first version know the type. A publisher may publish other ones.
+    let services = [&*format!("event:{name}"), PUBLISHER].map(|it| others_serving(node, it));
+    let client = NodeDiagnosticsClient::new(node);
+    let ask = async |other| {
+        let schema = client.event_schema(name.to_owned()).to(other).no_wait().await;
+        serde_json::from_str(&schema.ok()??).ok().filter(Value::is_object)
+    };
+    let asked: Vec<_> = services.iter().flatten().map(|other| ask(other.id)).collect();
+    stream::iter(asked).buffer_unordered(AT_ONCE).filter_map(ready).next().await
+}

@@ -1,0 +1,88 @@
+//! Describes a service that this node serves. Its schemas are found once, on a thread that may block.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+#[cfg(feature = "json")]
+use futures_util::future::{BoxFuture, FutureExt as _, Shared};
+
+use super::encoding::wire::{Unencodable, encode};
+use super::info::description::ServiceDescription;
+#[cfg(feature = "json")]
+use super::schema::{MethodSchemas, MethodTypes};
+use super::served::ServedService;
+use super::values::Format;
+
+/// The longest description with schemas, in bytes. A longer one has none.
+#[cfg(feature = "json")]
+const MAX_BYTES: usize = 2 << 20;
+
+/// A description, and the same in CBOR.
+pub(crate) struct Described {
+    #[cfg(feature = "json")]
+    pub(crate) description: ServiceDescription,
+    pub(crate) encoded: Result<Bytes, Unencodable>,
+}
+
+/// The description, for which all who ask at the same time wait.
+#[cfg(feature = "json")]
+pub(crate) type SharedDescription = Shared<BoxFuture<'static, Arc<Described>>>;
+
+impl Described {
+    fn new(description: ServiceDescription) -> Self {
+        let mut out = Vec::new();
+        let encoded = encode(&description, Format::Cbor, &mut out).map(|()| out.into());
+        Self {
+            #[cfg(feature = "json")]
+            description,
+            encoded,
+        }
+    }
+}
+
+#[cfg(not(feature = "json"))]
+pub(crate) fn describe(served: &ServedService) -> std::future::Ready<Arc<Described>> {
+    let description = ServiceDescription::of(served.info(), served.version());
+    std::future::ready(Arc::new(Described::new(description)))
+}
+
+/// Must be called within a runtime.
+#[cfg(feature = "json")]
+pub(crate) fn describe(served: &ServedService) -> SharedDescription {
+    let begin = || {
+        let plain = ServiceDescription::of(served.info(), served.version());
+        let methods = served.info().methods().iter().map(|method| {
+            let values = served.dispatch().empty_values(method.position()).ok()?;
+            Some((method.arguments(), values.schema_types()?))
+        });
+        let (methods, description) = (methods.collect(), plain.clone());
+        let found = tokio::task::spawn_blocking(|| with_schemas(description, methods));
+        async move {
+            let found = found.await.ok().flatten();
+            Arc::new(found.unwrap_or_else(|| Described::new(plain)))
+        }
+        .boxed()
+        .shared()
+    };
+    served.description().get_or_init(begin).clone()
+}
+
+/// `types` has the names of the arguments and the types of each method. `None` if it gets too large.
+#[cfg(feature = "json")]
+fn with_schemas(
+    mut description: ServiceDescription,
+    types: Vec<Option<(&'static [&'static str], MethodTypes)>>,
+) -> Option<Described> {
+    for (method, types) in description.methods.iter_mut().zip(types) {
+        let Some((names, types)) = types else { continue };
+        let definitions = &mut description.definitions;
+        method.schemas = Some(MethodSchemas::find((&method.name, names), &types, definitions));
+    }
+    let described = Described::new(description);
+    let fits = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_BYTES);
+    if !fits {
+        let service = &described.description.name;
+        tracing::warn!(service, "the schemas of the service are too large for its description");
+    }
+    fits.then_some(described)
+}

@@ -1,0 +1,75 @@
+//! Writes numbers such as `27.0` and `1e3` as integers, which they are in JSON Schema.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+/// The number of digits of the largest integer of Rust.
+const MAX_DIGITS: usize = 39;
+
+/// Returns the valid JSON with integers for all whole numbers, or `None` if that changes nothing.
+#[cold]
+pub(super) fn as_integers(json: &str) -> Option<String> {
+    let (mut out, mut rest) = (String::new(), json);
+    while let Some(at) = rest.find(|c: char| c == '"' || c.is_ascii_digit()) {
+        let (before, from) = rest.split_at_checked(at)?;
+        let length = match from.strip_prefix('"') {
+            Some(text) => 1 + text_length(text)?,
+            None => from.find(|c| !"0123456789.eE+-".contains(c)).unwrap_or(from.len()),
+        };
+        let (token, after) = from.split_at_checked(length)?;
+        out.push_str(before);
+        out.push_str(integer(token).as_deref().unwrap_or(token));
+        rest = after;
+    }
+    out.push_str(rest);
+    (out != json).then_some(out)
+}
+
+/// The length of a text up to and with its closing quote.
+fn text_length(text: &str) -> Option<usize> {
+    let mut is_escaped = false;
+    let is_end = |byte| {
+        let is_end = byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_end
+    };
+    Some(text.bytes().position(is_end)? + 1)
+}
+
+/// The digits of a number without a sign, if it is whole. No digit is lost to a float.
+fn integer(number: &str) -> Option<String> {
+    if number.starts_with('"') {
+        return None;
+    }
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let all = format!("{whole}{fraction}");
+    let significant = all.trim_end_matches('0');
+    let digits = significant.trim_start_matches('0');
+    if digits.is_empty() {
+        return Some("0".to_owned());
+    }
+    let point = whole.len().checked_add_signed(exponent.parse().ok()?)?;
+    let zeros = point.checked_sub(significant.len())?;
+    (zeros.saturating_add(digits.len()) <= MAX_DIGITS)
+        .then(|| digits.to_owned() + &"0".repeat(zeros))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whole_numbers_become_integers_with_all_their_digits() {
+        let json = r#"{"1.0 \" 2.0\\": [27.0, -1e3, 2.50E+1, 1200e-2, 0.0, 0.07e2, true]}"#;
+        let whole = r#"{"1.0 \" 2.0\\": [27, -1000, 25, 12, 0, 7, true]}"#;
+        assert_eq!(as_integers(json).unwrap(), whole);
+        assert_eq!(as_integers("9007199254740993.0").unwrap(), "9007199254740993");
+    }
+
+    #[test]
+    fn other_numbers_stay_as_they_are() {
+        for json in ["[27, 0, 100]", "27.5", "1e-1", "1e39", "1e99999999999999999999", r#""1.0""#] {
+            assert_eq!(as_integers(json), None, "{json}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The schemas of the arguments, the result and the error of a method.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::definitions::{SchemaDefinitions, any_of};
+use super::find::{Direction, ReadFn, find, takes_null, write_value};
+use super::notes::Refusal;
+use super::reader::SampleReader;
+use super::sample::TEXT;
+use super::wanted::pascal_case;
+use crate::status::Status;
+use crate::status::withheld::unlogged;
+
+/// The JSON schemas (draft 2020-12) of a method. They refer to the
+/// [definitions](crate::nodes::ServiceDescription::definitions) of its service. Needs the feature
+/// `json`.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct MethodSchemas {
+    /// The object that has the arguments by their names.
+    pub arguments: Value,
+    /// The result without its `Result`, or one item of the stream that it returns.
+    pub returns: Value,
+    /// Its own error, also that of an item, if it has one.
+    pub error: Option<Value>,
+    /// If a gateway sends the [status](crate::IntoStatus) of the error in its place: the HTTP status
+    /// codes and the codes that samples of the error had. Others are possible.
+    pub statuses: Option<BTreeSet<(u16, String)>>,
+    /// The parts whose form was not found, each with the reason. They accept more than the method does.
+    pub gaps: Vec<String>,
+}
+
+/// Reads an error like a [`ReadFn`], and returns its public status if it is also written.
+pub(crate) type ReadErrorFn =
+    fn(SampleReader<'_>, Option<&mut Vec<u8>>) -> Result<Option<Status>, Refusal>;
+
+/// The types of a reply.
+#[derive(Debug)]
+pub struct ReplyTypes {
+    pub(crate) value: ReadFn,
+    /// That of the method, and that of the items of its stream.
+    pub(crate) errors: [Option<ReadErrorFn>; 2],
+}
+
+/// The types of a method.
+pub(crate) struct MethodTypes {
+    pub(crate) arguments: &'static [ReadFn],
+    pub(crate) reply: ReplyTypes,
+}
+
+/// Reads an error, and asks `status_of` for its status.
+pub(crate) fn read_error<E: serde::de::DeserializeOwned + Serialize>(
+    from: SampleReader<'_>,
+    written: Option<&mut Vec<u8>>,
+    status_of: fn(E) -> Option<Status>,
+) -> Result<Option<Status>, Refusal> {
+    let (error, is_written) = (E::deserialize(from)?, written.is_some());
+    write_value(&error, written);
+    Ok(if is_written { status_of(error) } else { None })
+}
+
+impl MethodSchemas {
+    pub(crate) fn find(
+        (method, names): (&str, &[&str]),
+        types: &MethodTypes,
+        definitions: &mut SchemaDefinitions,
+    ) -> Self {
+        let (mut properties, mut required, mut gaps) = (Map::new(), Vec::new(), Vec::new());
+        let name_of = |part: &str| pascal_case(&format!("{method} {part}"));
+        for (name, mut read) in names.iter().zip(types.arguments.iter().copied()) {
+            let schema = find(&mut read, &name_of(name), Direction::Read, definitions);
+            gaps.extend(definitions.gaps(name, &schema));
+            properties.insert((*name).to_owned(), schema);
+            // An argument that is left out is read from `null`.
+            required.extend((!takes_null(&mut read)).then_some(*name));
+        }
+        let arguments = json!({
+            "type": "object",
+            "properties": properties,
+            "required": required,
+            "additionalProperties": false,
+        });
+        let mut read = types.reply.value;
+        let returns = find(&mut read, &name_of("result"), Direction::Written, definitions);
+        gaps.extend(definitions.gaps("the result", &returns));
+        let (mut errors, mut statuses) = (Vec::new(), None::<BTreeSet<_>>);
+        for read in types.reply.errors.into_iter().flatten() {
+            let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
+                if let Some(status) = unlogged(|| read(from, written))? {
+                    // An error that has a status inside it has repeated the sample.
+                    let own = Some((status.http(), status.code().to_owned()));
+                    statuses.get_or_insert_default().extend(own.filter(|(_, code)| code != TEXT));
+                }
+                Ok(())
+            };
+            errors.push(find(&mut read, &name_of("error"), Direction::Written, definitions));
+        }
+        let error = (!errors.is_empty()).then(|| any_of("anyOf", errors.into_iter()));
+        gaps.extend(error.iter().flat_map(|error| definitions.gaps("the error", error)));
+        let mut seen = BTreeSet::new();
+        gaps.retain(|gap| seen.insert(gap.clone()));
+        Self { arguments, returns, error, statuses, gaps }
+    }
+}
