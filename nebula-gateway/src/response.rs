@@ -24,6 +24,9 @@ const EXECUTED: &str = "nebula-executed";
 /// The start of the refusal of a node without the feature `json`, in all releases.
 const WITHOUT_JSON: &str = "they are JSON, and the program of this node is built without";
 
+/// The reason of a node that cannot write a number of a result, in all releases.
+const NOT_A_NUMBER: &str = "JSON has no form for NaN and infinite numbers";
+
 /// The reason why a request has no result.
 #[derive(Debug)]
 pub(crate) enum CallFailure {
@@ -114,6 +117,11 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                 // The arguments are wrong, and their author should know why.
                 Some(Outcome::Untaken(reason) | Outcome::Unwritable(reason)) => {
                     Status::bad_request(reason.to_string())
+                }
+                Some(Outcome::ReplyUnwritable(reason)) if reason.contains(NOT_A_NUMBER) => {
+                    let text =
+                        "The result has a number that is NaN or infinite, which JSON cannot hold";
+                    Status::new("result_not_json", 500, text)
                 }
                 _ => bad_gateway(&error.status()),
             },

@@ -1,0 +1,41 @@
+//! The last known schemas of the exposed events.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use macula::sync::Mutex;
+use nebula::Node;
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+
+/// A schema is asked for again after this time, since the publishers may have been replaced.
+const MAX_AGE: Duration = Duration::from_secs(30);
+/// The pause after a type that no node knows.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long a request waits for a schema.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct EventSchemas {
+    node: Node,
+    /// Each with the time from which on it is asked for again.
+    known: Mutex<BTreeMap<String, (Option<Value>, Instant)>>,
+}
+
+impl EventSchemas {
+    pub(super) fn new(node: &Node) -> Self {
+        Self { node: node.clone(), known: Mutex::default() }
+    }
+
+    pub(super) async fn get(&self, name: &str) -> Option<Value> {
+        let old = match self.known.lock().get(name).cloned() {
+            Some((schema, stale)) if Instant::now() < stale => return schema,
+            old => old.and_then(|(schema, _)| schema),
+        };
+        let new = timeout(TIMEOUT, self.node.cluster().describe_event(name)).await.ok().flatten();
+        let stale = Instant::now() + if new.is_some() { MAX_AGE } else { PAUSE };
+        // The publishers may just be restarting.
+        let schema = new.or(old);
+        self.known.lock().insert(name.to_owned(), (schema.clone(), stale));
+        schema
+    }
+}

@@ -1,0 +1,154 @@
+//! The operations of the document: calls of methods, and streams of events.
+
+use std::collections::BTreeMap;
+
+use nebula::nodes::{MethodDescription, ServiceDescription};
+use serde_json::{Map, Value, json};
+
+use super::rust_types::{is_optional, schema_of, value_type};
+use super::{COMPONENTS, DEFINITIONS};
+
+const OWN_ERROR: &str = "The method returned an error of its own";
+
+/// The schema of the object with the arguments of a method, with its definitions in `$defs`.
+pub(crate) fn arguments_schema(service: &ServiceDescription, method: &MethodDescription) -> Value {
+    service.definitions.standalone(&arguments(method))
+}
+
+/// The schema of the result of a method, or of one item of its stream, with its definitions in `$defs`.
+pub(crate) fn result_schema(service: &ServiceDescription, method: &MethodDescription) -> Value {
+    service.definitions.standalone(&result(method))
+}
+
+fn arguments(method: &MethodDescription) -> Value {
+    if let Some(schemas) = &method.schemas {
+        return schemas.arguments.clone();
+    }
+    let properties = method.arguments.iter().map(|one| (one.name.clone(), schema_of(&one.ty)));
+    let required = method.arguments.iter().filter(|one| !is_optional(&one.ty));
+    json!({
+        "type": "object",
+        "properties": properties.collect::<Map<_, _>>(),
+        "required": required.map(|one| &one.name).collect::<Vec<_>>(),
+        "additionalProperties": false,
+    })
+}
+
+fn result(method: &MethodDescription) -> Value {
+    match &method.schemas {
+        Some(schemas) => schemas.returns.clone(),
+        None => schema_of(value_type(&method.returns)),
+    }
+}
+
+/// The operation of a method. Without a description, it takes and returns anything.
+pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>) -> Value {
+    let unknown = || json!({ "description": "Not described: no node has this method" });
+    let returns = method.map_or_else(unknown, result);
+    let mut responses = failures(method);
+    let result = match method {
+        Some(method) if method.returns_stream => response(
+            "A line for each item. The schema is that of one line",
+            "application/x-ndjson",
+            returns,
+        ),
+        _ => response("The result", "application/json", returns),
+    };
+    responses.insert("200".to_owned(), result);
+    let docs = method.map_or("", |method| &method.docs);
+    let gaps = method
+        .and_then(|method| method.schemas.as_ref())
+        .iter()
+        .flat_map(|it| &it.gaps)
+        .fold(String::new(), |all, gap| format!("{all}\n\nNot described: {gap}"));
+    json!({
+        "operationId": format!("{service}.{name}"),
+        "tags": [service],
+        "summary": docs.lines().next().unwrap_or_default(),
+        "description": format!("{docs}{gaps}").trim_start(),
+        "requestBody": {
+            // Without a body, clients would not send its type, which is required.
+            "required": true,
+            "content": { "application/json": { "schema": method.map_or_else(unknown, arguments) } },
+        },
+        "responses": responses,
+    })
+}
+
+/// The responses of a method that has failed, by their HTTP status codes.
+fn failures(method: Option<&MethodDescription>) -> Map<String, Value> {
+    let mut all = Map::from_iter([("default".to_owned(), status("The call failed"))]);
+    let schemas = method.and_then(|method| method.schemas.as_ref());
+    match schemas.map(|schemas| (&schemas.error, &schemas.statuses)) {
+        Some((None, _)) => {}
+        Some((Some(_), Some(statuses))) => {
+            let mut codes = BTreeMap::<_, Vec<_>>::new();
+            for (http, code) in statuses.iter().filter(|(http, _)| (100..600).contains(http)) {
+                codes.entry(http.to_string()).or_default().push(format!("`{code}`"));
+            }
+            all.extend(codes.into_iter().map(|(http, codes)| (http, status(&codes.join(", ")))));
+        }
+        Some((Some(error), None)) => {
+            let schema = json!({
+                "type": "object",
+                "properties": {
+                    "code": { "type": "string", "const": "error" },
+                    "http": { "type": "integer", "const": 422 },
+                    "message": { "type": "string" },
+                    "error": error,
+                },
+                "required": ["code", "http", "message", "error"],
+            });
+            all.insert("422".to_owned(), response(OWN_ERROR, "application/json", schema));
+        }
+        None => drop(all.insert("422".to_owned(), status(OWN_ERROR))),
+    }
+    all
+}
+
+/// The operation of the events with this name, and with this schema if it is known.
+pub(super) fn events(name: &str, schema: Option<Value>) -> Value {
+    let unknown = "Not described: no node has published such an event or subscribed to it";
+    let schema = schema.unwrap_or_else(|| json!({ "description": unknown }));
+    let text = "Server-sent events. The schema is that of the JSON in the data of one event";
+    json!({
+        "operationId": format!("events.{name}"),
+        "tags": ["events"],
+        "summary": format!("Follows the events `{name}`"),
+        "parameters": [{
+            "name": "key",
+            "in": "query",
+            "description": "Only events with this key",
+            "schema": { "type": "string" },
+        }],
+        "responses": {
+            "200": response(text, "text/event-stream", schema),
+            "default": status("The request was refused"),
+        },
+    })
+}
+
+fn response(description: &str, media_type: &str, schema: Value) -> Value {
+    json!({ "description": description, "content": { media_type: { "schema": schema } } })
+}
+
+fn status(description: &str) -> Value {
+    response(description, "application/json", json!({ "$ref": format!("{COMPONENTS}Status") }))
+}
+
+/// The schema of the body of a failure, with its definition.
+pub(super) fn status_schema() -> Value {
+    let status = json!({
+        "type": "object",
+        "properties": {
+            "code": { "type": "string" },
+            "http": { "type": "integer" },
+            "message": { "type": "string" },
+            "data": { "type": "object", "additionalProperties": { "type": "string" } },
+            "reference": { "type": "string" },
+            "error": { "description": "The error of the method, if it has no status" },
+        },
+        "required": ["code", "http", "message"],
+    });
+    json!({ "$ref": format!("{DEFINITIONS}Status"), "$defs": { "Status": status } })
+}
