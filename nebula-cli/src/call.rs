@@ -1,10 +1,12 @@
 //! Calls a method.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nebula::nodes::MethodDescription;
 use nebula::{CallError, Executed, Node};
-use serde_json::{Map, Value};
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 
 use crate::cli::CallCommand;
 use crate::inspect::not_served;
@@ -23,7 +25,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     let methods = service.iter().flat_map(|service| &service.methods);
     let method = methods.into_iter().find(|method| method.name == name.method);
     let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
-    let mut request = node.call_raw(&name.service, &name.method, arguments);
+    let mut request = node.call_json(&name.service, &name.method, arguments);
     if let Some(seconds) = call.timeout {
         let timeout = Duration::try_from_secs_f64(seconds);
         let timeout =
@@ -34,7 +36,7 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
         request = request.on(selector.clone());
     }
     if !method.is_some_and(|method| method.returns_stream) {
-        return output::json(&request.await.map_err(command_error)?, output);
+        return output::json_text(request.await.map_err(command_error)?.get(), output);
     }
     if let Some(idle) = method.and_then(|method| method.idle) {
         request = request.idle(idle);
@@ -42,13 +44,13 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     let mut items = request.stream().await.map_err(command_error)?;
     while let Some(item) = items.next().await {
         // One item a line.
-        output::json(&item.map_err(command_error)?, Output::Json)?;
+        output::json_text(item.map_err(command_error)?.get(), Output::Json)?;
     }
     Ok(())
 }
 
 /// Converts the error of a call into that of the command.
-pub(crate) fn command_error(error: CallError<Value>) -> CommandError {
+pub(crate) fn command_error(error: CallError<Box<RawValue>>) -> CommandError {
     if let CallError::App(own) = &error {
         return CommandError::Own(format!("the method returned an error: {own}"));
     }
@@ -60,27 +62,27 @@ pub(crate) fn command_error(error: CallError<Value>) -> CommandError {
 
 /// Converts what was written into the JSON arguments of a call: `id=42` by name, `42` by position,
 /// or one JSON array or object with all of them. With a description, text is taken as it is where
-/// the method wants text.
+/// the method wants text. Numbers keep all their digits.
 pub(crate) fn parse(
     written: &[String],
     method: Option<&MethodDescription>,
-) -> Result<Value, String> {
+) -> Result<Box<RawValue>, String> {
     if let [only] = written
         && let Ok(all @ (Value::Array(_) | Value::Object(_))) = serde_json::from_str(only)
         && !takes_json(&all, method)
     {
-        return Ok(all);
+        return RawValue::from_string(only.trim().to_owned()).map_err(|error| error.to_string());
     }
     let named: Vec<_> = written.iter().map_while(|text| split_name(text, method)).collect();
     if named.is_empty() || named.len() < written.len() && method.is_none() {
         let ty = |at: usize| method.and_then(|method| Some(&*method.arguments.get(at)?.ty));
         let values = written.iter().enumerate().map(|(at, text)| value(text, ty(at)));
-        return Ok(Value::Array(values.collect()));
+        return to_raw_value(&Vec::from_iter(values)).map_err(|error| error.to_string());
     }
     if named.len() < written.len() {
         return Err("write the names of all arguments or of none".to_owned());
     }
-    let mut all = Map::new();
+    let mut all = BTreeMap::new();
     for (name, text) in named {
         let arguments = method.map(|method| &method.arguments);
         let known = arguments.and_then(|known| known.iter().find(|known| known.name == name));
@@ -88,7 +90,7 @@ pub(crate) fn parse(
             return Err(format!("`{name}` is given twice"));
         }
     }
-    Ok(Value::Object(all))
+    to_raw_value(&all).map_err(|error| error.to_string())
 }
 
 /// Whether a single list or map is the value of the only argument.
@@ -118,8 +120,8 @@ fn split_name<'t>(text: &'t str, method: Option<&MethodDescription>) -> Option<(
 }
 
 /// A value in JSON, or else a text.
-fn value(text: &str, ty: Option<&str>) -> Value {
-    let text_value = || Value::String(text.to_owned());
+fn value(text: &str, ty: Option<&str>) -> Box<RawValue> {
+    let text_value = || to_raw_value(text).unwrap_or_default();
     match ty {
         Some("String") if !text.starts_with('"') => text_value(),
         Some("Option<String>") if !text.starts_with('"') && text != "null" => text_value(),
@@ -145,7 +147,8 @@ mod tests {
     }
 
     fn args(written: &[&str], method: Option<&MethodDescription>) -> Result<Value, String> {
-        parse(&written.iter().map(|&text| text.to_owned()).collect::<Vec<_>>(), method)
+        let json = parse(&written.iter().map(|&text| text.to_owned()).collect::<Vec<_>>(), method)?;
+        Ok(serde_json::from_str(json.get()).unwrap())
     }
 
     #[test]

@@ -94,13 +94,14 @@ pub(crate) async fn follow(
         }
         match output {
             Output::Table => {
-                let value = output::escaped(&event.value.to_string());
+                let value = output::escaped(&event.json);
                 output::line(&format!("{}  {value}", cut(&event.publisher, 60)))?;
             }
-            Output::Json => output::json(
-                &json!({ "publisher": event.publisher, "key": event.key, "value": event.value }),
-                output,
-            )?,
+            Output::Json => {
+                let (key, publisher, value) = (event.key, json!(event.publisher), event.json);
+                let line = format!(r#"{{"key":{key},"publisher":{publisher},"value":{value}}}"#);
+                output::json_text(&line, output)?;
+            }
         }
     }
     Ok(())

@@ -113,7 +113,10 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
     };
     match output {
         Output::Json => output::json(&json!(description), output),
-        Output::Table => output::line(&description.to_string()),
+        Output::Table => {
+            output::line(&description.to_string())?;
+            crate::types::lines(&description).iter().try_for_each(|line| output::line(line))
+        }
     }
 }
 

@@ -19,6 +19,7 @@ mod rows;
 mod serve;
 mod survey;
 mod top;
+mod types;
 mod voters;
 
 use std::io::IsTerminal as _;

@@ -75,6 +75,37 @@ pub(crate) fn json(value: &Value, output: Output) -> CommandResult {
     }))
 }
 
+/// Like [`json`] for valid JSON as text, whose numbers keep all their digits.
+pub(crate) fn json_text(json: &str, output: Output) -> CommandResult {
+    line(&escaped(&lay_out_json(json, output)))
+}
+
+fn lay_out_json(json: &str, output: Output) -> String {
+    let (mut out, mut depth, mut is_text, mut is_escaped) = (String::new(), 0_usize, false, false);
+    for c in json.chars() {
+        if is_text {
+            (is_text, is_escaped) = (c != '"' || is_escaped, c == '\\' && !is_escaped);
+        } else if c.is_ascii_whitespace() {
+            continue;
+        } else {
+            is_text = c == '"';
+            let (has_opened, closes) = (out.ends_with(['[', '{']), matches!(c, ']' | '}'));
+            depth = (depth + usize::from(has_opened)).saturating_sub(usize::from(closes));
+            if output == Output::Table && (has_opened != closes || out.ends_with(',')) {
+                out.push('\n');
+                out.push_str(&"  ".repeat(depth.min(MAX_INDENT)));
+            } else if output == Output::Table && out.ends_with(':') {
+                out.push(' ');
+            }
+        }
+        out.push(c);
+    }
+    out
+}
+
+/// The deepest level of JSON that is indented further.
+const MAX_INDENT: usize = 128;
+
 /// Escapes characters that terminals obey or do not show, as in the strings of JSON.
 pub(crate) fn escaped(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
@@ -260,6 +291,14 @@ mod tests {
         let text = escaped(&format!("{value:#}"));
         assert!(!text.chars().any(|c| c != '\n' && is_hidden(c)), "{text}");
         assert_eq!(serde_json::from_str::<serde_json::Value>(&text).unwrap(), value);
+    }
+
+    #[test]
+    fn json_as_text_is_laid_out_like_a_value() {
+        let json = r#" {"a": [1, [], {}, [{"b": "\"[, :\\"}]], "c": {"d": null}, "e": "{"} "#;
+        let value: Value = serde_json::from_str(json).unwrap();
+        assert_eq!(lay_out_json(json, Output::Json), format!("{value}"));
+        assert_eq!(lay_out_json(json, Output::Table), format!("{value:#}"));
     }
 
     #[test]

@@ -56,6 +56,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["routes", "--table"], "Users.find", 0),
         (&["routes"], "\"find\"", 0),
         (&["describe", "Users", "--table"], "  // Finds one.\n  find(id: u64) -> Option<User>", 0),
+        (&["describe", "Users", "--table"], "  User = { id: uint64, name: string }", 0),
         (&["why", "Users.find"], r#""can_be_asked":["db-1"]"#, 0),
         (&["why", "Users.find", "--table"], "db-1", 0),
         (&["why", "Users.fnd", "--table"], "but these: find, rename, names, hang", 4),
@@ -175,6 +176,35 @@ async fn events_are_printed_as_they_come_when_a_type_is_followed() {
     let event: Value = serde_json::from_str(&first.await.unwrap()).unwrap();
     assert_eq!((&event["key"], &event["value"]["room"]), (&"kitchen".into(), &"kitchen".into()));
     assert_eq!(event["publisher"], "db-1");
+}
+
+#[service(global)]
+trait Numbers {
+    #[api]
+    async fn next(&self, number: u128) -> Result<u128, u128>;
+}
+
+struct Counter;
+
+impl Numbers for Counter {
+    async fn next(&self, number: u128) -> Result<u128, u128> {
+        number.checked_add(1).ok_or(number)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn call_keeps_all_digits_when_an_integer_has_more_than_64_bits() {
+    let cluster = TestCluster::start(&format!("cli-digits-{}", std::process::id())).await;
+    cluster.node.serve(Counter).await.unwrap();
+    let (before, last) = (u128::MAX - 1, u128::MAX.to_string());
+    for (argument, status) in [
+        (format!("{before}"), 0),
+        (format!("number={before}"), 0),
+        (format!("[{before}]"), 0),
+        (last.clone(), 1),
+    ] {
+        assert_says(&run(&cluster, &["call", "Numbers.next", &argument]).await, status, &last);
+    }
 }
 
 #[cfg(unix)]

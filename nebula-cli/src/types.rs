@@ -1,0 +1,182 @@
+//! Writes the JSON schemas of a service for people, much like the types of TypeScript.
+//!
+//! The schemas come from another node: they may be anything, and their texts stay text.
+
+use std::collections::BTreeSet;
+
+use macula::text::Safe;
+use nebula::nodes::{SchemaDefinitions, ServiceDescription};
+use serde_json::Value;
+
+/// A longer definition gets a line for each field or variant.
+const WIDTH: usize = 100;
+/// Deeper parts are left out.
+const MAX_DEPTH: usize = 16;
+
+/// The lines that follow the methods: the types, and what is not known of them.
+pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
+    let all = &service.definitions;
+    let mut lines = Vec::new();
+    for (name, schema) in all.iter().filter(|(name, _)| !is_wrapper(all, name)) {
+        let line = format!("  {} = {}", Safe(name), written(all, schema, 0));
+        if line.chars().count() <= WIDTH {
+            lines.push(line);
+        } else if let Some(variants) = variants(all, schema, 0) {
+            lines.push(format!("  {} =", Safe(name)));
+            lines.extend(variants.iter().map(|variant| format!("    | {variant}")));
+        } else if schema["properties"].is_object() {
+            lines.push(format!("  {} = {{", Safe(name)));
+            lines.extend(fields(all, schema, 0).iter().map(|field| format!("    {field},")));
+            lines.push("  }".to_owned());
+        } else {
+            lines.push(line);
+        }
+    }
+    if !lines.is_empty() {
+        lines.insert(0, "\nTypes in JSON".to_owned());
+    }
+    let schemas = service.methods.iter().filter_map(|it| Some((&it.name, it.schemas.as_ref()?)));
+    let gaps = schemas.flat_map(|(name, it)| it.gaps.iter().map(move |gap| (name, gap)));
+    let gaps: BTreeSet<_> =
+        gaps.map(|(name, gap)| format!("  {}: {}", Safe(name), Safe(gap))).collect();
+    lines.extend((!gaps.is_empty()).then(|| "\nNot described".to_owned()));
+    lines.extend(gaps);
+    lines
+}
+
+/// Whether a definition only puts the name of a variant around its content. It is written in its enum.
+fn is_wrapper(all: &SchemaDefinitions, name: &str) -> bool {
+    let schema = all.get(name).unwrap_or(&Value::Null);
+    name.trim_end_matches(|c: char| c.is_ascii_digit()).ends_with("Variant")
+        && schema["additionalProperties"] == false
+        && schema["properties"].as_object().is_some_and(|fields| fields.len() == 1)
+}
+
+fn written(all: &SchemaDefinitions, schema: &Value, depth: usize) -> String {
+    if depth > MAX_DEPTH {
+        return "…".to_owned();
+    }
+    let part = |schema| written(all, schema, depth + 1);
+    if let Some(name) = schema["$ref"].as_str().and_then(|target| target.rsplit('/').next()) {
+        // Only within its enum, so that wrappers that refer to each other end at once.
+        return match all.get(name).filter(|_| depth <= 1 && is_wrapper(all, name)) {
+            Some(wrapper) => part(wrapper),
+            None => Safe(name).to_string(),
+        };
+    }
+    if let Some(variants) = variants(all, schema, depth) {
+        return variants.join(" | ");
+    }
+    if let Some(tag) = schema.get("const") {
+        return literal(tag);
+    }
+    match (schema["type"].as_str(), schema["format"].as_str()) {
+        (Some("object"), _) => format!("{{ {} }}", fields(all, schema, depth).join(", ")),
+        (Some("array"), _) => match (schema["prefixItems"].as_array(), schema["maxItems"].as_u64())
+        {
+            (Some(items), _) => format!("[{}]", Vec::from_iter(items.iter().map(part)).join(", ")),
+            (None, Some(length)) => format!("[{}; {length}]", part(&schema["items"])),
+            (None, None) => format!("list<{}>", part(&schema["items"])),
+        },
+        (_, Some(name)) | (Some(name), _) => Safe(name).to_string(),
+        (None, None) if schema.get("not").is_some() => "never".to_owned(),
+        (None, None) => "any".to_owned(),
+    }
+}
+
+fn variants(all: &SchemaDefinitions, schema: &Value, depth: usize) -> Option<Vec<String>> {
+    if let Some(values) = schema["enum"].as_array() {
+        return Some(values.iter().map(literal).collect());
+    }
+    let variants = schema["oneOf"].as_array().or(schema["anyOf"].as_array())?;
+    Some(variants.iter().map(|variant| written(all, variant, depth + 1)).collect())
+}
+
+/// The required fields in their order, and then the others.
+fn fields(all: &SchemaDefinitions, schema: &Value, depth: usize) -> Vec<String> {
+    let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
+    let mut fields = Vec::new();
+    for (name, field) in schema["properties"].as_object().into_iter().flatten() {
+        let at = required.iter().position(|required| required == name);
+        let mark = if at.is_some() { "" } else { "?" };
+        let text = format!("{}{mark}: {}", Safe(name), written(all, field, depth + 1));
+        fields.push((at.unwrap_or(usize::MAX), text));
+    }
+    fields.sort_by_key(|(at, _)| *at);
+    let rest = Some(&schema["additionalProperties"]).filter(|rest| rest.is_object());
+    let rest = rest.map(|rest| format!("[key]: {}", written(all, rest, depth + 1)));
+    fields.into_iter().map(|(_, text)| text).chain(rest).collect()
+}
+
+fn literal(value: &Value) -> String {
+    crate::output::escaped(&value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde::{Deserialize, Serialize};
+    use serde_json::json;
+
+    use super::*;
+
+    fn service(definitions: impl Serialize) -> ServiceDescription {
+        let schemas = json!({
+            "arguments": {}, "returns": {}, "error": null, "statuses": null, "gaps": ["Sku: \u{1b}[2J"],
+        });
+        let method = json!({
+            "name": "place", "docs": "", "arguments": [], "returns": "()", "error": null,
+            "idempotent": false, "timeout": { "secs": 5, "nanos": 0 }, "takes_stream": false,
+            "returns_stream": false, "schemas": schemas,
+        });
+        let service = json!({
+            "name": "Orders", "version": "", "docs": "", "methods": [method], "definitions": definitions,
+        });
+        serde_json::from_value(service).unwrap()
+    }
+
+    #[test]
+    fn types_are_written_with_their_fields_variants_and_gaps() {
+        #[derive(Deserialize, Serialize)]
+        struct Order {
+            payment: Payment,
+            note: Option<String>,
+            counts: BTreeMap<String, u16>,
+            lines: Vec<(String, f64)>,
+        }
+        #[derive(Deserialize, Serialize)]
+        enum Payment {
+            Cash,
+            Card { number: String },
+        }
+        let mut all = SchemaDefinitions::default();
+        all.add(nebula::codec::json_schema::<Order>());
+        let expected = r#"
+Types in JSON
+  Order = {
+    payment: Payment,
+    counts: { [key]: uint16 },
+    lines: list<[string, double]>,
+    note?: string | null,
+  }
+  Payment = "Cash" | { Card: PaymentCard }
+  PaymentCard = { number: string }
+
+Not described
+  place: Sku: \u{1b}[2J"#;
+        assert_eq!(lines(&service(all)).join("\n"), expected);
+    }
+
+    #[test]
+    fn types_stay_short_text_when_a_node_sends_nonsense() {
+        let itself = json!({ "$ref": "#/$defs/AVariant" });
+        let all = json!({
+            "\u{1b}": { "anyOf": [itself, 7, { "const": "\u{1b}" }, { "type": "\u{1b}" }] },
+            "AVariant": { "type": "object", "additionalProperties": false, "properties": { "\u{1b}": itself } },
+            "B": [],
+        });
+        let text = lines(&service(all)).join("\n");
+        assert!(text.len() < 300 && !text.contains('\u{1b}'), "{text}");
+    }
+}
