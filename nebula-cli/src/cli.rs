@@ -317,6 +317,10 @@ pub(crate) struct GatewayCommand {
     /// A type of events to offer, such as `Message`
     #[arg(long, value_name = "NAME")]
     pub(crate) events: Vec<String>,
+    /// A method to offer to AI agents, as a tool of MCP at `/mcp`
+    #[arg(long, value_name = "SERVICE.METHOD", value_parser = method)]
+    #[arg(add = Names::new(complete::methods))]
+    pub(crate) tool: Vec<MethodName>,
     /// A site whose pages may use the gateway, such as `https://shop.example`
     #[arg(long, value_name = "URL")]
     pub(crate) origin: Vec<String>,

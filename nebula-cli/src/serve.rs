@@ -46,8 +46,9 @@ pub(crate) async fn gateway(
     options: &ClusterOptions,
     gateway: &cli::GatewayCommand,
 ) -> CommandResult {
-    if gateway.expose.is_empty() && gateway.events.is_empty() {
-        let text = "name what to offer: `--expose Users.find`, `--events Message`";
+    if gateway.expose.is_empty() && gateway.events.is_empty() && gateway.tool.is_empty() {
+        let text =
+            "name what to offer: `--expose Users.find`, `--events Message`, `--tool Users.find`";
         return Err(CommandError::Usage(text.to_owned()));
     }
     if !gateway.listen.ip().is_loopback() && !gateway.public {
@@ -69,6 +70,10 @@ pub(crate) async fn gateway(
         .iter()
         .fold(Gateway::new(&node), |exposed, name| exposed.expose(&*name.service, [&*name.method]));
     let exposed = gateway.events.iter().fold(exposed, Gateway::expose_events);
+    let exposed = gateway
+        .tool
+        .iter()
+        .fold(exposed, |exposed, name| exposed.expose_tools(&*name.service, [&*name.method]));
     let router = exposed.origins(&gateway.origin).router();
     let address = listener.local_addr().unwrap_or(gateway.listen);
     let router = match gateway.public {
@@ -78,9 +83,12 @@ pub(crate) async fn gateway(
     eprintln!(
         "nebula: the gateway is at http://{address}, its description at http://{address}/openapi.json"
     );
+    if !gateway.tool.is_empty() {
+        eprintln!("nebula: its tools are at http://{address}/mcp");
+    }
     tokio::spawn({
-        let (node, methods, events) =
-            (node.clone(), gateway.expose.clone(), gateway.events.clone());
+        let methods = [&gateway.expose[..], &gateway.tool].concat();
+        let (node, events) = (node.clone(), gateway.events.clone());
         async move { print_unknown(&node, &methods, &events).await }
     });
     serve(listener, router, &node).await

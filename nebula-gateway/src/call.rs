@@ -1,6 +1,7 @@
 //! Makes the call of a request.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +10,11 @@ use axum::extract::{Request, State};
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ORIGIN};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use futures_util::StreamExt as _;
 use macula::sync::Mutex;
 use nebula::nodes::{MethodDescription, ServiceDescription};
-use nebula::{Executed, Headers, Node, Status, TraceContext};
+use nebula::{Executed, Headers, Node, Status, Streaming, TraceContext};
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
@@ -30,39 +31,52 @@ const PROGRESS: Duration = Duration::from_secs(30);
 /// In bytes.
 const MIN_PROGRESS: usize = 16 << 10;
 /// The header of a trace, which goes on in the cluster.
-const TRACE: &str = "traceparent";
+pub(crate) const TRACE: &str = "traceparent";
 /// The header in which tracing systems keep data of their own about a trace.
-const TRACE_STATE: &str = "tracestate";
+pub(crate) const TRACE_STATE: &str = "tracestate";
 /// The deepest nesting of a body. More is refused by every service.
 const MAX_DEPTH: usize = 127;
+/// Some programs for Windows begin each text with it.
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// A method that is called over HTTP.
 pub(crate) struct ExposedMethod {
     pub(crate) node: Node,
     pub(crate) service: String,
     pub(crate) method: String,
-    pub(crate) caller: Option<Arc<IdentifyCaller>>,
     pub(crate) descriptions: Arc<DescriptionCache>,
-    pub(crate) max_body: usize,
 }
 
-pub(crate) async fn handle(State(method): State<Arc<ExposedMethod>>, request: Request) -> Response {
-    method.call(request).await.into_response()
+/// What a method has returned.
+pub(crate) enum Returned {
+    Value(Box<RawValue>),
+    /// A stream, and the timeout of its call.
+    Items(Streaming<Box<RawValue>, Box<RawValue>>, Duration),
+}
+
+pub(crate) async fn handle(
+    State(route): State<Arc<(RequestReader, ExposedMethod)>>,
+    request: Request,
+) -> Result<Response, CallFailure> {
+    let (reader, method) = &*route;
+    let (request, body) = reader.read(request).await?;
+    match method.call(arguments(body)?, &request).await? {
+        Returned::Value(value) => Ok(json_response(200, Box::<str>::from(value).into())),
+        Returned::Items(items, _) => response::respond(items, &request.parts).await,
+    }
 }
 
 impl ExposedMethod {
-    async fn call(&self, request: Request) -> Result<Response, CallFailure> {
-        let (parts, body) = request.into_parts();
-        check_type(&parts.headers, body.is_end_stream())?;
-        let is_packed = gzip::is_packed(&parts.headers)?;
-        let wanted = wanted_timeout(&parts.headers)?;
-        let headers = self.headers(&parts).await?;
-        let arguments = self.arguments(&parts.headers, body, is_packed).await?;
+    pub(crate) async fn call(
+        &self,
+        arguments: Box<RawValue>,
+        request: &AdmittedRequest,
+    ) -> Result<Returned, CallFailure> {
         let service = self.descriptions.get(&self.service).await;
         if let Some(method) = self.find(service.as_deref()) {
-            return self.send(arguments, Some(method), wanted, &headers, &parts).await;
+            return self.send(arguments, Some(method), request).await;
         }
-        let refused = match self.send(arguments.clone(), None, wanted, &headers, &parts).await {
+        let refused = match self.send(arguments.clone(), None, request).await {
             Err(CallFailure::Failed(status, Executed::No)) if status.http() == 400 => status,
             answered => return answered,
         };
@@ -70,13 +84,16 @@ impl ExposedMethod {
         let service = self.descriptions.update(&self.service).await;
         match self.find(service.as_deref()) {
             Some(method) if method.returns_stream => {
-                self.send(arguments, Some(method), wanted, &headers, &parts).await
+                self.send(arguments, Some(method), request).await
             }
             _ => Err(refused.into()),
         }
     }
 
-    fn find<'s>(&self, service: Option<&'s ServiceDescription>) -> Option<&'s MethodDescription> {
+    pub(crate) fn find<'s>(
+        &self,
+        service: Option<&'s ServiceDescription>,
+    ) -> Option<&'s MethodDescription> {
         service?.methods.iter().find(|method| method.name == self.method)
     }
 
@@ -84,53 +101,92 @@ impl ExposedMethod {
         &self,
         arguments: Box<RawValue>,
         method: Option<&MethodDescription>,
-        wanted: Option<Duration>,
-        headers: &Headers,
-        request: &Parts,
-    ) -> Result<Response, CallFailure> {
+        request: &AdmittedRequest,
+    ) -> Result<Returned, CallFailure> {
         let call = self.node.call_json(&*self.service, &*self.method, arguments);
         let mut call = call.public_errors().continue_trace();
-        if let Some(timeout) = shorter(wanted, method) {
+        let timeout = shorter(request.timeout, method);
+        if let Some(timeout) = timeout {
             call = call.timeout(timeout);
         }
         if let Some(idle) = method.and_then(|method| method.idle) {
             call = call.idle(idle);
         }
-        for (key, value) in headers.iter() {
+        for (key, value) in request.headers.iter() {
             call = call.header(key, value);
         }
-        if method.is_some_and(|method| method.returns_stream) {
-            return response::respond(call.stream().await?, request).await;
+        match method.zip(timeout) {
+            Some((method, timeout)) if method.returns_stream => {
+                Ok(Returned::Items(call.stream().await?, timeout))
+            }
+            _ => Ok(Returned::Value(call.await?)),
         }
-        Ok(json_response(200, Box::<str>::from(call.await?).into()))
     }
+}
 
+/// Finds out who makes a request, and reads its body within the limits.
+#[derive(Clone)]
+pub(crate) struct RequestReader {
+    pub(crate) caller: Option<Arc<IdentifyCaller>>,
+    pub(crate) max_body: usize,
+}
+
+/// A request whose caller may make calls.
+pub(crate) struct AdmittedRequest {
+    pub(crate) parts: Parts,
+    /// The longest time that the client waits.
+    timeout: Option<Duration>,
     /// The headers that go along: those of the caller, and the trace.
-    async fn headers(&self, parts: &Parts) -> Result<Headers, Status> {
-        let mut headers = match &self.caller {
+    headers: Headers,
+}
+
+impl AdmittedRequest {
+    /// Lets the call continue this trace, if it is valid and there is none yet.
+    pub(crate) fn continue_trace(&mut self, parent: &str, state: &str) {
+        if parent.parse::<TraceContext>().is_ok() && self.headers.get(TRACE).is_none() {
+            // Without them, the call begins a trace of its own.
+            self.headers.insert_optional(TRACE, parent);
+            if !state.is_empty() {
+                self.headers.insert_optional(TRACE_STATE, state);
+            }
+        }
+    }
+}
+
+impl RequestReader {
+    /// Returns the request and its unpacked body, which may be invalid as JSON.
+    pub(crate) async fn read(
+        &self,
+        request: Request,
+    ) -> Result<(AdmittedRequest, Vec<u8>), Status> {
+        let (parts, body) = request.into_parts();
+        check_type(&parts.headers, body.is_end_stream())?;
+        let is_packed = gzip::is_packed(&parts.headers)?;
+        let timeout = wanted_timeout(&parts.headers)?;
+        let headers = match &self.caller {
             Some(identify) => identify(parts.clone()).await?,
             None => Headers::new(),
         };
+        let body = self.body(&parts.headers, body, is_packed).await?;
         let trace = parts.headers.get(TRACE).and_then(|trace| trace.to_str().ok());
-        let is_trace = |trace: &&str| trace.parse::<TraceContext>().is_ok();
-        if let Some(trace) = trace.filter(is_trace).filter(|_| headers.get(TRACE).is_none()) {
-            // Without them, the call begins a trace of its own.
-            headers.insert_optional(TRACE, trace);
+        let trace = trace.map(|trace| {
             let states = parts.headers.get_all(TRACE_STATE).into_iter();
             let states: Vec<_> = states.filter_map(|state| state.to_str().ok()).collect();
-            if !states.is_empty() {
-                headers.insert_optional(TRACE_STATE, &states.join(","));
-            }
+            (trace.to_owned(), states.join(","))
+        });
+        let mut request = AdmittedRequest { parts, timeout, headers };
+        if let Some((parent, state)) = trace {
+            request.continue_trace(&parent, &state);
         }
-        Ok(headers)
+        Ok((request, body))
     }
 
-    async fn arguments(
+    async fn body(
         &self,
         headers: &HeaderMap,
         body: Body,
         is_packed: bool,
-    ) -> Result<Box<RawValue>, Status> {
+    ) -> Result<Vec<u8>, Status> {
         let length =
             headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
         let too_large = || {
@@ -144,24 +200,30 @@ impl ExposedMethod {
         if is_packed && !body.is_empty() {
             body = gzip::unpack(body, self.max_body).await?.ok_or_else(too_large)?;
         }
-        let body = match body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&body) {
-            [] => b"[]",
-            body => body,
-        };
-        let invalid =
-            |error: String| Status::bad_request(format!("The body is no valid JSON: {error}"));
-        if is_too_deep(body) {
-            return Err(invalid(format!("it nests deeper than {MAX_DEPTH} levels")));
+        if body.starts_with(BYTE_ORDER_MARK) {
+            body.drain(..BYTE_ORDER_MARK.len());
         }
-        let arguments: Box<RawValue> =
-            serde_json::from_slice(body).map_err(|error| invalid(error.to_string()))?;
-        match arguments.get().starts_with(['[', '{']) {
-            true => Ok(arguments),
-            false => Err(Status::bad_request(
-                "Send the arguments as a JSON object with their names, or as an array",
-            )),
+        match is_too_deep(&body) {
+            true => Err(invalid_json(format_args!("it nests deeper than {MAX_DEPTH} levels"))),
+            false => Ok(body),
         }
     }
+}
+
+/// The arguments in a body.
+fn arguments(body: Vec<u8>) -> Result<Box<RawValue>, Status> {
+    let body = if body.is_empty() { b"[]" } else { &body[..] };
+    let arguments: Box<RawValue> = serde_json::from_slice(body).map_err(invalid_json)?;
+    match arguments.get().starts_with(['[', '{']) {
+        true => Ok(arguments),
+        false => Err(Status::bad_request(
+            "Send the arguments as a JSON object with their names, or as an array",
+        )),
+    }
+}
+
+fn invalid_json(reason: impl Display) -> Status {
+    Status::bad_request(format!("The body is no valid JSON: {reason}"))
 }
 
 /// Whether the lists and objects in a JSON text nest too deep. It may be invalid in other ways.
@@ -243,7 +305,7 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
 }
 
 /// A description is asked for again after this time, since the service may have been replaced.
-const MAX_AGE: Duration = Duration::from_secs(30);
+pub(crate) const MAX_AGE: Duration = Duration::from_secs(30);
 /// The pause after a service that nobody has described.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long a request waits for a description.

@@ -20,9 +20,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use nebula::{Headers, Node, Status};
 
-use crate::call::{self, DescriptionCache, ExposedMethod};
+use crate::call::{self, DescriptionCache, ExposedMethod, RequestReader};
 use crate::events::{self, EventFeed};
 use crate::gzip;
+use crate::mcp::{self, McpServer};
 use crate::openapi::{self, OpenApiDocument, path};
 
 /// The largest body of a request, unless another one is set: 1 MiB.
@@ -47,6 +48,8 @@ pub struct Gateway {
     title: String,
     methods: BTreeMap<String, BTreeSet<String>>,
     events: BTreeSet<String>,
+    /// Services and their methods.
+    tools: BTreeSet<(String, String)>,
     caller: Option<Arc<IdentifyCaller>>,
     max_body: usize,
     origins: BTreeSet<String>,
@@ -60,6 +63,7 @@ impl Gateway {
             title: node.name().to_owned(),
             methods: BTreeMap::new(),
             events: BTreeSet::new(),
+            tools: BTreeSet::new(),
             caller: None,
             max_body: MAX_BODY,
             origins: BTreeSet::new(),
@@ -82,6 +86,31 @@ impl Gateway {
     /// key is that text or matches that [pattern](nebula::pubsub::Pattern).
     pub fn expose_events(mut self, name: impl Into<String>) -> Self {
         self.events.insert(name.into());
+        self
+    }
+
+    /// Offers these methods of a service to AI agents, as tools of the Model Context Protocol at `POST /mcp`. The tool for
+    /// `Users.find` is called `Users_find`, and has the doc comment and the schemas of the method.
+    ///
+    /// This list is apart from that of [`expose`](Self::expose): a method can be in either or in both. Without a tool there
+    /// is no route `/mcp`. [`caller`](Self::caller) and [`max_body`](Self::max_body) apply to each request, also to one
+    /// for the list of tools. A browser is refused unless its page is of one of the [`origins`](Self::origins).
+    ///
+    /// A returned stream becomes a list. It must end within the timeout of the method, and within `max_body` bytes.
+    /// Methods that take a stream cannot be tools.
+    ///
+    /// ```
+    /// # fn example(node: &nebula::Node) {
+    /// let app = nebula_gateway::Gateway::new(node).expose_tools("Users", ["find"]).router();
+    /// # }
+    /// ```
+    pub fn expose_tools(
+        mut self,
+        service: impl Into<String>,
+        methods: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        let service = service.into();
+        self.tools.extend(methods.into_iter().map(|method| (service.clone(), method.into())));
         self
     }
 
@@ -132,7 +161,7 @@ impl Gateway {
         self
     }
 
-    /// Sets the title in the OpenAPI document: the name of the node unless set.
+    /// Sets the title in the OpenAPI document and the name of the MCP server: the name of the node unless set.
     pub fn title(mut self, title: impl Into<String>) -> Self {
         self.title = title.into();
         self
@@ -140,20 +169,20 @@ impl Gateway {
 
     /// Returns the routes, to be served as they are, nested in another router, or wrapped in layers.
     pub fn router(self) -> Router {
-        let Self { node, title, methods, events, caller, max_body, origins } = self;
+        let Self { node, title, methods, events, tools, caller, max_body, origins } = self;
         let descriptions = Arc::new(DescriptionCache::new(node.clone()));
+        let reader = RequestReader { caller: caller.clone(), max_body };
+        let exposed = |service: &str, method: &str| ExposedMethod {
+            node: node.clone(),
+            service: service.to_owned(),
+            method: method.to_owned(),
+            descriptions: Arc::clone(&descriptions),
+        };
         let mut router = Router::new();
         for (service, methods) in &methods {
             for method in methods {
-                let exposed = ExposedMethod {
-                    node: node.clone(),
-                    service: service.clone(),
-                    method: method.clone(),
-                    caller: caller.clone(),
-                    descriptions: Arc::clone(&descriptions),
-                    max_body,
-                };
-                let handler = post(call::handle).with_state(Arc::new(exposed));
+                let route = (reader.clone(), exposed(service, method));
+                let handler = post(call::handle).with_state(Arc::new(route));
                 router = router.route(&path(service, method), handler);
             }
         }
@@ -162,7 +191,12 @@ impl Gateway {
             let handler = get(events::handle).with_state(feed);
             router = router.route(&path("events", name), handler);
         }
-        let document = Arc::new(OpenApiDocument { title, methods, events, descriptions });
+        if !tools.is_empty() {
+            let tools = tools.iter().map(|(service, method)| exposed(service, method)).collect();
+            let server = McpServer::new(&title, tools, reader, origins.clone());
+            router = router.route("/mcp", post(mcp::handle).with_state(Arc::new(server)));
+        }
+        let document = Arc::new(OpenApiDocument::new(&node, title, methods, events, descriptions));
         let router = router
             .route("/openapi.json", get(openapi::handle).with_state(document))
             .method_not_allowed_fallback(refuse_method)
@@ -184,6 +218,7 @@ impl fmt::Debug for Gateway {
         f.debug_struct("Gateway")
             .field("methods", &self.methods)
             .field("events", &self.events)
+            .field("tools", &self.tools)
             .finish_non_exhaustive()
     }
 }

@@ -27,10 +27,15 @@
 #[doc = include_str!("../../docs/guide/gateway.md")]
 struct Guide;
 
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guide/mcp.md")]
+struct McpGuide;
+
 mod call;
 mod events;
 mod gateway;
 mod gzip;
+mod mcp;
 mod openapi;
 mod probes;
 mod response;

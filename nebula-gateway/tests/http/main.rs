@@ -1,8 +1,10 @@
 //! What clients and proxies see of a gateway: streams, events, and a server that stops.
 
+mod document;
 mod ends;
 mod events;
 mod gzip;
+mod mcp;
 mod nginx;
 mod proxy;
 mod requests;

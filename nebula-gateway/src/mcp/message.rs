@@ -1,0 +1,183 @@
+//! Reads a message of JSON-RPC 2.0, and checks it against the version of MCP that it names.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeMap;
+
+use axum::http::HeaderMap;
+use axum::response::Response;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use crate::response::json_response;
+
+/// The version in which each request stands alone.
+const VERSION: &str = "2026-07-28";
+/// The versions in which a client begins with `initialize`, the newest first.
+pub(super) const HANDSHAKE_VERSIONS: [&str; 3] = ["2025-11-25", "2025-06-18", "2025-03-26"];
+
+const META_VERSION: &str = "io.modelcontextprotocol/protocolVersion";
+const META_CAPABILITIES: &str = "io.modelcontextprotocol/clientCapabilities";
+
+const PARSE_ERROR: i32 = -32700;
+const INVALID_REQUEST: i32 = -32600;
+const METHOD_NOT_FOUND: i32 = -32601;
+const INVALID_PARAMS: i32 = -32602;
+const HEADER_MISMATCH: i32 = -32020;
+const UNSUPPORTED_VERSION: i32 = -32022;
+
+/// All versions that the gateway speaks, the newest first.
+pub(super) fn versions() -> Vec<&'static str> {
+    [VERSION].into_iter().chain(HANDSHAKE_VERSIONS).collect()
+}
+
+/// The two kinds of versions of the protocol.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Era {
+    /// A client begins with `initialize`.
+    Handshake,
+    /// Each request names its version.
+    Stateless,
+}
+
+/// The fields of an object, as they were written.
+#[derive(Default)]
+pub(super) struct Fields<'j>(BTreeMap<String, &'j RawValue>);
+
+impl<'j> Fields<'j> {
+    fn of(object: &'j RawValue) -> Option<Self> {
+        serde_json::from_str(object.get()).ok().map(Self)
+    }
+
+    /// A field, unless it is missing or `null`.
+    pub(super) fn get(&self, name: &str) -> Option<&'j RawValue> {
+        self.0.get(name).copied().filter(|value| value.get() != "null")
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        serde_json::from_str(self.get(name)?.get()).ok()
+    }
+
+    /// The fields of a field, which has none if it is missing. `None` if it is no object.
+    fn object(&self, name: &str) -> Option<Self> {
+        self.get(name).map_or_else(|| Some(Self::default()), Self::of)
+    }
+}
+
+/// A request or a notification.
+pub(super) struct Message<'j> {
+    /// A text or an integer. A notification has none.
+    pub(super) id: Option<&'j RawValue>,
+    pub(super) method: String,
+    pub(super) params: Fields<'j>,
+    /// `_meta` of the parameters.
+    pub(super) meta: Fields<'j>,
+}
+
+impl<'j> Message<'j> {
+    pub(super) fn parse(body: &'j [u8]) -> Result<Self, RpcError> {
+        let json = serde_json::from_slice(body).map_err(|error| {
+            RpcError::new(400, PARSE_ERROR, format!("The body is no valid JSON: {error}"))
+        })?;
+        let invalid = |text: &str| RpcError::new(400, INVALID_REQUEST, text);
+        let fields = Fields::of(json).ok_or_else(|| invalid("Send one object, and no batch"))?;
+        if fields.text("jsonrpc").as_deref() != Some("2.0") {
+            return Err(invalid("`jsonrpc` must be \"2.0\""));
+        }
+        let method = fields.text("method").ok_or_else(|| invalid("`method` must be a text"))?;
+        let id = fields.0.get("id").copied();
+        if id.is_some_and(|id| !id.get().starts_with('"') && id.get().parse::<i128>().is_err()) {
+            return Err(invalid("`id` must be a text or an integer"));
+        }
+        let params =
+            fields.object("params").ok_or_else(|| invalid("`params` must be an object"))?;
+        let meta = params.object("_meta").ok_or_else(|| invalid("`_meta` must be an object"))?;
+        Ok(Self { id, method, params, meta })
+    }
+
+    /// Checks the version of a request, and what that version demands of it.
+    pub(super) fn era(&self, headers: &HeaderMap) -> Result<Era, RpcError> {
+        const VERSION_HEADER: &str = "mcp-protocol-version";
+        let stated = self.meta.text(META_VERSION);
+        if stated.is_some() {
+            check_header(headers, VERSION_HEADER, stated.as_deref())?;
+        } else if self.method == "initialize" {
+            return Ok(Era::Handshake);
+        }
+        // The oldest version has no such header.
+        let Some(version) = headers.get(VERSION_HEADER) else { return Ok(Era::Handshake) };
+        let version = String::from_utf8_lossy(version.as_bytes());
+        if HANDSHAKE_VERSIONS.contains(&&*version) {
+            return Ok(Era::Handshake);
+        }
+        if version != VERSION {
+            let text = "The gateway does not speak this version of the protocol";
+            let data = Some(json!({ "supported": versions(), "requested": version }));
+            return Err(RpcError { data, ..RpcError::new(400, UNSUPPORTED_VERSION, text) });
+        }
+        if stated.is_none() || self.meta.get(META_CAPABILITIES).and_then(Fields::of).is_none() {
+            let text = format!("`_meta` must have `{META_VERSION}` and `{META_CAPABILITIES}`");
+            return Err(RpcError::new(400, INVALID_PARAMS, text));
+        }
+        check_header(headers, "mcp-method", Some(&self.method))?;
+        if self.method == "tools/call" {
+            // Clients use Base64 here only for characters that the name of no tool has.
+            check_header(headers, "mcp-name", self.params.text("name").as_deref())?;
+        }
+        Ok(Era::Stateless)
+    }
+
+    /// The arguments for a tool.
+    pub(super) fn arguments(&self) -> Result<Box<RawValue>, RpcError> {
+        let arguments = self.params.get("arguments").map_or("{}", RawValue::get);
+        let object = arguments.starts_with('{').then(|| RawValue::from_string(arguments.into()));
+        let object = object.and_then(Result::ok);
+        object.ok_or_else(|| RpcError::invalid_params("`arguments` must be an object"))
+    }
+}
+
+/// Demands that a header repeats a part of the body, since a proxy may have decided by the header.
+fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Result<(), RpcError> {
+    let values = headers.get_all(name).into_iter().map(|value| value.as_bytes());
+    match values.eq(in_body.map(str::as_bytes)) {
+        true => Ok(()),
+        false => {
+            let text = format!("The header `{name}` is missing, or differs from the body");
+            Err(RpcError::new(400, HEADER_MISMATCH, text))
+        }
+    }
+}
+
+/// An error of the protocol. The failure of a tool is a result instead.
+#[derive(Debug, Serialize)]
+pub(super) struct RpcError {
+    #[serde(skip)]
+    http: u16,
+    code: i32,
+    message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Value>,
+}
+
+impl RpcError {
+    fn new(http: u16, code: i32, message: impl Into<String>) -> Self {
+        Self { http, code, message: message.into(), data: None }
+    }
+
+    pub(super) fn invalid_params(message: &str) -> Self {
+        Self::new(200, INVALID_PARAMS, message)
+    }
+
+    pub(super) fn unknown_method(era: Era) -> Self {
+        // After a handshake, 404 would say that the session has ended.
+        let http = if era == Era::Stateless { 404 } else { 200 };
+        Self::new(http, METHOD_NOT_FOUND, "The gateway has no such method: it offers only tools")
+    }
+
+    /// The response to the request with this id, if that could be read.
+    pub(super) fn response(&self, id: Option<&RawValue>) -> Response {
+        let id = id.map_or_else(String::new, |id| format!(r#""id":{id},"#));
+        json_response(self.http, format!(r#"{{"jsonrpc":"2.0",{id}"error":{}}}"#, json!(self)))
+    }
+}

@@ -1,0 +1,190 @@
+//! Offers methods as tools of the Model Context Protocol (MCP), over its transport Streamable HTTP.
+//!
+//! Each request gets one JSON response, and nothing is kept between requests. So any gateway behind
+//! a load balancer can answer, also for the versions of the protocol that begin with `initialize`.
+
+mod message;
+mod tool;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::header::ORIGIN;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::future::join_all;
+use nebula::Status;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use self::message::{Era, HANDSHAKE_VERSIONS, Message, RpcError, versions};
+use crate::call::{AdmittedRequest, ExposedMethod, MAX_AGE, RequestReader, TRACE, TRACE_STATE};
+use crate::response::{CallFailure, json_response};
+
+/// The tools of a gateway.
+pub(crate) struct McpServer {
+    /// Its name and version.
+    info: Value,
+    tools: BTreeMap<String, ExposedMethod>,
+    reader: RequestReader,
+    origins: BTreeSet<String>,
+}
+
+/// The result of a request.
+#[derive(Serialize)]
+struct RpcResult {
+    /// An object.
+    #[serde(flatten)]
+    fields: Value,
+    /// It stays text, so that numbers keep their digits.
+    #[serde(rename = "structuredContent", skip_serializing_if = "Option::is_none")]
+    structured: Option<Box<RawValue>>,
+}
+
+impl From<Value> for RpcResult {
+    fn from(fields: Value) -> Self {
+        Self { fields, structured: None }
+    }
+}
+
+pub(crate) async fn handle(
+    State(server): State<Arc<McpServer>>,
+    request: Request,
+) -> Result<Response, CallFailure> {
+    server.check_origin(request.headers())?;
+    let (request, body) = server.reader.read(request).await?;
+    let message = match Message::parse(&body) {
+        Ok(message) => message,
+        Err(error) => return Ok(error.response(None)),
+    };
+    // A notification has no answer, and none means anything without a session.
+    let Some(id) = message.id else { return Ok(StatusCode::ACCEPTED.into_response()) };
+    Ok(match server.answer(&message, request).await {
+        Ok(result) => {
+            // This cannot fail: it contains valid JSON only.
+            let result = serde_json::to_string(&result).unwrap_or_default();
+            json_response(200, format!(r#"{{"jsonrpc":"2.0","id":{id},"result":{result}}}"#))
+        }
+        Err(error) => error.response(Some(id)),
+    })
+}
+
+impl McpServer {
+    pub(crate) fn new(
+        name: &str,
+        methods: Vec<ExposedMethod>,
+        reader: RequestReader,
+        origins: BTreeSet<String>,
+    ) -> Self {
+        let names = methods.iter().map(|method| (&*method.service, &*method.method));
+        let tools = tool::names(&Vec::from_iter(names)).into_iter().zip(methods).collect();
+        let info = json!({ "name": name, "version": env!("CARGO_PKG_VERSION") });
+        Self { info, tools, reader, origins }
+    }
+
+    /// Refuses pages of other origins than the listed ones. That the origin equals the host proves
+    /// nothing: a site can give its own name the address of the gateway (DNS rebinding).
+    fn check_origin(&self, headers: &HeaderMap) -> Result<(), Status> {
+        let is_listed =
+            |origin: &HeaderValue| origin.to_str().is_ok_and(|it| self.origins.contains(it));
+        match headers.get_all(ORIGIN).iter().all(is_listed) || cfg!(mutant = "any_page_has_tools") {
+            true => Ok(()),
+            false => Err(Status::forbidden("Pages of this origin may not use the tools")),
+        }
+    }
+
+    async fn answer(
+        &self,
+        message: &Message<'_>,
+        request: AdmittedRequest,
+    ) -> Result<RpcResult, RpcError> {
+        let era = message.era(&request.parts.headers)?;
+        let capabilities = json!({ "tools": {} });
+        let mut result: RpcResult = match (&*message.method, era) {
+            ("initialize", Era::Handshake) => {
+                let wanted = message.params.text("protocolVersion");
+                let known = wanted.as_deref().filter(|wanted| HANDSHAKE_VERSIONS.contains(wanted));
+                json!({
+                    "protocolVersion": known.unwrap_or(HANDSHAKE_VERSIONS[0]),
+                    "capabilities": capabilities,
+                    "serverInfo": self.info,
+                })
+                .into()
+            }
+            ("ping", Era::Handshake) => json!({}).into(),
+            ("server/discover", Era::Stateless) => {
+                let found =
+                    json!({ "supportedVersions": versions(), "capabilities": capabilities });
+                cached(found, true).into()
+            }
+            ("tools/list", _) => self.list(message, era).await?.into(),
+            ("tools/call", _) => self.call(message, request).await?,
+            _ => return Err(RpcError::unknown_method(era)),
+        };
+        if era == Era::Stateless {
+            result.fields["resultType"] = "complete".into();
+            result.fields["_meta"] = json!({ "io.modelcontextprotocol/serverInfo": self.info });
+        }
+        Ok(result)
+    }
+
+    async fn list(&self, message: &Message<'_>, era: Era) -> Result<Value, RpcError> {
+        if message.params.get("cursor").is_some() {
+            return Err(RpcError::invalid_params("The list of tools has one page, and no cursor"));
+        }
+        // Each service that does not run takes its time, so all are asked at once.
+        let services: BTreeMap<_, _> =
+            self.tools.values().map(|tool| (&*tool.service, &tool.descriptions)).collect();
+        let asked = services.into_iter().map(|(service, descriptions)| async move {
+            (service, descriptions.get(service).await)
+        });
+        let services = BTreeMap::from_iter(join_all(asked).await);
+        let (mut tools, mut is_complete) = (Vec::new(), true);
+        for (name, tool) in &self.tools {
+            let service = services.get(&*tool.service).and_then(Option::as_deref);
+            let description = service.zip(tool.find(service));
+            is_complete &= description.is_some();
+            if !description.is_some_and(|(_, method)| method.takes_stream) {
+                tools.push(tool::definition(name, tool, description));
+            }
+        }
+        let list = json!({ "tools": tools });
+        Ok(if era == Era::Stateless { cached(list, is_complete) } else { list })
+    }
+
+    async fn call(
+        &self,
+        message: &Message<'_>,
+        mut request: AdmittedRequest,
+    ) -> Result<RpcResult, RpcError> {
+        let tool = message.params.text("name").and_then(|name| self.tools.get(&name));
+        let tool = tool.ok_or_else(|| {
+            RpcError::invalid_params("There is no tool of this name: `tools/list` has them all")
+        })?;
+        let arguments = message.arguments()?;
+        if let Some(parent) = message.meta.text(TRACE) {
+            request.continue_trace(&parent, &message.meta.text(TRACE_STATE).unwrap_or_default());
+        }
+        let (text, structured) =
+            match tool::call(tool, arguments, &request, self.reader.max_body).await {
+                Ok(result) => (result.get().to_owned(), Some(result)),
+                // The model reads this, and can mend its arguments or try again.
+                Err(failure) => {
+                    let (executed, error) = (failure.executed(), failure.to_json());
+                    (format!(r#"{{"executed":"{executed}","error":{error}}}"#), None)
+                }
+            };
+        let content = json!([{ "type": "text", "text": text }]);
+        let fields = json!({ "content": content, "isError": structured.is_none() });
+        Ok(RpcResult { fields, structured })
+    }
+}
+
+/// Says for how long the client may keep a result. Other clients may not be allowed to see it.
+fn cached(mut result: Value, is_lasting: bool) -> Value {
+    result["ttlMs"] = if is_lasting { MAX_AGE.as_secs() * 1000 } else { 0 }.into();
+    result["cacheScope"] = "private".into();
+    result
+}

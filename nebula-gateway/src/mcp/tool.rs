@@ -1,0 +1,136 @@
+//! A method as a tool: its name, its definition and its result.
+
+use nebula::nodes::{MethodDescription, ServiceDescription};
+use nebula::{Executed, Status, Streaming};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
+
+use crate::call::{AdmittedRequest, ExposedMethod, Returned};
+use crate::openapi::{arguments_schema, result_schema};
+use crate::response::CallFailure;
+
+/// The longest name of a tool. MCP allows longer ones and dots, but the APIs of many models do not.
+const MAX_NAME: usize = 64;
+
+/// The names of the tools for these services and methods. A name that is too long, or would be
+/// that of two tools, ends with a hash.
+pub(super) fn names(methods: &[(&str, &str)]) -> Vec<String> {
+    let allowed = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
+    let plain = |(service, method): &(&str, &str)| -> String {
+        format!("{service}_{method}").chars().map(allowed).collect()
+    };
+    let plain: Vec<_> = methods.iter().map(plain).collect();
+    let unique = |(name, (service, method)): (&String, &(&str, &str))| {
+        if name.len() <= MAX_NAME && plain.iter().filter(|other| *other == name).count() == 1 {
+            return name.clone();
+        }
+        // FNV-1a, so that all gateways and releases choose the same name.
+        let step = |hash: u32, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+        let hash = format!("{service}/{method}").bytes().fold(0x811c_9dc5, step);
+        format!("{name:.length$}-{hash:08x}", length = MAX_NAME - 9)
+    };
+    plain.iter().zip(methods).map(unique).collect()
+}
+
+/// The entry in the list of tools. Without a description, the tool takes any arguments.
+pub(super) fn definition(
+    name: &str,
+    tool: &ExposedMethod,
+    description: Option<(&ServiceDescription, &MethodDescription)>,
+) -> Value {
+    let title = format!("{}.{}", tool.service, tool.method);
+    let Some((service, method)) = description else {
+        return json!({
+            "name": name,
+            "title": title,
+            "description": "No node has described this method yet, so its arguments are not known.",
+            "inputSchema": { "type": "object" },
+        });
+    };
+    // Before 2026, a result had to be an object. References begin at the root of the schema.
+    let mut result = result_schema(service, method);
+    let definitions = result.as_object_mut().and_then(|schema| schema.remove("$defs"));
+    if method.returns_stream {
+        result = json!({ "type": "array", "items": result });
+    }
+    let mut output =
+        json!({ "type": "object", "properties": { "result": result }, "required": ["result"] });
+    if let Some(definitions) = definitions {
+        output["$defs"] = definitions;
+    }
+    json!({
+        "name": name,
+        "title": title,
+        "description": if method.docs.is_empty() { &title } else { &method.docs },
+        "inputSchema": arguments_schema(service, method),
+        "outputSchema": output,
+        "annotations": { "idempotentHint": method.idempotent },
+    })
+}
+
+/// Calls a tool, and returns `{"result": ..}`. The items of a stream may have `max_bytes` in all.
+pub(super) async fn call(
+    tool: &ExposedMethod,
+    arguments: Box<RawValue>,
+    request: &AdmittedRequest,
+    max_bytes: usize,
+) -> Result<Box<RawValue>, CallFailure> {
+    let began = Instant::now();
+    let result = match tool.call(arguments, request).await? {
+        Returned::Value(value) => Box::<str>::from(value).into(),
+        Returned::Items(items, time) => {
+            let late = Status::new("timeout", 504, "The stream did not end in time");
+            let left = time.saturating_sub(began.elapsed());
+            let list = timeout(left, collect(items, max_bytes)).await;
+            list.map_err(|_| CallFailure::Failed(late, Executed::Yes))??
+        }
+    };
+    RawValue::from_string(format!(r#"{{"result":{result}}}"#))
+        .map_err(|_| CallFailure::Failed(Status::internal_error(""), Executed::Yes))
+}
+
+/// The items as a JSON array.
+async fn collect(
+    mut items: Streaming<Box<RawValue>, Box<RawValue>>,
+    max_bytes: usize,
+) -> Result<String, CallFailure> {
+    let mut list = String::new();
+    while let Some(item) = items.next().await {
+        let (separator, item) = (if list.is_empty() { "" } else { "," }, item?);
+        if list.len() + separator.len() + item.get().len() > max_bytes {
+            let text = format!("The items of the stream have more than {max_bytes} bytes");
+            let status = Status::too_large(text).with("limit", max_bytes);
+            return Err(CallFailure::Failed(status, Executed::Yes));
+        }
+        list.extend([separator, item.get()]);
+    }
+    Ok(format!("[{list}]"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn names_differ_and_fit_when_those_of_the_methods_are_alike_or_long() {
+        let long = "ä".repeat(70);
+        let methods = [
+            ("Users", "find"),
+            ("shop.Users", "look-up"),
+            ("a_b", "c"),
+            ("a", "b_c"),
+            (&long, "one"),
+            (&long, "two"),
+        ];
+        let all = names(&methods);
+        assert_eq!(all[..2], ["Users_find", "shop_Users_look-up"]);
+        assert_eq!(BTreeSet::from_iter(&all).len(), methods.len());
+        assert!(all.iter().all(|name| name.is_ascii() && name.len() <= MAX_NAME), "{all:?}");
+        // A name that one of them had alone does not lead to the other.
+        assert_eq!(names(&methods[2..3]), ["a_b_c"]);
+        assert!(!all.iter().any(|name| name == "a_b_c"), "{all:?}");
+    }
+}
