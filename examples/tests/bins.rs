@@ -325,6 +325,25 @@ fn live_example_shows_events_of_another_process_and_ends_with_a_page_open() {
     assert_eq!(shows.child.wait().unwrap().code(), Some(0));
 }
 
+/// `.ci/clients` tests the rest with generated clients.
+#[test]
+fn gateway_example_describes_all_its_types_and_ends_at_a_signal() {
+    let home = tempfile::tempdir().unwrap();
+    let mut gateway = Running::start(env!("CARGO_BIN_EXE_gateway"), home.path(), &["0"]);
+    let address = gateway.address().replace("/openapi.json", "");
+    let deadline = Instant::now() + TIMEOUT;
+    let mut document = String::new();
+    // The two nodes may not know all about each other yet.
+    while !document.contains("deliverOn") || document.contains("Not described") {
+        assert!(Instant::now() < deadline, "{document}");
+        document.clear();
+        let request = "GET /openapi.json HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+        send(&address, request).read_to_string(&mut document).unwrap();
+    }
+    gateway.signal("INT");
+    assert_eq!(gateway.child.wait().unwrap().code(), Some(0));
+}
+
 #[test]
 fn online_example_shows_who_is_there_until_a_process_is_killed_or_a_page_closed() {
     let home = tempfile::tempdir().unwrap();
