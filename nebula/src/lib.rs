@@ -78,7 +78,7 @@
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `json` | calls and events by name, with JSON; the command line and the gateway can call a service only if its node has this feature |
+//! | `json` | calls and events by name, with JSON, and [schemas](guide::schemas) of types; the command line and the gateway can call a service only if its node has this feature |
 //! | `testing` | the module `testing`: clusters in one process, with faults and virtual time, and checks of contracts |
 //! | `metrics` | the plugin `Metrics`, the interceptor `ClientMetrics` and the metrics of a node, for the crate `metrics` |
 //! | `axum` | [`Status`] as a response of axum's handlers |
@@ -249,6 +249,8 @@ mod pages {
     struct Observability;
     #[doc = include_str!("../../docs/guide/plugins.md")]
     struct Plugins;
+    #[doc = include_str!("../../docs/guide/schemas.md")]
+    struct Schemas;
     #[doc = include_str!("../../docs/guide/service-configuration.md")]
     struct ServiceConfiguration;
     #[doc = include_str!("../../docs/guide/services.md")]

@@ -230,7 +230,11 @@ fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         ),
     };
     let name = marker.span();
-    let error_status = method.stream.is_none().then(|| error_status(&method.reply));
+    let error_status = match &method.stream {
+        Some(stream) if stream.error.is_none() => None,
+        _ => error_status(&method.reply),
+    };
+    let item_status = method.stream.as_ref().and_then(|stream| item_status(&stream.item));
     let idempotent = method.options.idempotent.then(|| {
         let idempotent = quote_spanned!(name=> impl #krate::Idempotent for #module::#marker {});
         // A library may have contracts that programs should not see, in the messages of the compiler too.
@@ -247,6 +251,7 @@ fn method_impl(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
             type Shape = #shape;
             const INFO: &'static __nebula::MethodInfo = &#info;
             #error_status
+            #item_status
         }
     };
     quote! {
@@ -272,6 +277,19 @@ fn error_status(reply: &Type) -> Option<TokenStream> {
             #[allow(unused_imports)]
             use __nebula::ErrorStatusFallback as _;
             __nebula::ErrorStatus(reply).nebula_error_status()
+        }
+    })
+}
+
+/// The same for the items of its stream.
+fn item_status(item: &Type) -> Option<TokenStream> {
+    (is_result(item) != Some(false)).then(|| {
+        quote! {
+            fn item_status(item: &dyn ::core::any::Any) -> ::core::option::Option<__nebula::Status> {
+                #[allow(unused_imports)]
+                use __nebula::ErrorStatusFallback as _;
+                __nebula::ErrorStatus(item.downcast_ref::<#item>()?).nebula_error_status()
+            }
         }
     })
 }

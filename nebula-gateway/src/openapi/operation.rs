@@ -8,8 +8,6 @@ use serde_json::{Map, Value, json};
 use super::rust_types::{is_optional, schema_of, value_type};
 use super::{COMPONENTS, DEFINITIONS};
 
-const OWN_ERROR: &str = "The method returned an error of its own";
-
 /// The schema of the object with the arguments of a method, with its definitions in `$defs`.
 pub(crate) fn arguments_schema(service: &ServiceDescription, method: &MethodDescription) -> Value {
     service.definitions.standalone(&arguments(method))
@@ -88,22 +86,27 @@ fn failures(method: Option<&MethodDescription>) -> Map<String, Value> {
             }
             all.extend(codes.into_iter().map(|(http, codes)| (http, status(&codes.join(", ")))));
         }
-        Some((Some(error), None)) => {
-            let schema = json!({
-                "type": "object",
-                "properties": {
-                    "code": { "type": "string", "const": "error" },
-                    "http": { "type": "integer", "const": 422 },
-                    "message": { "type": "string" },
-                    "error": error,
-                },
-                "required": ["code", "http", "message", "error"],
-            });
-            all.insert("422".to_owned(), response(OWN_ERROR, "application/json", schema));
+        Some((Some(error), None)) => drop(all.insert("422".to_owned(), own_error(error))),
+        None => {
+            let unknown = json!({ "description": "Not described: the error of the method" });
+            all.insert("422".to_owned(), own_error(&unknown));
         }
-        None => drop(all.insert("422".to_owned(), status(OWN_ERROR))),
     }
     all
+}
+
+fn own_error(error: &Value) -> Value {
+    let schema = json!({
+        "type": "object",
+        "properties": {
+            "code": { "type": "string", "const": "error" },
+            "http": { "type": "integer", "const": 422 },
+            "message": { "type": "string" },
+            "error": error,
+        },
+        "required": ["code", "http", "message", "error"],
+    });
+    response("The method returned an error of its own", "application/json", schema)
 }
 
 /// The operation of the events with this name, and with this schema if it is known.
@@ -146,7 +149,8 @@ pub(super) fn status_schema() -> Value {
             "message": { "type": "string" },
             "data": { "type": "object", "additionalProperties": { "type": "string" } },
             "reference": { "type": "string" },
-            "error": { "description": "The error of the method, if it has no status" },
+            // Without a type, it would hide that of an own error from generated clients.
+            "error": { "type": "null", "description": "A status has none" },
         },
         "required": ["code", "http", "message"],
     });

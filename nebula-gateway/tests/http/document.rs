@@ -55,6 +55,8 @@ trait Orders {
     #[api]
     async fn follow(&self) -> impl Stream<Item = Result<Item, String>>;
     #[api]
+    async fn track(&self, id: u64) -> Result<impl Stream<Item = Result<u8, FindError>>, FindError>;
+    #[api]
     async fn import(&self, items: Incoming<Item>);
     #[api]
     async fn ratio(&self, count: u64, of: u64) -> f64;
@@ -76,6 +78,13 @@ impl Orders for Shop {
     }
     async fn follow(&self) -> impl Stream<Item = Result<Item, String>> {
         stream::iter([])
+    }
+    async fn track(&self, id: u64) -> Result<impl Stream<Item = Result<u8, FindError>>, FindError> {
+        match id {
+            0 => Err(FindError::NoOrder(id)),
+            1 => Ok(stream::iter([Err(FindError::NoOrder(id))])),
+            _ => Ok(stream::iter([Err(FindError::Disk)])),
+        }
     }
     async fn import(&self, _: Incoming<Item>) {}
     async fn ratio(&self, count: u64, of: u64) -> f64 {
@@ -147,7 +156,7 @@ async fn document_has_the_types_of_arguments_results_errors_and_items() {
     let _server = cluster.node("server").serve(Shop).start().await;
     let gateway = cluster.node("gateway").start().await;
     cluster.settle().await;
-    let methods = ["place", "find", "cancel", "follow", "import", "ratio"];
+    let methods = ["place", "find", "cancel", "follow", "track", "import", "ratio"];
     let document = document(&Gateway::new(&gateway).expose("Orders", methods).router()).await;
     let schemas = &document["components"]["schemas"];
     let names = ["Item", "OrdersFollowError", "PlaceError", "PlaceErrorResponse"];
@@ -172,6 +181,7 @@ async fn document_has_the_types_of_arguments_results_errors_and_items() {
     assert_eq!(schemas["PlaceErrorResponse"]["properties"]["error"], component("PlaceError"));
     assert_eq!(response("find", "200", "json"), component("Item"));
     assert_eq!(keys(&operation("find")["responses"]), ["200", "404", "500", "default"]);
+    assert_eq!(keys(&operation("track")["responses"]), ["200", "404", "500", "default"]);
     assert_eq!(operation("find")["responses"]["404"]["description"], "`not_found`");
     assert!(!document.to_string().contains("disk_full"), "it is not public");
     assert_eq!(keys(&operation("cancel")["responses"]), ["200", "default"]);
@@ -193,7 +203,7 @@ async fn document_names_a_gap_in_the_result_when_a_type_writes_another_form() {
 
 #[tokio::test(start_paused = true)]
 async fn document_has_the_type_of_an_event_once_a_node_knows_it() {
-    for publishes in [true, false] {
+    for role in ["publisher", "subscriber", "worker"] {
         let mut cluster = Cluster::new(7);
         let server = cluster.node("server").serve(Shop).start().await;
         let gateway = cluster.node("gateway").start().await;
@@ -202,9 +212,15 @@ async fn document_has_the_type_of_an_event_once_a_node_knows_it() {
         let at = "/paths/~1events~1Item/get/responses/200/content/text~1event-stream/schema";
         let unknown = document(&app).await;
         assert!(unknown.pointer(at).unwrap().to_string().contains("Not described"), "{unknown:#}");
-        let _subscription = match publishes {
-            true => server.publish(stock::Item { shelves: [].into() }).await.map(|_| None).unwrap(),
-            false => Some(server.subscribe::<stock::Item>().await.unwrap()),
+        let _kept: Box<dyn std::any::Any> = match role {
+            "publisher" => {
+                Box::new(server.publish(stock::Item { shelves: [].into() }).await.unwrap())
+            }
+            "subscriber" => Box::new(server.subscribe::<stock::Item>().await.unwrap()),
+            _ => {
+                let group = server.subscribe::<stock::Item>().group("log");
+                Box::new(group.each(|_| async {}).await.unwrap())
+            }
         };
         cluster.settle().await;
         tokio::time::advance(Duration::from_secs(1)).await;
@@ -260,6 +276,25 @@ async fn descriptions_are_read_by_releases_with_and_without_schemas() {
         decode(&encode(&old, Format::Cbor).unwrap(), Format::Cbor).unwrap();
     assert_eq!(old.to_string(), new.to_string());
     assert!(old.methods[0].schemas.is_none() && old.definitions.iter().next().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_of_streams_are_sent_as_their_public_status() {
+    let mut cluster = Cluster::new(7);
+    let server = cluster.node("server").serve(Shop).start().await;
+    let gateway = cluster.node("gateway").start().await;
+    cluster.settle().await;
+    for node in [&server, &gateway] {
+        let app = Gateway::new(node).expose("Orders", ["track"]).router();
+        for (id, status, code) in
+            [(0, 404, "not_found"), (1, 404, "not_found"), (2, 500, "internal_error")]
+        {
+            let request = Request::post("/Orders/track").header("content-type", "application/json");
+            let (found, body) = ask(&app, request.body(format!("[{id}]").into()).unwrap()).await;
+            assert_eq!((found, &body["code"]), (status, &json!(code)), "{body}");
+            assert!(!body.to_string().to_lowercase().contains("disk"), "{body}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -17,13 +17,18 @@ pub(crate) async fn describe_event(node: &Node, name: &str) -> Option<Value> {
     if let Some(own) = event_schema(node, name).await {
         return Some(own);
     }
-    // The subscribers of the first version know the type. A publisher may publish other ones.
-    let services = [&*format!("event:{name}"), PUBLISHER].map(|it| others_serving(node, it));
+    // Subscribers and groups of workers know the type. A publisher may publish other ones.
+    let is_receiver = |service: &String| {
+        let rest = service.strip_prefix("event:").and_then(|it| it.strip_prefix(name));
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
+    };
+    let services = node.cluster().services().into_iter().filter(is_receiver);
+    let others = services.chain([PUBLISHER.to_owned()]).flat_map(|it| others_serving(node, &it));
     let client = NodeDiagnosticsClient::new(node);
     let ask = async |other| {
         let schema = client.event_schema(name.to_owned()).to(other).no_wait().await;
         serde_json::from_str(&schema.ok()??).ok().filter(Value::is_object)
     };
-    let asked: Vec<_> = services.iter().flatten().map(|other| ask(other.id)).collect();
+    let asked: Vec<_> = others.map(|other| ask(other.id)).collect();
     stream::iter(asked).buffer_unordered(AT_ONCE).filter_map(ready).next().await
 }

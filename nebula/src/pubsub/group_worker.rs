@@ -73,6 +73,8 @@ impl<'n, E: Event> JoinGroup<'n, E> {
         F: Fn(Received<E>) -> R + Send + Sync + 'static,
         R: Future<Output: WorkerResult> + Send + 'static,
     {
+        #[cfg(feature = "json")]
+        super::schemas::note_type::<E>(self.node);
         let handle = Arc::new(handle);
         let worker = WorkerService {
             slots: WorkerSlots::new(self.at_once),

@@ -59,6 +59,8 @@ impl EventHub {
         let name = (E::INFO.name, E::INFO.version);
         let known = self.topics.read().get(&name).cloned();
         let topic = known.unwrap_or_else(|| {
+            #[cfg(feature = "json")]
+            super::schemas::note_type::<E>(node);
             // Made without the lock, since it runs code of the application.
             let topic = Arc::new(Topic::new::<E>(node));
             Arc::clone(self.topics.write().entry(name).or_insert(topic))

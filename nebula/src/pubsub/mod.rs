@@ -53,6 +53,8 @@ mod publish;
 mod raw;
 #[cfg(test)]
 mod restart_simulation;
+#[cfg(feature = "json")]
+mod schemas;
 mod subscribe;
 mod subscribers;
 mod subscription;
@@ -79,11 +81,13 @@ pub use publish::{Publish, Published, Publishing};
 #[cfg(feature = "json")]
 #[expect(deprecated)]
 pub use raw::{RawEvent, publish_raw, subscribe_raw};
+#[cfg(feature = "json")]
+pub(crate) use schemas::event_schema;
 pub use subscribe::{AllKeys, SomeKeys, Subscribe};
 pub use subscription::{Received, Subscription};
-pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};
 #[cfg(feature = "json")]
-pub(crate) use tap::{event_schema, has_key};
+pub(crate) use tap::has_key;
+pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};
 
 #[deprecated(note = "write `node.publish(..)`")]
 #[doc(hidden)]

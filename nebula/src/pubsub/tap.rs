@@ -147,14 +147,6 @@ impl Drop for EventTap {
     }
 }
 
-/// The JSON schema of the highest version of the events with this name that this node knows.
-#[cfg(feature = "json")]
-pub(crate) async fn event_schema(node: &Node, name: &str) -> Option<serde_json::Value> {
-    let topics = EventHub::of(node).topics_where(|topic| topic.info.name == name);
-    let topic = topics.into_iter().max_by_key(|topic| topic.info.version)?;
-    node.runtime().spawn_blocking(move || (*topic.schema).clone()).await.ok()
-}
-
 /// The name, the version and the number of the events of each type that this node has published.
 pub(crate) fn published_events(node: &Node) -> Vec<(&'static str, u32, u64)> {
     let topics = EventHub::of(node).published().into_iter();

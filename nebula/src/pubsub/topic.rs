@@ -38,8 +38,6 @@ pub(super) struct Topic {
     pub(super) key_of: fn(&SharedEvent) -> Option<Bytes>,
     /// Converts a key from postcard to CBOR.
     pub(super) name_key: fn(&[u8]) -> Result<Bytes, CodecError>,
-    #[cfg(feature = "json")]
-    pub(super) schema: std::sync::LazyLock<serde_json::Value>,
     pub(super) this_node: Arc<NodeRef>,
     pub(super) outbox: Mutex<Outbox>,
     /// What publishers have to prepare, to be read without a lock: bits for the encodings, and whether
@@ -105,8 +103,6 @@ impl Topic {
             name_key: |key| {
                 codec::encode(&codec::decode::<E::Key>(key, Format::Postcard)?, Format::Cbor)
             },
-            #[cfg(feature = "json")]
-            schema: std::sync::LazyLock::new(codec::json_schema::<E>),
             this_node,
             outbox: Mutex::new(Outbox::new(rand::random(), E::INFO.keep_last)),
             needed: AtomicU8::new(0),

@@ -19,6 +19,7 @@ use super::info::{MethodInfo, ServiceInfo};
 use super::payload::TypedPayload;
 use super::running::{RunningCall, ServerSpan, Unfinished, decode, poll_in_place};
 use super::served::{ServedService, ServedServiceRef, ServiceCore, ServiceSlot};
+use super::streams::item_errors::ItemErrors;
 use super::streams::output::HandlerOutput;
 use super::streams::serve::StreamingCall;
 use super::streams::stop::StopRule;
@@ -260,7 +261,7 @@ fn start_streaming(
 ) -> Handled {
     let (control, codec, position) = (cx.control(), encoding.codec(), method.position());
     values.receive_input(&control, codec);
-    let items = HandlerOutput::for_node(&mut cx, codec);
+    let items = HandlerOutput::for_node(&mut cx, codec, ItemErrors::of(codec, &*values));
     let stop = StopRule::new(&served, position, values.input());
     let call = RunningCall::new(served, position, cx, false);
     let mut call =

@@ -1,6 +1,6 @@
 //! The marker traits that generated code implements: one type per method, and one per service.
 
-use std::any::TypeId;
+use std::any::{Any, TypeId};
 
 use super::encoding::args::Args;
 use super::encoding::shape::ShapeOf;
@@ -26,6 +26,12 @@ pub trait Method: Sized + Send + Sync + 'static {
     /// The public status of a reply, if it is an error that has one.
     fn error_status(reply: &Self::Reply) -> Option<Status> {
         let _ = reply;
+        None
+    }
+
+    /// The same for an item of the stream that the method returns.
+    fn item_status(item: &dyn Any) -> Option<Status> {
+        let _ = item;
         None
     }
 }

@@ -12,8 +12,6 @@ use std::cell::Cell;
 #[cfg(feature = "json")]
 use std::collections::BTreeMap;
 use std::fmt;
-#[cfg(feature = "json")]
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use macula::rpc::CallControl;
@@ -34,11 +32,15 @@ use super::method::{Method, Value};
 #[cfg(feature = "json")]
 use super::schema::MethodTypes;
 use super::streams::input::{InputSlot, MethodInput};
+#[cfg(feature = "json")]
+use super::streams::item_errors::WriteStatus;
 use super::types::{TypesKey, types_of};
 use super::values::drop_deep;
 use crate::context::Context;
 #[cfg(feature = "json")]
-use crate::status::withheld::for_service;
+use crate::status::{Status, withheld::for_service};
+#[cfg(feature = "json")]
+use crate::util::panics::catch_panic;
 
 /// The arguments and the reply of one call, for the side that makes the call.
 pub(crate) trait CallPayload: Any + Send {
@@ -72,6 +74,9 @@ pub(crate) trait TypedPayload: CallPayload {
     fn receive_input(&mut self, call: &CallControl, codec: CallCodec);
     /// Encodes the reply, and appends it to `out`.
     fn write_reply(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
+    /// Returns the function that writes the public status of an item of its stream.
+    #[cfg(feature = "json")]
+    fn item_status(&self) -> WriteStatus;
     /// Returns samples of the reply, encoded with names.
     fn reply_samples(&self) -> Vec<Vec<u8>>;
     /// Returns the functions with which its schemas are found, unless it is a method of nebula itself.
@@ -228,14 +233,17 @@ impl<M: Method> TypedPayload for CallValues<M> {
             #[cfg(feature = "json")]
             CallCodec::PublicJson => {
                 match for_service(M::INFO.service_name(), || M::error_status(reply)) {
-                    Some(status) => {
-                        encode_json(&Err::<(), _>(BTreeMap::from([(STATUS_KEY, status)])), out)
-                    }
+                    Some(status) => encode_status(status, out),
                     None => M::Shape::encode_json(reply, out),
                 }
             }
             _ => M::Shape::encode(reply, codec.format(), out),
         })
+    }
+
+    #[cfg(feature = "json")]
+    fn item_status(&self) -> WriteStatus {
+        |item, out| write_item_status(M::INFO.service_name(), M::item_status, item, out)
     }
 
     fn reply_samples(&self) -> Vec<Vec<u8>> {
@@ -248,7 +256,7 @@ impl<M: Method> TypedPayload for CallValues<M> {
         if const { is_internal_service(M::INFO.service_name()) } {
             None
         } else {
-            let reply = M::Shape::schema_types::<PhantomData<M>>();
+            let reply = M::Shape::schema_types::<M>();
             Some(MethodTypes { arguments: M::Args::schema_types(), reply })
         }
     }
@@ -302,6 +310,25 @@ impl<M: Method> TypedPayload for CallValues<M> {
             std::mem::swap(other, self);
         }
     }
+}
+
+/// Appends the error in JSON that stands for a public status.
+#[cfg(feature = "json")]
+fn encode_status(status: Status, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+    encode_json(&Err::<(), _>(BTreeMap::from([(STATUS_KEY, status)])), out)
+}
+
+#[cfg(feature = "json")]
+fn write_item_status(
+    service: &'static str,
+    status_of: fn(&dyn Any) -> Option<Status>,
+    item: &dyn Any,
+    out: &mut Vec<u8>,
+) -> Result<bool, String> {
+    catch_panic(|| match for_service(service, || status_of(item)) {
+        Some(status) => encode_status(status, out).map(|()| true),
+        None => Ok(false),
+    })
 }
 
 impl dyn TypedPayload + '_ {

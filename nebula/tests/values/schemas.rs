@@ -217,6 +217,29 @@ fn schema_of_an_enum_follows_tag_content_and_untagged() {
 }
 
 #[test]
+fn schema_accepts_each_variant_when_those_of_an_untagged_enum_overlap() {
+    wire! {
+        #[serde(untagged)]
+        enum Or<T> { Point(Point), Other(T) }
+        #[serde(untagged)]
+        enum Pet { Cat { kind: Cat, lives: u8 }, Dog { kind: Dog, name: String } }
+        enum Cat { Cat }
+        enum Dog { Dog }
+        #[serde(tag = "kind")]
+        enum Partly { Known { x: u8 }, #[serde(untagged)] Text(String) }
+    }
+    row::<Or<Value>>("+{\"x\": 1}\n+{\"x\": \"a\"}\n+[]\n+true");
+    row::<Or<BTreeMap<String, String>>>("+{\"x\": 1, \"y\": 2}\n+{\"x\": \"a\"}\n-1");
+    row::<Or<Uuid>>("+\"00000000-0000-4000-8000-000000000000\"\n-\"a\"");
+    row::<Pet>(
+        r#"+{"kind": "Cat", "lives": 7}
+           +{"kind": "Dog", "name": "Rex"}
+           -{"kind": "Dog", "lives": 7}"#,
+    );
+    row::<Partly>("+{\"kind\": \"Known\", \"x\": 1}\n+\"a\"\n-{\"kind\": \"Known\"}");
+}
+
+#[test]
 fn schema_is_the_same_when_serde_reads_the_type_through_a_buffer() {
     wire! {
         #[serde(tag = "tag")]
@@ -276,6 +299,7 @@ fn schema_has_flattened_enums_and_maps() {
            -{"kind": "dot"}
            -{"id": 1}"#,
     );
+    row::<With<Adjacent>>(&ADJACENT.replace("{\"t\"", "{\"id\": 1, \"t\""));
     row::<With<Login>>(
         r#"+{"id": 1, "user": "a", "token": 1}
            +{"id": 1, "user": "a", "password": "b"}
@@ -386,6 +410,7 @@ fn schema_is_wide_when_a_type_checks_its_values() {
         struct Range { from: u32, to: u32 }
         struct Review { stars: Stars, range: Range, count: NonZeroU32, text: String }
         struct Lenient { #[serde(deserialize_with = "text_or_number")] id: String }
+        struct Flat { #[serde(flatten)] lenient: Lenient, #[serde(flatten)] point: Point }
     }
     impl TryFrom<u8> for Stars {
         type Error = &'static str;
@@ -414,6 +439,7 @@ fn schema_is_wide_when_a_type_checks_its_values() {
     );
     let lenient = judge::<Lenient>("+{\"id\": \"a\"}\n+{\"id\": 1}\n~{\"id\": []}\n-{}");
     assert!(has_gap(&lenient), "{lenient:#}");
+    judge::<Flat>("+{\"id\": 1, \"x\": 1}\n-{\"id\": 1}\n-{\"x\": 1}");
 }
 
 #[test]

@@ -37,6 +37,7 @@ use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, Unfinished, decode, poll_in_place};
 use crate::service::served::ServedService;
+use crate::service::streams::item_errors::ItemErrors;
 use crate::trace::wanted;
 
 /// The point from which an attempt goes on.
@@ -197,6 +198,7 @@ struct UnadmittedCall {
     position: u16,
     term: DeadlineBudget,
     headers: Headers,
+    codec: CallCodec,
     streams: Option<StreamOptions>,
 }
 
@@ -207,12 +209,13 @@ impl UnadmittedCall {
         plan: &CallPlan,
     ) -> Self {
         let mut headers = plan.headers.clone();
-        if CallCodec::take_from(&mut headers).unwrap_or_default().is_json() {
+        let codec = CallCodec::take_from(&mut headers).unwrap_or_default();
+        if codec.is_json() {
             headers.remove(STREAM_HEADER);
         }
         let position = plan.method.position_in(&served).unwrap_or(u16::MAX);
         let (method, term, streams) = (plan.method.clone(), plan.term, plan.streams);
-        Self { own_node, served, method, position, term, headers, streams }
+        Self { own_node, served, method, position, term, headers, codec, streams }
     }
 
     /// Returns the arguments in the types of the method: those of the payload, or else decoded ones.
@@ -247,13 +250,14 @@ impl UnadmittedCall {
             Ok(permit) => permit,
             Err(failure) => return LocalEnd::Failed(Some(values), failure),
         };
-        let Self { own_node, served, position, term, headers, streams, .. } = self;
+        let Self { own_node, served, position, term, headers, codec, streams, .. } = self;
         record_attempt(own_node.as_ref().map_or(IN_PROCESS, |own| &own.name));
         let (caller, control) =
             (own_node.map(|own| Arc::clone(&own.caller)), deadline.control.clone());
         let mut cx = Context::new(caller, term, Some(control.clone()), headers);
         let streams = streams.map(|options| {
-            LocalStreams::new(options, (&served, position), &mut cx, values.input())
+            let errors = ItemErrors::of(codec, &*values);
+            LocalStreams::new(options, (&served, position), &mut cx, values.input(), errors)
         });
         let is_spawned = served.info().at(position).is_some_and(|method| method.is_spawned());
         // A spawned handler may wait for a thread, and get it at any moment.

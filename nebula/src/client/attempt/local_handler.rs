@@ -28,6 +28,7 @@ use crate::service::payload::TypedPayload;
 use crate::service::running::RunningCall;
 use crate::service::served::ServedService;
 use crate::service::streams::input::InputSlot;
+use crate::service::streams::item_errors::ItemErrors;
 use crate::service::streams::output::{EncodeItems, HandlerOutput};
 use crate::service::streams::stop::{IdleTimer, StopRule};
 
@@ -180,8 +181,9 @@ impl LocalStreams {
         (served, position): (&Arc<ServedService>, u16),
         cx: &mut CallContext,
         input: Option<Arc<dyn InputSlot>>,
+        errors: ItemErrors,
     ) -> Self {
-        let (sent, opened) = HandlerOutput::for_caller(cx);
+        let (sent, opened) = HandlerOutput::for_caller(cx, errors);
         let stop = StopRule::new(served, position, input.clone());
         let StreamOptions { idle, reply_timeout } = options;
         let limits =

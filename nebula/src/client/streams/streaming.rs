@@ -19,11 +19,11 @@ use super::source::{OpenedStream, ReplyStream, TypedItems};
 use crate::client::error::CallError;
 use crate::context::Context;
 use crate::service::encoding::shape::ShapeOf;
-#[cfg(feature = "json")]
-use crate::service::encoding::shape::StatusOf;
 use crate::service::encoding::wire::{self, Malformed, Unencodable, Wire};
 #[cfg(feature = "json")]
-use crate::service::schema::{ReadErrorFn, ReplyTypes, read_error};
+use crate::service::method::Method;
+#[cfg(feature = "json")]
+use crate::service::schema::{ReplyTypes, read_error};
 use crate::service::streams::output::send_all;
 use crate::service::values::Format;
 use crate::service::values::shape::{ShapeError, samples_of, shape_of};
@@ -186,8 +186,8 @@ where
     }
 
     #[cfg(feature = "json")]
-    fn schema_types<F: StatusOf<Self::Value>>() -> ReplyTypes {
-        S::schema_types::<()>()
+    fn schema_types<M: Method>() -> ReplyTypes {
+        S::schema_types::<M>()
     }
 
     fn split(reply: Self::Value) -> Result<Self::Value, Infallible> {
@@ -251,10 +251,9 @@ where
     }
 
     #[cfg(feature = "json")]
-    fn schema_types<F: StatusOf<Result<Self::Value, E>>>() -> ReplyTypes {
-        let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<()>();
-        let error: ReadErrorFn = |from, out| read_error::<E>(from, out, |_| None);
-        ReplyTypes { value, errors: [Some(error), of_items] }
+    fn schema_types<M: Method>() -> ReplyTypes {
+        let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<M>();
+        ReplyTypes { value, errors: [Some(read_error::<M, Self::Value, E>), of_items] }
     }
 
     fn split(reply: Result<Self::Value, E>) -> Result<Self::Value, E> {

@@ -14,11 +14,9 @@ use super::wire::{self, Malformed, Unencodable, Wire};
 #[cfg(feature = "json")]
 use crate::service::method::Method;
 #[cfg(feature = "json")]
-use crate::service::schema::{ReadErrorFn, ReplyTypes, read_error, read_value};
+use crate::service::schema::{ReplyTypes, read_error, read_value};
 use crate::service::values::Format;
 use crate::service::values::shape::{ShapeError, samples_of, shape_of};
-#[cfg(feature = "json")]
-use crate::status::Status;
 use crate::util::fnv::fnv1a;
 
 /// Determines whether a type is a `Result`: `Probe::<R>::RESULT`, with [`ProbeFallback`] in scope.
@@ -66,10 +64,10 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     fn shape() -> Result<u64, ShapeError>;
     /// Returns samples of the reply, encoded with names, as many as can be found.
     fn samples() -> Vec<Vec<u8>>;
-    /// Returns the functions with which the schemas of the reply are found. `S` knows the status of
-    /// an error.
+    /// Returns the functions with which the schemas of the reply are found. It is the reply of `M`,
+    /// or an item of its stream.
     #[cfg(feature = "json")]
-    fn schema_types<S: StatusOf<R>>() -> ReplyTypes;
+    fn schema_types<M: Method>() -> ReplyTypes;
     /// Splits the reply into value and error.
     fn split(reply: R) -> Result<Self::Value, Self::Error>;
     /// Creates the reply of a successful call.
@@ -80,28 +78,6 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     /// the caller.
     fn open(stream: &mut dyn Any) -> Option<R> {
         let _ = stream;
-        None
-    }
-}
-
-/// Finds the status that a gateway sends for a reply.
-#[cfg(feature = "json")]
-pub trait StatusOf<R> {
-    /// The public status of the reply, if it is an error that has one.
-    fn status_of(reply: &R) -> Option<Status>;
-}
-
-#[cfg(feature = "json")]
-impl<M: Method> StatusOf<M::Reply> for PhantomData<M> {
-    fn status_of(reply: &M::Reply) -> Option<Status> {
-        M::error_status(reply)
-    }
-}
-
-/// The errors of streams are sent as they are.
-#[cfg(feature = "json")]
-impl<R> StatusOf<R> for () {
-    fn status_of(_: &R) -> Option<Status> {
         None
     }
 }
@@ -132,7 +108,7 @@ impl<T: Wire> ShapeOf<T> for Shape<false> {
     }
 
     #[cfg(feature = "json")]
-    fn schema_types<S: StatusOf<T>>() -> ReplyTypes {
+    fn schema_types<M: Method>() -> ReplyTypes {
         ReplyTypes { value: read_value::<T>, errors: [None, None] }
     }
 
@@ -175,9 +151,8 @@ impl<T: Wire, E: Wire> ShapeOf<Result<T, E>> for Shape<true> {
     }
 
     #[cfg(feature = "json")]
-    fn schema_types<S: StatusOf<Result<T, E>>>() -> ReplyTypes {
-        let error: ReadErrorFn = |from, out| read_error(from, out, |it| S::status_of(&Err(it)));
-        ReplyTypes { value: read_value::<T>, errors: [Some(error), None] }
+    fn schema_types<M: Method>() -> ReplyTypes {
+        ReplyTypes { value: read_value::<T>, errors: [Some(read_error::<M, T, E>), None] }
     }
 
     fn split(reply: Result<T, E>) -> Result<T, E> {

@@ -13,13 +13,16 @@ use super::wanted::{Kind, Wanted, pascal_case};
 const MAX_ELEMENTS: usize = 128;
 /// Longer tuples of one type are written like lists.
 const MAX_LISTED: usize = 4;
+/// The most parts in all samples of one struct or tuple.
+const MAX_PARTS: usize = 2048;
 
-/// Rows with one sample of each part, in which each sample occurs. Parts without any are `None`.
+/// Rows with one sample of each part, in which each sample occurs if there is room.
+/// Parts without any are `None`.
 pub(super) fn combinations<'f>(
     parts: &'f [&'f Found],
 ) -> impl Iterator<Item = impl Iterator<Item = Option<Sample>>> + 'f {
     let rows = parts.iter().map(|part| part.samples.len()).max().unwrap_or(0);
-    (0..rows.clamp(1, MAX_SAMPLES)).map(move |row| {
+    (0..rows.min(MAX_PARTS / parts.len().max(1)).clamp(1, MAX_SAMPLES)).map(move |row| {
         parts
             .iter()
             .map(move |part| part.samples.get(row.checked_rem(part.samples.len())?).cloned())

@@ -198,7 +198,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
             let mut found = explorer.alternatives(place, &all);
             found.extend(stated.iter().map(|schema| explorer.stated(place, schema)));
             let is_unknown = all.iter().any(|wanted| wanted.kind == Kind::Unknown);
-            match found.is_empty() || is_unknown || !own.is_empty() {
+            match found.is_empty() || is_unknown || !own.is_empty() || probed.is_accepted {
                 true => explorer.by_trial(place, &all, found),
                 false => Found::union("anyOf", found),
             }
@@ -215,7 +215,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
                 distinct.push(wanted);
             }
         }
-        let is_object = |wanted: &Wanted| matches!(wanted.kind, Kind::Object(_));
+        let is_object = |wanted: &Wanted| matches!(wanted.kind, Kind::Object(_) | Kind::Map);
         let objects = distinct.iter().filter(|wanted| is_object(wanted)).count();
         if objects > 1 {
             distinct.retain(|wanted| !is_object(wanted));

@@ -18,6 +18,8 @@ use super::sample::Sample;
 
 /// The most walks through one type.
 const MAX_WALKS: usize = 6;
+/// The most values in all samples that it writes after one walk.
+const MAX_WRITTEN: usize = 100_000;
 
 /// Whether the program only reads values of a type, or also writes them.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -102,11 +104,12 @@ fn write_samples(
     found: &Found,
     missed: &mut BTreeSet<&'static str>,
 ) -> Vec<Value> {
-    let (mut values, mut json) = (Vec::new(), Vec::new());
+    let (mut values, mut json, mut steps) = (Vec::new(), Vec::new(), 0);
     for sample in &found.samples {
         json.clear();
         let watch = Place::default().offer(sample.clone(), read, Some(&mut json));
-        if watch.has_panicked {
+        steps += watch.steps;
+        if watch.has_panicked || steps > MAX_WRITTEN {
             break;
         }
         missed.extend(missing(&watch));

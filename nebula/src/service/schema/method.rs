@@ -1,5 +1,6 @@
 //! The schemas of the arguments, the result and the error of a method.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,8 @@ use super::notes::Refusal;
 use super::reader::SampleReader;
 use super::sample::TEXT;
 use super::wanted::pascal_case;
+use crate::service::encoding::wire::Wire;
+use crate::service::method::Method;
 use crate::status::Status;
 use crate::status::withheld::unlogged;
 
@@ -51,15 +54,18 @@ pub(crate) struct MethodTypes {
     pub(crate) reply: ReplyTypes,
 }
 
-/// Reads an error, and asks `status_of` for its status.
-pub(crate) fn read_error<E: serde::de::DeserializeOwned + Serialize>(
+/// The [`ReadErrorFn`] for a `Result<T, E>` that is the reply of `M`, or an item of its stream.
+pub(crate) fn read_error<M: Method, T: 'static, E: Wire>(
     from: SampleReader<'_>,
     written: Option<&mut Vec<u8>>,
-    status_of: fn(E) -> Option<Status>,
 ) -> Result<Option<Status>, Refusal> {
-    let (error, is_written) = (E::deserialize(from)?, written.is_some());
+    let error = E::deserialize(from)?;
+    if written.is_none() {
+        return Ok(None);
+    }
     write_value(&error, written);
-    Ok(if is_written { status_of(error) } else { None })
+    let failed: &dyn Any = &Err::<T, E>(error);
+    Ok(failed.downcast_ref().map_or_else(|| M::item_status(failed), M::error_status))
 }
 
 impl MethodSchemas {
@@ -86,22 +92,37 @@ impl MethodSchemas {
         let mut read = types.reply.value;
         let returns = find(&mut read, &name_of("result"), Direction::Written, definitions);
         gaps.extend(definitions.gaps("the result", &returns));
-        let (mut errors, mut statuses) = (Vec::new(), None::<BTreeSet<_>>);
-        for read in types.reply.errors.into_iter().flatten() {
-            let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
-                if let Some(status) = unlogged(|| read(from, written))? {
-                    // An error that has a status inside it has repeated the sample.
-                    let own = Some((status.http(), status.code().to_owned()));
-                    statuses.get_or_insert_default().extend(own.filter(|(_, code)| code != TEXT));
-                }
-                Ok(())
-            };
-            errors.push(find(&mut read, &name_of("error"), Direction::Written, definitions));
+        let errors = types.reply.errors.into_iter().flatten();
+        let mut errors: Vec<_> =
+            errors.map(|it| find_error(it, &name_of("error"), definitions)).collect();
+        // Of a stream with two errors, clients see the type of the one that has no status.
+        if errors.iter().any(|(_, statuses)| statuses.is_none()) {
+            errors.retain(|(_, statuses)| statuses.is_none());
         }
+        let (errors, statuses): (Vec<_>, Vec<_>) = errors.into_iter().unzip();
+        let statuses = statuses.into_iter().flatten().reduce(|all, more| &all | &more);
         let error = (!errors.is_empty()).then(|| any_of("anyOf", errors.into_iter()));
         gaps.extend(error.iter().flat_map(|error| definitions.gaps("the error", error)));
         let mut seen = BTreeSet::new();
         gaps.retain(|gap| seen.insert(gap.clone()));
         Self { arguments, returns, error, statuses, gaps }
     }
+}
+
+/// The schema of an error, and its statuses if it has any.
+fn find_error(
+    read: ReadErrorFn,
+    name: &str,
+    definitions: &mut SchemaDefinitions,
+) -> (Value, Option<BTreeSet<(u16, String)>>) {
+    let mut statuses = None::<BTreeSet<_>>;
+    let mut read = |from: SampleReader<'_>, written: Option<&mut Vec<u8>>| {
+        if let Some(status) = unlogged(|| read(from, written))? {
+            // An error that has a status inside it has only repeated the sample.
+            let own = (status.code() != TEXT).then(|| (status.http(), status.code().to_owned()));
+            statuses.get_or_insert_default().extend(own);
+        }
+        Ok(())
+    };
+    (find(&mut read, name, Direction::Written, definitions), statuses)
 }

@@ -175,7 +175,7 @@ impl de::Error for Refusal {
     }
 
     fn unknown_field(field: &str, _: &'static [&'static str]) -> Self {
-        note(if field == UNKNOWN { Note::UnknownField } else { Note::Other })
+        note(if field == UNKNOWN { Note::UnknownField } else { Note::WrongType })
     }
 
     fn missing_field(field: &'static str) -> Self {

@@ -63,14 +63,14 @@ impl Form {
     }
 }
 
-/// Whether some type has read the probe in a field.
-fn is_read(probed: &Watch) -> bool {
-    let is_read = |note: &Note| match note {
-        Note::Asked(_) | Note::Expected(_) | Note::Stated(_) | Note::Duplicate(_) => true,
-        Note::AskedAny { is_buffer } => !is_buffer,
-        _ => false,
+/// What the types that have got the probe want.
+fn kinds(probed: &Watch) -> Vec<Kind> {
+    let kind = |note: &Note| match note {
+        Note::Asked(wanted) => Some(wanted.kind),
+        Note::Expected(text) => Some(Wanted::expected(text).kind),
+        _ => None,
     };
-    probed.notes.iter().any(is_read)
+    probed.notes.iter().filter_map(kind).collect()
 }
 
 fn duplicate(watch: &Watch) -> Option<&'static str> {
@@ -186,12 +186,14 @@ impl Explorer<'_, '_> {
         is_union: bool,
     ) -> Vec<Form> {
         let (field, probed) = self.probe(form.place_of(place, Sample::text(name), name, listed));
-        if !listed
-            .map_or_else(|| is_read(&probed) || probed.has_panicked, |all| all.contains(&name))
-        {
+        let is_field = match listed {
+            Some(all) => all.contains(&name),
+            None => self.is_read(place, form, &probed),
+        };
+        if !is_field {
             return Vec::new();
         }
-        if listed.is_none() && self.is_tag(&probed, form) {
+        if listed.is_none() && self.is_tag(place, (&field, &probed), form, name) {
             let variants = self.variants(&field);
             let with_tag = |variant: &&str| {
                 let (value, schema) =
@@ -229,14 +231,52 @@ impl Explorer<'_, '_> {
             .collect()
     }
 
-    fn is_tag(&self, probed: &Watch, form: &Form) -> bool {
-        let is_adjacent = form.fields.is_empty() && self.is_in_adjacent_enum();
-        let kind = |note: &Note| match note {
-            Note::Asked(wanted) => Some(wanted.kind),
-            Note::Expected(text) => Some(Wanted::expected(text).kind),
-            _ => None,
+    /// Whether some type has read the probe in a field of the form.
+    fn is_read(&mut self, place: &Place, form: &Form, probed: &Watch) -> bool {
+        let is_read = |note: &Note| match note {
+            Note::Asked(_) | Note::Expected(_) | Note::Stated(_) | Note::Duplicate(_) => true,
+            Note::AskedAny { is_buffer } => !is_buffer,
+            _ => false,
         };
-        is_adjacent || probed.notes.iter().any(|note| kind(note) == Some(Kind::Identifier))
+        if probed.has_panicked || probed.notes.iter().any(is_read) {
+            return true;
+        }
+        // It may have refused the probe in words of its own.
+        let others =
+            |watch: &Watch| watch.notes.iter().filter(|it| matches!(it, Note::Other)).count();
+        let unknown = form.place_of(place, Sample::text(UNKNOWN), "", None);
+        others(probed) > 0 && others(probed) > others(&self.offer(&unknown, Sample::Probe))
+    }
+
+    /// Whether the rest of the object depends on this field.
+    fn is_tag(
+        &mut self,
+        place: &Place,
+        (field, probed): (&Place, &Watch),
+        form: &Form,
+        name: &str,
+    ) -> bool {
+        let kinds = kinds(probed);
+        if kinds.contains(&Kind::Identifier) || form.fields.is_empty() && self.is_in_adjacent_enum()
+        {
+            return true;
+        }
+        if !kinds.contains(&Kind::Enum(None)) {
+            return false;
+        }
+        // With `flatten` or `untagged`, a tag may look like any enum. Then the next field differs.
+        let mut next = BTreeSet::new();
+        for variant in self.variants(field).into_iter().map(Sample::text) {
+            if !self.accepts(field, &variant) {
+                return false;
+            }
+            let form = form.with_required(name, &Rc::default(), Some(&variant));
+            let missed = missing(&self.offer(place, Sample::map(form.given.clone())));
+            let content = missed.first().map(|it| form.place_of(place, Sample::text(it), "", None));
+            let notes = content.map(|content| self.offer(&content, Sample::Probe).notes);
+            next.insert(format!("{missed:?} {notes:?}"));
+        }
+        next.len() > 1
     }
 
     /// Adds the optional fields, except those that are `taken` by other forms.
@@ -266,7 +306,7 @@ impl Explorer<'_, '_> {
             }
             let key = Sample::text(name);
             let (field, probed) = self.probe(form.place_of(place, key.clone(), name, listed));
-            if listed.is_none() && !is_read(&probed) {
+            if listed.is_none() && !self.is_read(place, form, &probed) {
                 continue;
             }
             let found = self.explore(field, &probed);
@@ -296,7 +336,7 @@ impl Explorer<'_, '_> {
         for index in 0..MAX_INDEX {
             let field = form.place_of(place, Sample::Integer(index), "", None);
             let probed = self.offer(&field, Sample::Probe);
-            if !is_read(&probed) {
+            if !self.is_read(place, form, &probed) {
                 break;
             }
             let values = [Sample::Null, Sample::Integer(1), Sample::text(TEXT), Sample::Bool(true)];

@@ -4,11 +4,11 @@
 //! that fit, and leaves the rest to functions that are not generic.
 
 use std::any::type_name;
-use std::slice;
 
-use serde::de::{self, DeserializeSeed, Deserializer, Error as _, Expected, Unexpected, Visitor};
+use serde::de::{self, Deserializer, Error as _, Expected, Unexpected, Visitor};
 
 use super::notes::{self, Note, Refusal, note};
+use super::parts::{Entries, Items, Variant};
 use super::sample::{PROBE, Sample, TEXT};
 use super::wanted::{ADJACENT, Kind, Wanted};
 
@@ -17,7 +17,7 @@ const MAX_DEPTH: usize = 128;
 /// The name under which a `RawValue` asks for its text.
 const RAW_VALUE: &str = "$serde_json::private::RawValue";
 
-type Read<T> = Result<T, Refusal>;
+pub(super) type Read<T> = Result<T, Refusal>;
 
 /// Gives one sample to a type.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ impl<'s> SampleReader<'s> {
         result
     }
 
-    fn enter(self, mut sample: &'s Sample) -> Read<Self> {
+    pub(super) fn enter(self, mut sample: &'s Sample) -> Read<Self> {
         if self.depth >= MAX_DEPTH || !notes::count_value() {
             return Err(note(Note::Other));
         }
@@ -144,7 +144,7 @@ impl<'s> SampleReader<'s> {
     }
 }
 
-fn leave(sample: &Sample, is_accepted: bool) {
+pub(super) fn leave(sample: &Sample, is_accepted: bool) {
     if matches!(sample, Sample::Watched(_)) {
         notes::end_watch(is_accepted);
     }
@@ -325,98 +325,5 @@ impl<'s> Deserializer<'s> for SampleReader<'s> {
                 visitor.visit_char(PROBE)
             }
         }
-    }
-}
-
-struct Items<'s>(SampleReader<'s>, slice::Iter<'s, Sample>);
-
-impl<'s> de::SeqAccess<'s> for Items<'s> {
-    type Error = Refusal;
-
-    fn next_element_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<Option<S::Value>> {
-        let Some(item) = self.1.next() else { return Ok(None) };
-        read_seed(self.0, item, seed).map(Some)
-    }
-}
-
-fn read_seed<'s, S: DeserializeSeed<'s>>(
-    reader: SampleReader<'s>,
-    part: &'s Sample,
-    seed: S,
-) -> Read<S::Value> {
-    let result = seed.deserialize(reader.enter(part)?);
-    leave(part, result.is_ok());
-    result
-}
-
-struct Entries<'s> {
-    reader: SampleReader<'s>,
-    rest: slice::Iter<'s, (Sample, Sample)>,
-    value: &'s Sample,
-}
-
-impl<'s> Entries<'s> {
-    fn new(reader: SampleReader<'s>, entries: &'s [(Sample, Sample)]) -> Self {
-        Self { reader, rest: entries.iter(), value: &Sample::Null }
-    }
-}
-
-impl<'s> de::MapAccess<'s> for Entries<'s> {
-    type Error = Refusal;
-
-    fn next_key_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<Option<S::Value>> {
-        let Some((key, value)) = self.rest.next() else { return Ok(None) };
-        self.value = value;
-        read_seed(self.reader, key, seed).map(Some)
-    }
-
-    fn next_value_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<S::Value> {
-        read_seed(self.reader, self.value, seed)
-    }
-}
-
-struct Variant<'s> {
-    reader: SampleReader<'s>,
-    name: &'s Sample,
-    content: Option<&'s Sample>,
-}
-
-impl<'s> Variant<'s> {
-    fn content(&self) -> Read<&'s Sample> {
-        self.content.ok_or_else(|| note(Note::WrongType))
-    }
-}
-
-impl<'s> de::EnumAccess<'s> for Variant<'s> {
-    type Error = Refusal;
-    type Variant = Self;
-
-    fn variant_seed<S: DeserializeSeed<'s>>(self, seed: S) -> Read<(S::Value, Self)> {
-        Ok((read_seed(self.reader, self.name, seed)?, self))
-    }
-}
-
-impl<'s> de::VariantAccess<'s> for Variant<'s> {
-    type Error = Refusal;
-
-    fn unit_variant(self) -> Read<()> {
-        let read = |content| self.reader.read(content, de::Deserialize::deserialize);
-        self.content.map_or(Ok(()), read)
-    }
-
-    fn newtype_variant_seed<S: DeserializeSeed<'s>>(self, seed: S) -> Read<S::Value> {
-        read_seed(self.reader, self.content()?, seed)
-    }
-
-    fn tuple_variant<V: Visitor<'s>>(self, length: usize, visitor: V) -> Read<V::Value> {
-        self.reader.read(self.content()?, |content| content.deserialize_tuple(length, visitor))
-    }
-
-    fn struct_variant<V: Visitor<'s>>(
-        self,
-        fields: &'static [&'static str],
-        visitor: V,
-    ) -> Read<V::Value> {
-        self.reader.read(self.content()?, |content| content.deserialize_struct("", fields, visitor))
     }
 }

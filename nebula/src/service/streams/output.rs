@@ -18,6 +18,7 @@ use macula::rpc::ItemBuffer;
 use macula::sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use super::item_errors::ItemErrors;
 use crate::context::Context;
 use crate::service::encoding::codec::CallCodec;
 use crate::service::encoding::shape::ShapeOf;
@@ -43,6 +44,7 @@ pub trait EncodeItems: Any + Send {
 /// The items of a handler for a caller in this process. `S` is the shape of their type `R`.
 pub(crate) struct HandlerItems<S, R> {
     pub(crate) items: mpsc::Receiver<R>,
+    errors: ItemErrors,
     shape: PhantomData<fn() -> S>,
 }
 
@@ -54,7 +56,7 @@ impl<S: ShapeOf<R>, R: Send + 'static> EncodeItems for HandlerItems<S, R> {
         task: &mut Task<'_>,
     ) -> Poll<Option<Result<(), String>>> {
         let item = ready!(self.items.poll_recv(task));
-        Poll::Ready(item.map(|item| write_item::<S, R>(item, codec, items)))
+        Poll::Ready(item.map(|item| write_output::<S, R>(item, codec, self.errors, items)))
     }
 }
 
@@ -62,6 +64,7 @@ impl<S: ShapeOf<R>, R: Send + 'static> EncodeItems for HandlerItems<S, R> {
 pub(crate) struct HandlerOutput {
     reader: OutputReader,
     sent: Arc<AtomicU64>,
+    errors: ItemErrors,
 }
 
 enum OutputReader {
@@ -87,22 +90,27 @@ impl HandlerOutput {
     /// that were sent, with the other end.
     pub(crate) fn for_caller(
         cx: &mut Context,
+        errors: ItemErrors,
     ) -> (Arc<AtomicU64>, oneshot::Receiver<Box<dyn EncodeItems>>) {
         let (sender, receiver) = oneshot::channel();
-        (Self::add_to(cx, OutputReader::Caller(Mutex::new(Some(sender)))), receiver)
+        (Self::add_to(cx, OutputReader::Caller(Mutex::new(Some(sender))), errors), receiver)
     }
 
     /// Adds the place to the context of a call of another node, and returns the items, which are
     /// encoded with this codec.
-    pub(crate) fn for_node(cx: &mut Context, codec: CallCodec) -> Arc<Mutex<EncodedItems>> {
+    pub(crate) fn for_node(
+        cx: &mut Context,
+        codec: CallCodec,
+        errors: ItemErrors,
+    ) -> Arc<Mutex<EncodedItems>> {
         let items = Arc::new(Mutex::new(EncodedItems { codec, ..EncodedItems::default() }));
-        Self::add_to(cx, OutputReader::Node(Arc::clone(&items)));
+        Self::add_to(cx, OutputReader::Node(Arc::clone(&items)), errors);
         items
     }
 
-    fn add_to(cx: &mut Context, reader: OutputReader) -> Arc<AtomicU64> {
+    fn add_to(cx: &mut Context, reader: OutputReader, errors: ItemErrors) -> Arc<AtomicU64> {
         let sent = Arc::default();
-        cx.leave(Self { reader, sent: Arc::clone(&sent) });
+        cx.leave(Self { reader, sent: Arc::clone(&sent), errors });
         sent
     }
 
@@ -124,7 +132,7 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
         OutputReader::Caller(reader) => {
             let reader = reader.lock().take();
             let (sender, items) = mpsc::channel(READ_AHEAD);
-            let items = HandlerItems::<S, R> { items, shape: PhantomData };
+            let items = HandlerItems::<S, R> { items, errors: output.errors, shape: PhantomData };
             if reader.and_then(|reader| reader.send(Box::new(items)).ok()).is_none() {
                 return;
             }
@@ -139,27 +147,40 @@ pub(crate) async fn send_all<S: ShapeOf<R>, R: Send + 'static>(
         OutputReader::Node(items) => {
             items.lock().has_begun = true;
             let mut stream = pin!(stream);
-            poll_fn(|task| poll_encode::<S, R>(stream.as_mut(), items, &output.sent, task)).await;
+            poll_fn(|task| poll_encode::<S, R>(stream.as_mut(), items, output, task)).await;
         }
     }
 }
 
 /// Encodes items as long as there are any, and as there is room. The task that sends them polls again
 /// when there is room.
-fn poll_encode<S: ShapeOf<R>, R>(
+fn poll_encode<S: ShapeOf<R>, R: 'static>(
     mut stream: std::pin::Pin<&mut impl Stream<Item = R>>,
     encoded: &Mutex<EncodedItems>,
-    sent: &AtomicU64,
+    HandlerOutput { sent, errors, .. }: &HandlerOutput,
     task: &mut Task<'_>,
 ) -> Poll<()> {
     let mut encoded = encoded.lock();
     let EncodedItems { codec, items, failure, .. } = &mut *encoded;
     while !items.is_full() && failure.is_none() {
         let Some(item) = ready!(stream.as_mut().poll_next(task)) else { return Poll::Ready(()) };
-        *failure = write_item::<S, R>(item, *codec, items).err();
+        *failure = write_output::<S, R>(item, *codec, *errors, items).err();
         sent.store(sent.load(Relaxed) + 1, Relaxed);
     }
     Poll::Pending
+}
+
+#[inline]
+fn write_output<S: ShapeOf<R>, R: 'static>(
+    item: R,
+    codec: CallCodec,
+    errors: ItemErrors,
+    items: &mut ItemBuffer,
+) -> Result<(), String> {
+    match errors.replace(&item, LIKE_THE_CALL, items)? {
+        true => Ok(()),
+        false => write_item::<S, R>(item, codec, items),
+    }
 }
 
 // The encoding of a single item.

@@ -115,6 +115,18 @@ fn schema_is_small_when_a_value_of_the_type_is_huge() {
 }
 
 #[test]
+fn schema_ends_with_a_gap_when_a_type_nests_too_deep() {
+    wire! {
+        struct One<T> { inner: T }
+    }
+    type Four<T> = One<One<One<One<T>>>>;
+    type Sixteen<T> = Four<Four<Four<Four<T>>>>;
+    assert!(!has_gap(&json_schema::<Sixteen<Sixteen<u8>>>()));
+    let deep = json_schema::<Sixteen<Sixteen<Sixteen<Four<u8>>>>>();
+    assert!(deep.to_string().contains("nests too deep"), "{deep:#}");
+}
+
+#[test]
 fn definitions_keep_equal_types_once_and_number_others_of_the_same_name() {
     mod other {
         super::wire! {

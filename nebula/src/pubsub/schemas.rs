@@ -1,0 +1,33 @@
+//! The JSON schemas of the types of events that a node knows. Each is found when it is first wanted.
+
+use std::sync::{Arc, LazyLock};
+
+use macula::sorted::SortedMap;
+use macula::sync::Mutex;
+use nebula::{Node, codec};
+use serde_json::Value;
+
+use super::event::{Event, EventInfo};
+
+type LazySchema = Arc<LazyLock<Value>>;
+
+/// By name and version.
+#[derive(Default)]
+struct EventSchemas(Mutex<SortedMap<(&'static str, u32), LazySchema>>);
+
+/// Notes that the node publishes or receives events of this type.
+pub(super) fn note_type<E: Event>(node: &Node) {
+    note(node, E::INFO, codec::json_schema::<E>);
+}
+
+fn note(node: &Node, info: EventInfo, find: fn() -> Value) {
+    let all = node.extensions().get_or_insert_with(EventSchemas::default);
+    all.0.lock().entry((info.name, info.version)).or_insert_with(|| Arc::new(LazyLock::new(find)));
+}
+
+/// The schema of the highest version of the events with this name.
+pub(crate) async fn event_schema(node: &Node, name: &str) -> Option<Value> {
+    let all = node.extensions().get::<EventSchemas>()?;
+    let schema = Arc::clone(all.0.lock().iter().rfind(|((it, _), _)| *it == name)?.1);
+    node.runtime().spawn_blocking(move || (**schema).clone()).await.ok()
+}
