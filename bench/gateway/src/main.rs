@@ -1,7 +1,9 @@
 //! Measures what a request to the HTTP gateway costs, and beside it the same request to a plain axum handler.
 //!
-//! The gateway is a process, the service it calls another one, and this one sends the requests.
+//! The gateway is a process, the service it calls another one, and this one sends the requests. With the argument
+//! `describe`, it measures only the schemas of a large service.
 
+mod describe;
 mod load;
 mod servers;
 #[path = "../../src/targets.rs"]
@@ -79,7 +81,11 @@ fn main() -> Result<(), Failure> {
     match std::env::args().nth(1).as_deref() {
         Some("service") => return servers::service(),
         Some("gateway") => return servers::gateway(),
-        Some(_) => return Err("it takes no arguments".into()),
+        Some("describe") => {
+            println!("{}", targets::table(&describe::targets()?));
+            return Ok(());
+        }
+        Some(_) => return Err("it takes no argument but `describe`".into()),
         None => {}
     }
     let _service = Server::start("service")?;
@@ -113,6 +119,7 @@ fn main() -> Result<(), Failure> {
             );
         }
     }
+    targets.extend(describe::targets()?);
     println!("\n{}", targets::table(&targets));
     Ok(())
 }
