@@ -21,6 +21,7 @@ mod rows;
 mod serve;
 mod survey;
 mod top;
+mod types;
 mod voters;
 
 use std::io::IsTerminal as _;

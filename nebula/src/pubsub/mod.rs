@@ -54,6 +54,8 @@ mod publish;
 mod raw;
 #[cfg(test)]
 mod restart_simulation;
+#[cfg(feature = "json")]
+mod schemas;
 mod subscribe;
 mod subscribers;
 mod subscription;
@@ -81,6 +83,8 @@ pub use publish::{Publish, Published, Publishing};
 #[cfg(feature = "json")]
 #[expect(deprecated)]
 pub use raw::{RawEvent, publish_raw, subscribe_raw};
+#[cfg(feature = "json")]
+pub(crate) use schemas::event_schema;
 pub use subscribe::{AllKeys, SomeKeys, Subscribe};
 pub use subscription::{Received, Subscription};
 #[cfg(feature = "json")]

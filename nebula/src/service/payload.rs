@@ -26,13 +26,21 @@ use super::encoding::shape::ShapeOf as _;
 #[cfg(feature = "json")]
 use super::encoding::wire::encode_json;
 use super::encoding::wire::{Malformed, Unencodable};
+#[cfg(feature = "json")]
+use super::info::is_internal_service;
 use super::method::{Method, Value};
+#[cfg(feature = "json")]
+use super::schema::MethodTypes;
 use super::streams::input::{InputSlot, MethodInput};
+#[cfg(feature = "json")]
+use super::streams::item_errors::WriteStatus;
 use super::types::{TypesKey, types_of};
 use super::values::drop_deep;
 use crate::context::Context;
 #[cfg(feature = "json")]
-use crate::status::withheld::for_service;
+use crate::status::{Status, withheld::for_service};
+#[cfg(feature = "json")]
+use crate::util::panics::catch_panic;
 
 /// The arguments and the reply of one call, for the side that makes the call.
 pub(crate) trait CallPayload: Any + Send {
@@ -66,8 +74,14 @@ pub(crate) trait TypedPayload: CallPayload {
     fn receive_input(&mut self, call: &CallControl, codec: CallCodec);
     /// Encodes the reply, and appends it to `out`.
     fn write_reply(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
+    /// Returns the function that writes the public status of an item of its stream.
+    #[cfg(feature = "json")]
+    fn item_status(&self) -> WriteStatus;
     /// Returns samples of the reply, encoded with names.
     fn reply_samples(&self) -> Vec<Vec<u8>>;
+    /// Returns the functions with which its schemas are found, unless it is a method of nebula itself.
+    #[cfg(feature = "json")]
+    fn schema_types(&self) -> Option<MethodTypes>;
     /// Returns samples of all arguments, encoded with names.
     #[cfg(feature = "testing")]
     fn arg_samples(&self) -> Vec<Vec<u8>>;
@@ -219,9 +233,7 @@ impl<M: Method> TypedPayload for CallValues<M> {
             #[cfg(feature = "json")]
             CallCodec::PublicJson => {
                 match for_service(M::INFO.service_name(), || M::error_status(reply)) {
-                    Some(status) => {
-                        encode_json(&Err::<(), _>(BTreeMap::from([(STATUS_KEY, status)])), out)
-                    }
+                    Some(status) => encode_status(status, out),
                     None => M::Shape::encode_json(reply, out),
                 }
             }
@@ -229,8 +241,24 @@ impl<M: Method> TypedPayload for CallValues<M> {
         })
     }
 
+    #[cfg(feature = "json")]
+    fn item_status(&self) -> WriteStatus {
+        |item, out| write_item_status(M::INFO.service_name(), M::item_status, item, out)
+    }
+
     fn reply_samples(&self) -> Vec<Vec<u8>> {
         M::Shape::samples()
+    }
+
+    #[cfg(feature = "json")]
+    fn schema_types(&self) -> Option<MethodTypes> {
+        // A constant, so that the other branch is not compiled.
+        if const { is_internal_service(M::INFO.service_name()) } {
+            None
+        } else {
+            let reply = M::Shape::schema_types::<M>();
+            Some(MethodTypes { arguments: M::Args::schema_types(), reply })
+        }
     }
 
     #[cfg(feature = "testing")]
@@ -282,6 +310,25 @@ impl<M: Method> TypedPayload for CallValues<M> {
             std::mem::swap(other, self);
         }
     }
+}
+
+/// Appends the error in JSON that stands for a public status.
+#[cfg(feature = "json")]
+fn encode_status(status: Status, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+    encode_json(&Err::<(), _>(BTreeMap::from([(STATUS_KEY, status)])), out)
+}
+
+#[cfg(feature = "json")]
+fn write_item_status(
+    service: &'static str,
+    status_of: fn(&dyn Any) -> Option<Status>,
+    item: &dyn Any,
+    out: &mut Vec<u8>,
+) -> Result<bool, String> {
+    catch_panic(|| match for_service(service, || status_of(item)) {
+        Some(status) => encode_status(status, out).map(|()| true),
+        None => Ok(false),
+    })
 }
 
 impl dyn TypedPayload + '_ {

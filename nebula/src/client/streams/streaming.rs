@@ -20,6 +20,10 @@ use crate::client::error::CallError;
 use crate::context::Context;
 use crate::service::encoding::shape::ShapeOf;
 use crate::service::encoding::wire::{self, Malformed, Unencodable, Wire};
+#[cfg(feature = "json")]
+use crate::service::method::Method;
+#[cfg(feature = "json")]
+use crate::service::schema::{ReplyTypes, read_error};
 use crate::service::streams::output::send_all;
 use crate::service::values::Format;
 use crate::service::values::shape::{ShapeError, samples_of, shape_of};
@@ -181,6 +185,11 @@ where
         S::samples()
     }
 
+    #[cfg(feature = "json")]
+    fn schema_types<M: Method>() -> ReplyTypes {
+        S::schema_types::<M>()
+    }
+
     fn split(reply: Self::Value) -> Result<Self::Value, Infallible> {
         Ok(reply)
     }
@@ -239,6 +248,12 @@ where
 
     fn samples() -> Vec<Vec<u8>> {
         wire::result_samples(S::samples(), samples_of::<E>())
+    }
+
+    #[cfg(feature = "json")]
+    fn schema_types<M: Method>() -> ReplyTypes {
+        let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<M>();
+        ReplyTypes { value, errors: [Some(read_error::<M, Self::Value, E>), of_items] }
     }
 
     fn split(reply: Result<Self::Value, E>) -> Result<Self::Value, E> {

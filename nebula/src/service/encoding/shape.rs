@@ -11,6 +11,10 @@ use std::convert::Infallible;
 use std::marker::PhantomData;
 
 use super::wire::{self, Malformed, Unencodable, Wire};
+#[cfg(feature = "json")]
+use crate::service::method::Method;
+#[cfg(feature = "json")]
+use crate::service::schema::{ReplyTypes, read_error, read_value};
 use crate::service::values::Format;
 use crate::service::values::shape::{ShapeError, samples_of, shape_of};
 use crate::util::fnv::fnv1a;
@@ -60,6 +64,10 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     fn shape() -> Result<u64, ShapeError>;
     /// Returns samples of the reply, encoded with names, as many as can be found.
     fn samples() -> Vec<Vec<u8>>;
+    /// Returns the functions with which the schemas of the reply are found. It is the reply of `M`,
+    /// or an item of its stream.
+    #[cfg(feature = "json")]
+    fn schema_types<M: Method>() -> ReplyTypes;
     /// Splits the reply into value and error.
     fn split(reply: R) -> Result<Self::Value, Self::Error>;
     /// Creates the reply of a successful call.
@@ -99,6 +107,11 @@ impl<T: Wire> ShapeOf<T> for Shape<false> {
         samples_of::<T>()
     }
 
+    #[cfg(feature = "json")]
+    fn schema_types<M: Method>() -> ReplyTypes {
+        ReplyTypes { value: read_value::<T>, errors: [None, None] }
+    }
+
     fn split(reply: T) -> Result<T, Infallible> {
         Ok(reply)
     }
@@ -135,6 +148,11 @@ impl<T: Wire, E: Wire> ShapeOf<Result<T, E>> for Shape<true> {
 
     fn samples() -> Vec<Vec<u8>> {
         wire::result_samples(samples_of::<T>(), samples_of::<E>())
+    }
+
+    #[cfg(feature = "json")]
+    fn schema_types<M: Method>() -> ReplyTypes {
+        ReplyTypes { value: read_value::<T>, errors: [Some(read_error::<M, T, E>), None] }
     }
 
     fn split(reply: Result<T, E>) -> Result<T, E> {
