@@ -13,7 +13,7 @@ use super::streams::owned;
 use crate::model::ApiMethod;
 use crate::recover::{CompileErrors, is_api};
 use crate::syntax::{bare, is_context, last_segment, parameters};
-use crate::{streams, syntax};
+use crate::{keyed, streams, syntax};
 
 const MAX_ARGS: usize = 8;
 /// The most methods of a service that a node can advertise; the same as in `macula::directory`.
@@ -36,13 +36,16 @@ pub(crate) fn the_trait(
 }
 
 /// Checks the rules of one `#[api]` method.
-pub(crate) fn the_method(function: &TraitItemFn, errors: &mut CompileErrors) {
+pub(crate) fn the_method(function: &TraitItemFn, is_keyed: bool, errors: &mut CompileErrors) {
     let sig = &function.sig;
     name_is_free(sig, errors);
     is_async(sig, errors);
     no_qualifiers(sig, errors);
     no_method_generics(sig, errors);
-    takes_shared_self(sig, errors);
+    match is_keyed {
+        true => keyed::takes_borrowed_self(sig, errors),
+        false => takes_shared_self(sig, errors),
+    }
     plain_parameters(sig, errors);
     context_comes_first(sig, errors);
     owned_arguments(sig, errors);
@@ -234,7 +237,9 @@ fn takes_shared_self(sig: &Signature, errors: &mut CompileErrors) {
                 errors.at(lifetime, "an `#[api]` method has no lifetimes: write `&self`");
             }
             ReceiverKind::Reference(_, _, Some(_)) => {
-                errors.at(receiver, format!("{WHY}: keep what changes behind a `Mutex`"));
+                const ADVICE: &str = "keep what changes behind a `Mutex`, or write `#[service(keyed)]` for one \
+                                      object for each key, which runs one call at a time";
+                errors.at(receiver, format!("{WHY}: {ADVICE}"));
             }
             _ => errors.at(receiver, WHY),
         },

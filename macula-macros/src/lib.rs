@@ -16,6 +16,7 @@ mod check;
 mod event;
 mod expand;
 mod guide;
+mod keyed;
 mod model;
 mod on_nodes;
 mod options;
@@ -53,6 +54,8 @@ use proc_macro::TokenStream;
 ///   process only.
 /// - `singleton`: the service runs on one node of the cluster at a time, which needs voters. Its
 ///   calls have the options `timeout = "15s"` and `wait_for_provider`, unless you write others.
+/// - `keyed`: the service has one object for each key, whose methods may take `&mut self`. Its client
+///   gets the method `key(..)`, and the trait a method `on_leave`. Serve it with `Service::keyed`.
 /// - `name = "users"`: its name on the wire, instead of the trait's.
 /// - `version = "1.2.0"`: the version of the contract. Tools show it, and a client can require a
 ///   range of versions.

@@ -78,7 +78,7 @@ impl ApiMethod {
     }
 }
 
-const SERVICE: &str = "global, singleton, name, version, on, policy, timeout, max_extensions, max_concurrent, \
+const SERVICE: &str = "global, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
                        queue, stragglers, wait_for_provider, no_wait, transparent, crate";
 const API: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
                    wait_for_provider, no_wait, spawn, name, version";
@@ -88,6 +88,8 @@ const API: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, qu
 pub(crate) struct ServiceArgs {
     pub(crate) global: bool,
     pub(crate) singleton: bool,
+    /// The word `keyed`, if it is there.
+    pub(crate) keyed: Option<Ident>,
     pub(crate) name: Option<LitStr>,
     pub(crate) version: Option<LitStr>,
     pub(crate) calls: CallSettings,
@@ -130,6 +132,7 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> Servic
         match option.name.unraw().to_string().as_str() {
             "global" => args.global = option.flag(errors),
             "singleton" => args.singleton = option.flag(errors),
+            "keyed" => args.keyed = option.flag(errors).then(|| option.name.clone()),
             "name" => args.name = option.wire_name(errors),
             "version" => args.version = option.text("1.2.0", fault_of_version, errors),
             "transparent" => args.transparent = option.flag(errors),

@@ -7,7 +7,7 @@ use syn::{ItemTrait, Meta, Pat, PatIdent, Path, TraitItem, TraitItemFn};
 use crate::model::{self, ApiArgs, ApiMethod, ServiceArgs, ServiceTrait};
 use crate::recover::{CompileErrors, is_api};
 use crate::syntax::{is_context, parameters, reply_type};
-use crate::{check, streams, syntax};
+use crate::{check, keyed, streams, syntax};
 
 /// Converts the trait and checks every rule.
 pub(crate) fn read_service(
@@ -27,7 +27,7 @@ pub(crate) fn read_service(
             let index = u16::try_from(marked.len()).unwrap_or(u16::MAX);
             marked.push(function.sig.ident.clone());
             let before = errors.count();
-            check::the_method(function, errors);
+            check::the_method(function, args.keyed.is_some(), errors);
             if errors.count() == before {
                 let taken = methods.iter().map(|method| &method.marker);
                 let marker = syntax::marker(&function.sig.ident, taken);
@@ -45,7 +45,9 @@ pub(crate) fn read_service(
     if args.global {
         check::few_global_methods(&methods, errors);
     }
-    if args.transparent {
+    if let Some(word) = &args.keyed {
+        keyed::check(word, &args, &item, &methods, errors);
+    } else if args.transparent {
         check::transparent(&item, &methods, &marked, errors);
     }
     ServiceTrait {

@@ -44,6 +44,9 @@ pub use crate::client::error::fanout_error::{FirstError, QuorumError};
 pub use crate::client::fanout::all::All;
 pub use crate::client::fanout::quorum::{First, Quorum};
 pub use crate::client::future::Unicast;
+pub use crate::client::key::{
+    ChoosesNodes, EXCLUSIVE_METADATA, MAX_KEY_BYTES, NoKey, OneObject, WithKey, check_key,
+};
 pub use crate::client::options::Options;
 #[cfg(feature = "json")]
 pub use crate::client::raw::RawCall;
@@ -54,6 +57,7 @@ pub use crate::client::strategy::threshold::{
 };
 pub use crate::cluster::logic::snapshot::Path;
 pub use crate::service::info::method::SignatureKey;
+pub use crate::trace::KEY_HEADER;
 
 /// The former name of [`AttemptLog`].
 #[deprecated(note = "write `AttemptLog`")]

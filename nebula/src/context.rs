@@ -297,6 +297,13 @@ pub(crate) fn current_service() -> Option<&'static str> {
     with_ambient(|ambient| ambient.service).flatten().map(ServiceInfo::service_name)
 }
 
+/// Looks at the service and the inherited headers of the handler that is polled on this thread.
+pub(crate) fn with_current_call<R>(
+    look: impl FnOnce(Option<&ServiceInfo>, &Headers) -> R,
+) -> Option<R> {
+    with_ambient(|ambient| look(ambient.service, &ambient.handed))
+}
+
 /// The state that a call inherits if it starts on this thread now.
 #[derive(Clone, Debug)]
 pub(crate) struct OuterCall {

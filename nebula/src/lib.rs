@@ -53,6 +53,7 @@
 //! | publish and subscribe | [`#[event]`](macro@event), [`pubsub`] | [Events](guide::events) |
 //! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |
 //! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks and jobs](guide::locks) |
+//! | have one object for each user, room or order | [`Service::keyed`], [`keyed`] | [Keyed services](guide::keyed) |
 //! | add middleware | [`plugins`], [`plugin`](mod@plugin), [`intercept`] | [Plugins](guide::plugins) |
 //! | change the settings of a running service | [`config`] | [Service configuration](guide::service_configuration) |
 //! | test without a network | `testing`, with the feature of that name | [Testing](guide::testing) |
@@ -106,6 +107,7 @@ pub mod config;
 mod context;
 pub mod diagnostics;
 mod error;
+pub mod keyed;
 pub mod lock;
 mod node;
 pub mod nodes;
@@ -158,6 +160,7 @@ pub use macula_macros::{IntoStatus, api, event, on_nodes, plugin, roles, sel, se
 pub use node::Node;
 pub use node::builder::NodeBuilder;
 pub use node::cluster::ClusterHandle;
+pub use node::keyed::ServeKeyed;
 pub use node::services::Servable;
 pub use nodes::{
     BadVersion, MissingServices, NodeInfo, Nodes, Policy, Selector, ServiceInstance, Topology,
@@ -197,10 +200,13 @@ pub type Running = ServiceState;
 #[doc(hidden)]
 pub mod __private {
     pub use crate::client::handle::Handle;
+    pub use crate::client::key::HasKey;
     pub use crate::client::streams::streaming::Streaming;
     pub use crate::client::streams::streaming::{StreamShape, send_items};
     pub use crate::cluster::Policy;
     pub use crate::cluster::logic::topology::topology;
+    pub use crate::keyed::objects::Turn;
+    pub use crate::node::keyed::ProvidesKeyed;
     pub use crate::service::encoding::args::Args;
     pub use crate::service::encoding::shape::{Probe, ProbeFallback, Shape, ShapeOf};
     pub use crate::service::encoding::wire::{Malformed, Unencodable, Wire, assert_wire};
@@ -243,6 +249,8 @@ mod pages {
     struct Errors;
     #[doc = include_str!("../../docs/guide/events.md")]
     struct Events;
+    #[doc = include_str!("../../docs/guide/keyed.md")]
+    struct Keyed;
     #[doc = include_str!("../../docs/guide/limits.md")]
     struct Limits;
     #[doc = include_str!("../../docs/guide/observability.md")]

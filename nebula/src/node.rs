@@ -8,6 +8,7 @@ mod deprecated;
 mod diagnostics;
 #[cfg(feature = "metrics")]
 mod gauges;
+pub(crate) mod keyed;
 mod monitor;
 mod routes;
 pub(crate) mod services;

@@ -8,7 +8,7 @@ use syn::{Attribute, Type, Visibility};
 use super::info::{method_info, service_info};
 use crate::model::{ApiMethod, ServiceTrait};
 use crate::recover::ends;
-use crate::syntax;
+use crate::{keyed, syntax};
 use crate::syntax::{bare, last_segment};
 
 pub(crate) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream {
@@ -22,7 +22,11 @@ pub(crate) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
     // An error about the client shows the name of the trait, one about a method its name.
     let definition = {
         let vis = spanned(vis.to_token_stream(), client.span());
-        quote_spanned!(client.span()=> #vis struct #client(#krate::__private::Handle<#client>);)
+        let handle = quote_spanned!(client.span()=> #krate::__private::Handle<#client>);
+        match service.args.keyed {
+            Some(_) => quote_spanned!(client.span()=> #vis struct #client<Key = #krate::call::NoKey>(#handle, Key);),
+            None => quote_spanned!(client.span()=> #vis struct #client(#handle);),
+        }
     };
     quote! {
         #(#hidden)*
@@ -45,6 +49,10 @@ pub(crate) fn methods(service: &ServiceTrait) -> TokenStream {
         quote!(#(#cfgs)* #marker)
     });
     let methods = service.methods.iter().map(|method| client_method(service, method));
+    if service.args.keyed.is_some() {
+        let client = keyed::client(service, quote!(#(#methods)*));
+        return quote!(#vis mod #module { #(#markers)* } #client);
+    }
     let (named, version) = narrowed(service);
     quote! {
         #vis mod #module { #(#markers)* }
@@ -202,6 +210,17 @@ fn client_method(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
         None => syntax::readable(&method.reply),
     };
     let returns = format!(" Returns `{returns}`.");
+    if service.args.keyed.is_some() {
+        return quote! {
+            #(#client_attrs)* #gap #[doc = #returns]
+            #vis fn #ident(&self, #(#params),*) -> #krate::Call<'_, #module::#marker, #krate::call::OneObject>
+            where
+                __K: __nebula::HasKey,
+            {
+                __nebula::HasKey::address(&self.1, #call)
+            }
+        };
+    }
     quote! {
         #(#client_attrs)* #gap #[doc = #returns]
         #vis fn #ident(&self, #(#params),*) -> #krate::Call<'_, #module::#marker> {

@@ -87,6 +87,7 @@ pub(super) fn service_info(service: &ServiceTrait) -> TokenStream {
     chain.extend(documented(&service.item.attrs));
     chain.extend(args.global.then(|| quote!(.global_in(::core::module_path!()))));
     chain.extend(args.singleton.then(|| quote!(.singleton())));
+    chain.extend(args.keyed.is_some().then(|| quote!(.keyed())));
     chain.extend(setter("version", args.version.as_ref()));
     chain.extend(setter("on", calls.on.as_ref()));
     chain.extend(policy(calls.policy.as_ref()));

@@ -14,7 +14,7 @@ use crate::model::ServiceTrait;
 use crate::read::read_service;
 use crate::recover::CompileErrors;
 use crate::syntax::{parameters, reply_type};
-use crate::{model, recover, selector, streams, syntax};
+use crate::{keyed, model, recover, selector, streams, syntax};
 
 /// `#[service(args)] item`.
 pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
@@ -106,7 +106,9 @@ pub(crate) fn expand(service: &ServiceTrait) -> TokenStream {
         #(#outer)* #docs
         #vis #unsafety #auto #trait_token #ident #generics: #(#supertraits)* #bounds #clause
     };
-    item.brace_token.surround(&mut expanded, |body| body.extend(quote!(#(#inner)* #(#members)*)));
+    let on_leave = keyed::on_leave(service);
+    let members = quote!(#(#inner)* #(#members)* #on_leave);
+    item.brace_token.surround(&mut expanded, |body| body.extend(members));
     expanded
 }
 

@@ -142,7 +142,7 @@ impl Channel {
         if self.running.take_cancelled(id) {
             return Ok(());
         }
-        if let Some(status) = self.draining_status() {
+        if let Some(status) = self.draining_status(method) {
             return reject(status);
         }
         let services = server.services.load();
@@ -187,7 +187,7 @@ impl Channel {
         let body = if waits { Bytes::copy_from_slice(&body) } else { body };
         let incoming = Incoming { method: position, body, headers, caller, lease: control.clone() };
         let call = IncomingCall::new(self.clone(), id, key, control);
-        if let Some(status) = self.draining_status() {
+        if let Some(status) = self.draining_status(method.id) {
             // The node or the connection began to drain while this call was not counted yet.
             call.refuse(status, Some(method));
             return Ok(());
@@ -214,12 +214,19 @@ impl Channel {
         self.link.answer(&answer.reply(id, self.server.load(), status))
     }
 
-    /// The status with which new requests on this channel are rejected, if they are.
-    fn draining_status(&self) -> Option<ReplyStatus> {
-        match self.server.is_draining() && !cfg!(mutant = "draining_node_begins_calls") {
+    /// The status with which new requests of this method on this channel are rejected, if they are.
+    fn draining_status(&self, method: u64) -> Option<ReplyStatus> {
+        let drains = self.server.is_draining() && !cfg!(mutant = "draining_node_begins_calls");
+        match drains && !self.outlasts_drain(method) {
             true => Some(ReplyStatus::Draining),
             false => self.going_away(),
         }
+    }
+
+    #[cold]
+    fn outlasts_drain(&self, method: u64) -> bool {
+        let services = self.server.services.load();
+        services.find(method).is_some_and(|(service, ..)| service.handler.outlasts_drain())
     }
 }
 

@@ -242,6 +242,12 @@ pub trait Handler: Send + Sync + 'static {
     fn is_internal(&self) -> bool {
         false
     }
+
+    /// Whether it is still called while its node [drains](crate::Mesh::drain), so that others can ask about work that
+    /// ends there. Its calls must end at once, or they delay the shutdown.
+    fn outlasts_drain(&self) -> bool {
+        false
+    }
 }
 
 /// The error of a handler that has panicked, with up to 512 characters of its message.

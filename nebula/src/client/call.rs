@@ -16,6 +16,7 @@ use crate::client::error::CallError;
 use crate::client::fanout::all::All;
 use crate::client::fanout::quorum::{First, Quorum};
 use crate::client::future::Unicast;
+use crate::client::key::ChoosesNodes;
 use crate::client::method::{CalledMethod, ClientType};
 use crate::client::reply::FullReply;
 use crate::client::state::ClientState;
@@ -162,6 +163,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// [`reply`](Hedged::reply).
     pub fn hedge(mut self) -> Hedged<'a, M>
     where
+        Targets: ChoosesNodes,
         M: Idempotent,
         M::Input: SentToMany,
         M::Shape: SentToMany,
@@ -215,6 +217,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// Sends the call to every target and waits for all of them. Returns one entry per node.
     pub fn all(self) -> All<'a, M>
     where
+        Targets: ChoosesNodes,
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
@@ -224,6 +227,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// Sends the call to every target and returns the first success.
     pub fn first(self) -> First<'a, M>
     where
+        Targets: ChoosesNodes,
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
@@ -278,6 +282,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     /// Sends the call to every target and ends as soon as enough nodes succeeded, or too few can.
     pub fn quorum<Q: Threshold<Targets>>(self, successes: Q) -> Quorum<'a, M>
     where
+        Targets: ChoosesNodes,
         M::Input: SentToMany,
         M::Shape: SentToMany,
     {
@@ -290,7 +295,7 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 
     /// Changes the type that records where the targets come from.
-    fn retyped<Other>(self) -> Call<'a, M, Other> {
+    pub(super) fn retyped<Other>(self) -> Call<'a, M, Other> {
         let Self { spec, args, input, .. } = self;
         Call { spec, args, input, targets: PhantomData }
     }

@@ -38,6 +38,8 @@ pub(crate) struct CallSpec<'a> {
     pub(crate) hedge: bool,
     /// The caller reads a stream, also if it does not know the method.
     pub(crate) wants_stream: bool,
+    /// Nobody waits for its end.
+    pub(crate) is_cast: bool,
 }
 
 impl<'a> CallSpec<'a> {
@@ -56,6 +58,7 @@ impl<'a> CallSpec<'a> {
             target: CallTarget::Unsaid,
             hedge: false,
             wants_stream: false,
+            is_cast: false,
         }
     }
 

@@ -72,6 +72,7 @@ async fn begin(
     spec: &mut CallSpec<'_>,
     payload: &mut dyn CallPayload,
 ) -> Result<UnicastState<'static>, CallError> {
+    spec.is_cast = true;
     let (start, may_begin) = CallStart::now(spec);
     may_begin.inspect_err(|error| spec.note_failure(error))?;
     let mut plan = CallPlan::new(spec, start, spec.types(payload));

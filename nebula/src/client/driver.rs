@@ -28,7 +28,7 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::{AttemptLog, Executed};
 use crate::client::observe;
 use crate::client::plan::{CallPlan, TargetFilter};
-use crate::client::strategy::retry::{FailoverMachine, RetryDecision};
+use crate::client::strategy::retry::{FailoverMachine, RetryDecision, RetryFacts};
 use crate::cluster::choices::CallRandom;
 use crate::service::payload::CallPayload;
 use crate::service::served::ServedService;
@@ -338,7 +338,10 @@ impl CallDriver {
             // next attempt.
             self.plan.term = error.term;
         }
-        let Some(failed) = error.retry.filter(|_| can_repeat && !is_input_taken) else {
+        // What the node of an object has decided holds, since no other one would run the call.
+        let is_open = |retry: &RetryFacts| retry.again || !self.plan.policy.is_keyed();
+        let retry = error.retry.filter(is_open);
+        let Some(failed) = retry.filter(|_| can_repeat && !is_input_taken) else {
             let running = self.running.iter().chain(self.hedged.as_deref());
             running.for_each(|attempt| self.log.push(attempt.given_up()));
             return Some(self.end(error));

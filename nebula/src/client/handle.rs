@@ -13,7 +13,7 @@ use crate::cluster::BadVersion;
 use crate::context::Context;
 use crate::service::info::{BadServiceName, ServiceInfo};
 use crate::service::method::{Method, Service};
-use crate::service::serve::IntoService;
+use crate::service::serve::{Dispatch, IntoService};
 use crate::service::served::ServedService;
 
 /// The handle inside the generated client of the service `S`. Cloning it increments one reference
@@ -42,7 +42,11 @@ impl<S: Service> Handle<S> {
 
     /// Creates a handle that calls `service` in this process.
     pub fn local<Form>(service: impl IntoService<S, Form>) -> Self {
-        let place = ClientHome::Alone(ServedService::new(service.erase()));
+        Self::alone(service.erase())
+    }
+
+    pub(crate) fn alone(service: Arc<dyn Dispatch>) -> Self {
+        let place = ClientHome::Alone(ServedService::new(service));
         Self::sharing(ClientState::new(S::INFO, place, None))
     }
 

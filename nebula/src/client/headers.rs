@@ -39,9 +39,14 @@ pub(crate) fn merge(
 ) -> (Headers, Option<String>) {
     let mut fault = client.and_then(CallHeaders::fault).or_else(|| call?.fault());
     let mut merged = client.map(|client| client.headers.clone()).unwrap_or_default();
-    for (key, value) in call.into_iter().flat_map(|call| call.headers.iter()) {
-        if let Err(full) = merged.insert(key, value) {
-            fault.get_or_insert_with(|| full.to_string());
+    match call {
+        Some(call) if merged.is_empty() => merged = call.headers.clone(),
+        call => {
+            for (key, value) in call.into_iter().flat_map(|call| call.headers.iter()) {
+                if let Err(full) = merged.insert(key, value) {
+                    fault.get_or_insert_with(|| full.to_string());
+                }
+            }
         }
     }
     let own = call.and_then(|call| call.span);

@@ -23,6 +23,7 @@ pub(crate) mod headers;
 pub(crate) mod history;
 pub(crate) mod inspect;
 pub mod intercept;
+pub(crate) mod key;
 pub(crate) mod method;
 mod observe;
 pub(crate) mod options;

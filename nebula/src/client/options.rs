@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use macula::rpc::MAX_EXTENSIONS;
+use macula::rpc::{Headers, MAX_EXTENSIONS};
 
 use crate::client::headers::CallHeaders;
 use crate::client::reply::ReplyMetadataSlot;
-use crate::cluster::{IntoSelector, Policy, Selector, VersionRequirement};
+use crate::cluster::{IntoSelector, Policy, Selector, StickyKey, VersionRequirement};
 use crate::context::limits::TIMEOUT_MAX;
 use crate::service::info::{ProviderWaitLimit, Stragglers};
 use crate::service::plugin::Refusal;
-use crate::trace::TraceContext;
+use crate::trace::{KEY_HEADER, TraceContext};
 
 /// The defaults of a client's calls: `users.with(|o| o.timeout(..).on(..))`.
 ///
@@ -131,9 +131,10 @@ impl Options {
     }
 
     /// Sets which of those nodes a call to one node asks first. Calls to several nodes ask all of
-    /// them.
+    /// them, and a call with a key asks the node of its key.
     pub fn policy(mut self, policy: Policy) -> Self {
-        self.extra().policy = Some(policy);
+        let own = &mut self.extra().policy;
+        *own = own.filter(|own| own.is_keyed()).or(Some(policy));
         self
     }
 
@@ -186,6 +187,15 @@ impl Options {
 
     pub(crate) fn set_header(&mut self, key: &str, value: &str) {
         self.extra().headers.insert(key, value);
+        if key == KEY_HEADER {
+            self.extra().policy = Some(Policy::Keyed(StickyKey::of(value)));
+        }
+    }
+
+    /// Sets the headers, which have only the key with this hash.
+    pub(crate) fn set_key(&mut self, headers: Headers, hash: StickyKey) {
+        let extra = self.extra();
+        (extra.headers.headers, extra.policy) = (headers, Some(Policy::Keyed(hash)));
     }
 
     pub(crate) fn refuse(&mut self, refusal: Refusal) {

@@ -15,6 +15,7 @@ use crate::client::error::attempt::{Attempt, AttemptLog, Outcome};
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::headers;
 use crate::client::history::MethodHistory;
+use crate::client::key::pass_turns;
 use crate::client::method::CalledMethod;
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
 use crate::cluster::{Policy, Selector, VersionRequirement};
@@ -200,9 +201,9 @@ impl CallPlan {
         }
     }
 
-    /// Whether the call waits until a node takes it.
+    /// Whether the call waits until a node takes it. One with a key does, since all refuse it while its object moves.
     pub(crate) fn waits(&self) -> bool {
-        self.wait == ProviderWaitLimit::ToDeadline
+        self.wait == ProviderWaitLimit::ToDeadline || self.policy.is_keyed()
     }
 
     /// The time until the deadline.
@@ -266,12 +267,14 @@ impl CallStart {
 #[cold]
 #[inline(never)]
 fn merge_headers(spec: &CallSpec<'_>, trace: &Headers) -> (Headers, Result<(), CallError>) {
-    let (headers, fault) =
+    let (mut headers, fault) =
         headers::merge(spec.shared.options.headers(), spec.options.headers(), trace);
+    let is_nested = !trace.is_empty() && !spec.is_cast;
+    let cycle = is_nested.then(|| pass_turns(&mut headers, spec.method.names().0).err()).flatten();
     let unsent = |outcome| {
         AttemptLog::from(Attempt::unsent(None, Duration::ZERO, outcome)).take(&spec.method)
     };
-    let may_begin = match (spec.options.refusal(), fault) {
+    let may_begin = match (spec.options.refusal().or(cycle.as_ref()), fault) {
         (Some(refusal), _) => {
             let (service, method) = spec.method.names();
             let no_provider = |reason: &str| CandidateReport::new(service, method).fault(reason);

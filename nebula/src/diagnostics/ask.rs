@@ -8,6 +8,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use macula::identity::NodeId;
 use tokio::time::{Instant, timeout_at};
 
+use crate::keyed::ObjectsReport;
 use super::contract::{NodeDiagnosticsClient, NodeReport};
 use super::history::{ClusterHistory, merge};
 use super::{PastFigures, service};
@@ -82,6 +83,20 @@ pub(crate) async fn figures(
         return Ok(node.history().figures.lock().last(span));
     }
     NodeDiagnosticsClient::new(node).figures(span).to(of).no_wait().await
+}
+
+pub(crate) async fn objects(
+    node: &Node,
+    of: NodeId,
+    (service, key): (&str, Option<&str>),
+    most: u32,
+) -> Result<Option<ObjectsReport>, CallError> {
+    if of == node.id() {
+        let service = node.service(service);
+        return Ok(service.and_then(|it| super::service::report_objects(&it, key, most as usize)));
+    }
+    let client = NodeDiagnosticsClient::new(node);
+    client.objects(service.to_owned(), key.map(str::to_owned), most).to(of).no_wait().await
 }
 
 pub(crate) async fn forget(node: &Node, name: &str) -> bool {

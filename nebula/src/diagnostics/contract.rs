@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterHistory, PastFigures};
 use crate::client::calling_node::FailedCall;
 use crate::cluster::logic::conflict::ContractConflict;
+use crate::keyed::ObjectsReport;
 
 /// Served by each node, unless it is hidden.
 #[service(global, name = "nebula.node", max_concurrent = 112)]
@@ -53,6 +54,10 @@ pub(crate) trait NodeDiagnostics {
     /// Puts the node back into use. Returns what has gone wrong.
     #[api(idempotent, timeout = "60s", max_concurrent = 4)]
     async fn resume(&self) -> Vec<String>;
+
+    /// So many of the busiest objects of a keyed service, or the one of this key. `None` if it has no such service.
+    #[api(idempotent, timeout = "5s", max_concurrent = 4)]
+    async fn objects(&self, service: String, key: Option<String>, most: u32) -> Option<ObjectsReport>;
 }
 
 /// What a node has done lately.
@@ -113,6 +118,9 @@ pub struct ServiceReport {
     pub max_concurrent: u32,
     /// How many of such calls may wait.
     pub queue: u32,
+    /// Its objects, with the ten busiest ones, if it is keyed.
+    #[serde(default)]
+    pub objects: Option<ObjectsReport>,
 }
 
 /// The calls of other nodes that a method has served.

@@ -16,6 +16,8 @@ use super::contract::{
     ServiceReport, TappedEvent, TimedEvent,
 };
 use super::{ClusterHistory, PastFigures, is_internal_service};
+use crate::keyed::ObjectsReport;
+use crate::keyed::report::ObjectList;
 use crate::lock::FencingToken;
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::shared::storage_error;
@@ -24,6 +26,8 @@ use crate::shared::storage_error;
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest reason for the state of a service, in bytes.
 const MAX_REASON: usize = 256;
+/// The number of objects that a report lists for each keyed service.
+const BUSIEST_OBJECTS: usize = 10;
 
 /// The node, once it has started.
 pub(crate) type NodeCell = Arc<OnceLock<Box<dyn Fn() -> Option<Node> + Send + Sync>>>;
@@ -78,6 +82,10 @@ impl NodeDiagnostics for DiagnosticsService {
     async fn resume(&self) -> Vec<String> {
         let Some(node) = self.node() else { return Vec::new() };
         resume(&node).await
+    }
+
+    async fn objects(&self, service: String, key: Option<String>, most: u32) -> Option<ObjectsReport> {
+        report_objects(&self.node()?.service(&service)?, key.as_deref(), most as usize)
     }
 }
 
@@ -195,7 +203,16 @@ fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {
         queued: count(queued),
         max_concurrent,
         queue,
+        objects: report_objects(service, None, BUSIEST_OBJECTS),
     }
+}
+
+pub(super) fn report_objects(
+    service: &ServiceHandle,
+    key: Option<&str>,
+    most: usize,
+) -> Option<ObjectsReport> {
+    Some(service.extensions().get::<ObjectList>()?.0.upgrade()?.report(key, most))
 }
 
 // Takes a node out of use while it runs, and puts it back.

@@ -12,6 +12,7 @@ use crate::client::error::CallError;
 #[cfg(feature = "json")]
 use crate::diagnostics::EventWatch;
 use crate::diagnostics::{ClusterHistory, NodeHistory, NodeReport, PastFigures, ask};
+use crate::keyed::ObjectsReport;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
 
@@ -102,6 +103,33 @@ impl ClusterHandle<'_> {
         span: Duration,
     ) -> Result<Vec<PastFigures>, CallError> {
         ask::figures(self.0, node, span).await
+    }
+
+    /// Asks a node for the objects of a [keyed](crate::keyed) service: the `most` busiest ones, and never more than 1000.
+    /// With a key it lists only that object, if the node has it. `None` if the node has no keyed service of this name.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// for instance in node.cluster().instances("Cart") {
+    ///     if let Some(carts) = node.cluster().objects(instance.node, "Cart", None, 5).await? {
+    ///         println!("{} has {} carts", instance.node_name, carts.count);
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of any call. Nodes of releases without keyed services do not answer.
+    pub async fn objects(
+        self,
+        node: NodeId,
+        service: &str,
+        key: Option<&str>,
+        most: u32,
+    ) -> Result<Option<ObjectsReport>, CallError> {
+        ask::objects(self.0, node, (service, key), most).await
     }
 
     /// Takes a node out of use until it is [resumed](Self::resume) or restarted: its `global` services refuse new calls,

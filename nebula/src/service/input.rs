@@ -38,6 +38,18 @@ impl<'v> Input<'v> {
         Self { cx: None, values: None }
     }
 
+    /// The context of the call, unless only a container is requested.
+    #[inline]
+    pub(crate) fn context(&self) -> Option<&Context> {
+        self.cx.as_ref()
+    }
+
+    /// Takes the context, for a handler that starts the method later.
+    #[inline]
+    pub(crate) fn take_context(&mut self) -> Option<Context> {
+        self.cx.take()
+    }
+
     /// Creates the future of `method` with the arguments of the call. The method does not run
     /// before the future is polled.
     #[inline(always)]

@@ -51,7 +51,8 @@ impl<P, S: Service> Described<S> for P {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` implements no service",
     label = "no `#[service]` trait is implemented for this type",
-    note = "write `impl YourService for {Self} {{ … }}` for a trait annotated with `#[service]`"
+    note = "write `impl YourService for {Self} {{ … }}` for a trait annotated with `#[service]`",
+    note = "if the trait is `keyed`, serve `Service::keyed(|key: String| async {{ … }})`, which makes the objects"
 )]
 pub trait Serve<S>: Sized {
     /// Erases the type of the implementation.

@@ -15,6 +15,7 @@ use super::links::{LinkSelection, Links};
 use super::node::{SimulatedMachine, TestNode, TestNodeBuilder};
 use super::settle::{self, RunningNodes};
 use crate::error::{Error, Result};
+use crate::keyed::report::{AnyObjects, ObjectList};
 use crate::node::Node;
 
 /// The minimum time for which the clock is observed to check whether it is paused.
@@ -240,6 +241,29 @@ impl Cluster {
         self.machine(node, |machine| machine.running().is_some())
     }
 
+    /// The running nodes that have an object of this key in a [keyed](crate::keyed) service. There is none before the first
+    /// call, and more than one only while nodes are cut off from each other.
+    pub fn nodes_with_object(&self, service: &str, key: &str) -> Vec<TestNode> {
+        let machines = self.shared.machines.lock();
+        let having = machines.iter().enumerate().filter_map(|(place, machine)| {
+            let node = machine.running()?.clone();
+            let has_it = !objects_of(&node, service)?.report(Some(key), 1).busiest.is_empty();
+            has_it.then(|| TestNode { node, place, shared: Arc::clone(&self.shared) })
+        });
+        having.collect()
+    }
+
+    /// Ends the object of this key as if it had been idle, and returns when its `on_leave` has run. The next call makes it
+    /// anew, so a test sees whether it has saved all that it must. Nothing may call the object meanwhile.
+    pub async fn end_object(&self, service: &str, key: &str) {
+        let nodes = self.nodes_with_object(service, key);
+        for objects in nodes.iter().filter_map(|node| objects_of(node, service)) {
+            while objects.end(key) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        }
+    }
+
     /// Waits until the views of all running nodes are complete: the members of each node are
     /// exactly those that it can reach, directly or through others, it has their latest records,
     /// and [`Node::nodes`] contains them. A link that is cut in one direction counts as cut.
@@ -354,4 +378,8 @@ fn clock_is_paused() -> bool {
         std::hint::spin_loop();
     }
     Instant::now() == seen
+}
+
+fn objects_of(node: &Node, service: &str) -> Option<Arc<dyn AnyObjects>> {
+    node.service(service)?.extensions().get::<ObjectList>()?.0.upgrade()
 }

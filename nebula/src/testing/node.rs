@@ -15,7 +15,8 @@ use super::cluster::SimulatedCluster;
 use crate::error::{Error, Result};
 use crate::node::Node;
 use crate::node::builder::NodeBuilder;
-use crate::service::serve::{Dispatch, Serve};
+use crate::node::services::Servable;
+use crate::service::serve::Serve;
 
 /// The handle of a node in a [`Cluster`](super::Cluster): a [`Node`], and the machine on which it
 /// runs, for the methods of the cluster.
@@ -96,7 +97,7 @@ impl TestNodeBuilder {
     /// that does not.
     pub fn serve<ServeAs, S: Serve<ServeAs>>(mut self, service: S) -> Self {
         let service = service.erase();
-        self.services.push(Arc::new(move || Arc::clone(&service)));
+        self.services.push(Arc::new(move |node| node.serve_erased(Arc::clone(&service))));
         self
     }
 
@@ -106,12 +107,12 @@ impl TestNodeBuilder {
     }
 
     /// Serves the value that `make` returns. It is called at each start of the node, so the state
-    /// is lost in a restart, like the memory of a process.
-    pub fn serve_fresh<ServeAs, S: Serve<ServeAs>>(
+    /// is lost in a restart, like the memory of a process. It may return a [`Service`](crate::Service), such as a keyed one.
+    pub fn serve_fresh<ServeAs, S: Servable<ServeAs>>(
         mut self,
         make: impl Fn() -> S + Send + Sync + 'static,
     ) -> Self {
-        self.services.push(Arc::new(move || make().erase()));
+        self.services.push(Arc::new(move |node| node.serve(make())));
         self
     }
 
@@ -139,7 +140,7 @@ impl TestNodeBuilder {
     ///
     /// # Errors
     /// Those of [`NodeBuilder::start`]. A [`Service`](crate::Service) cannot be given to the builder,
-    /// since the node may be started more than once: start it with `node.serve(service)`.
+    /// since the node may be started more than once: write `.serve_fresh(|| service)`, or start it with `node.serve(service)`.
     pub async fn try_start(self) -> Result<TestNode> {
         if self.builder.has_managed_services() {
             return Err(Error::msg(
@@ -167,7 +168,7 @@ const BEGIN: u64 = 1_893_456_000_000;
 const PORT: u16 = 7000;
 
 /// Creates a service for each start of the node.
-pub(super) type ServiceFactory = Arc<dyn Fn() -> Arc<dyn Dispatch> + Send + Sync>;
+pub(super) type ServiceFactory = Arc<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync>;
 
 /// A machine of the cluster, which runs at most one node at a time.
 pub(super) struct SimulatedMachine {
@@ -221,7 +222,7 @@ impl SimulatedMachine {
         let builder = builder.key(self.key.clone(), self.life);
         let seeds = self.seeds(running).iter();
         let builder = seeds.fold(builder, |builder, seed| builder.seed(seed.to_string()));
-        self.services.iter().fold(builder, |builder, service| builder.serve_erased(service()))
+        self.services.iter().fold(builder, |builder, service| service(builder))
     }
 
     /// The seeds of the next start. A process restarts with the same configuration, in which some

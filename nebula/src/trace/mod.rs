@@ -33,6 +33,11 @@ pub(crate) fn random() -> u64 {
 pub(crate) const PARENT: &str = "traceparent";
 /// The key of the header with vendor data, which is sent beside it.
 const STATE: &str = "tracestate";
+/// The header with the key of a call to a [keyed](crate::keyed) service. Each call that has it goes to the node of that key,
+/// also one without types.
+pub const KEY_HEADER: &str = "nebula-key";
+/// The header with hashes of the objects that wait for a call.
+pub(crate) const TURNS_HEADER: &str = "nebula-turns";
 
 /// The parent span in these headers; `None` if it is absent or invalid.
 pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {
@@ -73,6 +78,11 @@ pub(crate) fn below(headers: &Headers, own: &TraceContext) -> Headers {
         && let Some(state) = valid_state(headers)
     {
         let _ = handed.insert(STATE, state);
+    }
+    for key in [KEY_HEADER, TURNS_HEADER] {
+        if let Some(value) = headers.get(key) {
+            handed.insert_optional(key, value);
+        }
     }
     handed
 }

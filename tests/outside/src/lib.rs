@@ -6,6 +6,10 @@
 #[path = "../../../nebula/src/builtin/mod.rs"]
 mod builtin;
 
+#[allow(dead_code, unreachable_pub, reason = "the folders `node` and `diagnostics` use the rest")]
+#[path = "../../../nebula/src/keyed/mod.rs"]
+pub mod keyed;
+
 #[path = "../../../nebula/src/lock/mod.rs"]
 pub mod lock;
 

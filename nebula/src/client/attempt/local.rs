@@ -183,9 +183,10 @@ impl LocalAttempt {
     }
 }
 
-/// Whether the method has run if its call is pending: a plugin that wraps it may be what waits.
+/// Whether the method has run if its call is pending: it may wait in a plugin that wraps it, or for its object.
 fn executed_while_pending(served: &ServedService) -> Executed {
-    if served.chain().has_around_hooks() { Executed::Unknown } else { Executed::Yes }
+    let may_wait = served.chain().has_around_hooks() || served.info().is_keyed();
+    if may_wait { Executed::Unknown } else { Executed::Yes }
 }
 
 /// A call that has not passed the gate of its method.

@@ -284,6 +284,9 @@ impl Candidates {
         if self.nodes.len() == 1 {
             return CandidateOrder::only(0);
         }
+        if let Policy::Keyed(key) = plan.policy {
+            return CandidateOrder::for_key(own_node, &self.nodes, plan.method.names().0, key);
+        }
         let context = CandidateRanking {
             own_node,
             nodes: &self.nodes,

@@ -4,6 +4,7 @@
 //! better known after comparing a thousand. The others are compared once all of the few have
 //! failed.
 
+use std::cmp::Reverse;
 use std::iter::FusedIterator;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +14,9 @@ use rand::seq::index::sample;
 use tokio::time::Instant;
 
 use crate::client::calling_node::CallingNode;
+use crate::client::key::EXCLUSIVE_METADATA;
 use crate::client::reply::NodeRef;
-use crate::cluster::Policy;
+use crate::cluster::{Policy, StickyKey};
 use crate::cluster::choices::CallRandom;
 use crate::cluster::logic::policy::Candidate;
 use crate::cluster::logic::snapshot::{Path, path_to};
@@ -26,6 +28,8 @@ const SAMPLE_ABOVE: usize = 16;
 const RELAYED_PENALTY: Duration = Duration::from_secs(10);
 /// The number of nodes that are compared if there are more.
 const SAMPLE_SIZE: usize = 8;
+/// The number of responding nodes that a call with a key asks before it starts over.
+const KEY_CANDIDATES: usize = 3;
 
 /// The indices of the candidates in the order in which they are asked, each once.
 pub(crate) struct CandidateOrder {
@@ -92,6 +96,37 @@ impl CandidateOrder {
     ) -> Self {
         let rest = Some(context.defer(vec![first], policy, draw));
         Self { only: Some(first), rest, left: context.nodes.len(), ..Self::none() }
+    }
+
+    /// Creates the order of a call with a key: the first nodes for the key that respond, and then those before them that do
+    /// not. Failed calls move no node back, since only one has the object.
+    pub(crate) fn for_key(
+        own_node: &CallingNode,
+        nodes: &[NodeRef],
+        service: &str,
+        key: StickyKey,
+    ) -> Self {
+        let is_exclusive = own_node.mesh.with_view(|view| {
+            let record = view.node(&nodes.first()?.id)?.record.as_ref()?;
+            let service = record.services.iter().find(|known| known.name == service)?;
+            service.metadata.get(EXCLUSIVE_METADATA).map(drop)
+        });
+        let key = if is_exclusive.is_some() { key.of_part() } else { key };
+        let mut ranked: Vec<_> = (0..nodes.len()).collect();
+        ranked.sort_by_cached_key(|at| (Reverse(key.weight(&nodes[*at].id)), nodes[*at].id));
+        let (mut order, mut suspects) = (Vec::with_capacity(KEY_CANDIDATES), Vec::new());
+        for at in ranked {
+            match own_node.mesh.peer(&nodes[at].id).suspect {
+                true if order.is_empty() && suspects.len() < KEY_CANDIDATES => suspects.push(at),
+                true => {}
+                false => order.push(at),
+            }
+            if order.len() == KEY_CANDIDATES {
+                break;
+            }
+        }
+        order.append(&mut suspects);
+        order.into()
     }
 
     /// Returns the next candidate without taking it.

@@ -56,12 +56,19 @@ pub enum Policy {
     /// half a millisecond of the closest one are ordered like by `LeastLoaded`. Nodes with an
     /// unknown time come last, but one call in 16 tries one of them first, to measure it.
     Closest,
+    /// The node that has the object of a key. Calls get it with their key.
+    #[doc(hidden)]
+    Keyed(StickyKey),
 }
 
 impl Policy {
     /// Whether this node comes first if it serves the method.
     pub(crate) fn prefers_local(self) -> bool {
         matches!(self, Self::LocalFirst | Self::Closest)
+    }
+
+    pub(crate) fn is_keyed(self) -> bool {
+        matches!(self, Self::Keyed(_))
     }
 
     /// Calls with the same key go to the same node, from all callers that know the same nodes.
@@ -125,7 +132,7 @@ impl Policy {
                 part
             }
             Self::LeastLoaded => two_choices(part, load, rng),
-            Self::Sticky(key) => {
+            Self::Sticky(key) | Self::Keyed(key) => {
                 // The highest weight comes first, and the lower id if two are equal.
                 part.sort_by_cached_key(|at| {
                     let node = candidates[*at].node;
@@ -265,7 +272,11 @@ pub(crate) fn two_choices<R: Rng>(
 pub struct StickyKey(u64);
 
 impl StickyKey {
-    pub(crate) fn of(key: &(impl Hash + ?Sized)) -> Self {
+    /// The number of parts into which an [exclusive](crate::Service::exclusive) service divides its keys.
+    pub const PARTS: usize = 64;
+
+    /// The hash of a key, as for [`Policy::sticky`].
+    pub fn of(key: &(impl Hash + ?Sized)) -> Self {
         let mut hasher = StableHasher(FNV_OFFSET);
         key.hash(&mut hasher);
         Self(hasher.finish())
@@ -276,8 +287,20 @@ impl StickyKey {
         self.0
     }
 
-    /// The weight of a node for this key. The key is assigned to the node with the highest weight.
-    pub(crate) fn weight(self, node: &NodeId) -> u64 {
+    /// The number of its part, below [`PARTS`](Self::PARTS).
+    pub fn part(self) -> usize {
+        (self.0 % Self::PARTS as u64) as usize
+    }
+
+    /// The hash that all keys of its part share.
+    #[must_use]
+    pub fn of_part(self) -> Self {
+        Self(mix(self.part() as u64))
+    }
+
+    /// The weight of a node for this key. The key is assigned to the node with the highest weight, and to the lower id if
+    /// two are equal.
+    pub fn weight(self, node: &NodeId) -> u64 {
         let (words, _) = node.as_bytes().as_chunks::<8>();
         words.iter().fold(self.0, |hash, word| mix(hash ^ u64::from_le_bytes(*word)))
     }

@@ -29,6 +29,9 @@ pub struct ServiceDescription {
     pub docs: String,
     /// Its methods, in the order of the trait.
     pub methods: Vec<MethodDescription>,
+    /// Whether it is [keyed](crate::keyed), so that each call needs the header [`KEY_HEADER`](crate::call::KEY_HEADER).
+    #[serde(default)]
+    pub keyed: bool,
 }
 
 /// A method as its author wrote it. Types are Rust types, which say nothing about their fields.
@@ -75,6 +78,7 @@ impl ServiceDescription {
             version: version.to_owned(),
             docs: info.docs().to_owned(),
             methods: info.methods().iter().map(|method| describe(info, method)).collect(),
+            keyed: info.is_keyed(),
         }
     }
 }
@@ -106,6 +110,9 @@ impl fmt::Display for ServiceDescription {
         write!(f, "{}", Safe(&self.name))?;
         if !self.version.is_empty() {
             write!(f, " {}", Safe(&self.version))?;
+        }
+        if self.keyed {
+            f.write_str(" (keyed)")?;
         }
         self.methods.iter().try_for_each(|method| {
             f.write_str("\n")?;

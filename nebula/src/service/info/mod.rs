@@ -172,6 +172,7 @@ pub struct ServiceInfo {
     methods: &'static [&'static MethodInfo],
     global: bool,
     singleton: bool,
+    keyed: bool,
     transparent: bool,
     version: Option<&'static str>,
     on: Option<&'static str>,
@@ -204,6 +205,7 @@ impl ServiceInfo {
             methods,
             global: false,
             singleton: false,
+            keyed: false,
             transparent: false,
             version: None,
             on: None,
@@ -240,6 +242,12 @@ impl ServiceInfo {
     /// Runs the service on one node of the cluster at a time.
     pub const fn singleton(mut self) -> Self {
         self.singleton = true;
+        self
+    }
+
+    /// Declares that it has one object for each key.
+    pub const fn keyed(mut self) -> Self {
+        self.keyed = true;
         self
     }
 
@@ -283,6 +291,11 @@ impl ServiceInfo {
     /// Whether it runs on one node of the cluster at a time.
     pub const fn is_singleton(&self) -> bool {
         self.singleton
+    }
+
+    /// Whether it has one object for each key.
+    pub const fn is_keyed(&self) -> bool {
+        self.keyed
     }
 
     /// Whether its client implements the trait itself.

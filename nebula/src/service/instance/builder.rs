@@ -1,6 +1,6 @@
 //! The builder of a service: its implementation and its settings.
 
-use std::any::TypeId;
+use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
@@ -64,6 +64,10 @@ pub struct Service {
     pub(super) patch: Option<Patch>,
     pub(super) paused: bool,
     singleton: bool,
+    /// The settings of its objects, if it is keyed.
+    pub(crate) keyed: Option<Arc<dyn Any + Send + Sync>>,
+    /// A setting of objects that it was given, though it is not keyed.
+    pub(crate) needs_keyed: Option<&'static str>,
     pub(super) grace: Option<Duration>,
     pub(super) start_limit: Duration,
 }
@@ -148,6 +152,8 @@ impl Service {
             patch: None,
             paused: false,
             singleton: false,
+            keyed: None,
+            needs_keyed: None,
             grace: None,
             start_limit: START_LIMIT,
         }

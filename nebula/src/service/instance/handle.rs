@@ -339,6 +339,9 @@ pub enum ServiceError {
     /// The name is not valid for a service.
     #[error(transparent)]
     Name(#[from] BadServiceName),
+    /// The service has this setting of objects, and is not keyed.
+    #[error("`.{0}(..)` is only for a service that is made with `Service::keyed`: leave it out")]
+    NotKeyed(&'static str),
     /// The node has stopped or is stopping.
     #[error("the node has stopped")]
     NodeStopped,

@@ -73,6 +73,9 @@ impl Service {
 
     fn install(self, node: &Arc<ServingNode>) -> Result<ServiceHandle, ServiceError> {
         let info = self.info()?;
+        if let Some(setting) = self.needs_keyed {
+            return Err(ServiceError::NotKeyed(setting));
+        }
         let Self { make, version, class, metadata, plugins: requested, .. } = self;
         let name: Arc<str> = info.service_name().into();
         let plugins = resolve(&requested, &[])?;

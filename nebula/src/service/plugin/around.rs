@@ -65,8 +65,14 @@ async fn run_method(service: &ServedService, call: &mut Inbound<'_>) -> Result<(
         return Err(Refusal::Unavailable("takes no calls now".into()));
     };
     call.progress.ran = true;
-    // The handler of a method never refuses a call.
-    let _ = poll_fn(|task| handler.as_mut().poll(task, call.values)).await;
+    // Only the handler of a keyed service refuses a call, or stops its method.
+    if let Err(failure) = poll_fn(|task| handler.as_mut().poll(task, call.values)).await {
+        let Failure::Refused { refusal, executed } = *failure else {
+            return Err(Refusal::Unavailable("has stopped the method".into()));
+        };
+        call.progress.ran = executed;
+        return Err(refusal);
+    }
     watched.returned();
     Ok(())
 }

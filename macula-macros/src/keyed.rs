@@ -1,0 +1,166 @@
+//! The rules of `#[service(keyed)]`, and what it adds to the trait and to the client.
+
+use proc_macro2::{Ident, TokenStream};
+use quote::quote;
+use syn::{FnArg, ItemTrait, ReceiverKind, Signature, TraitItem};
+
+use crate::model::{ApiMethod, CallSettings, ServiceArgs, ServiceTrait};
+use crate::recover::CompileErrors;
+
+/// Checks that no option and no name contradicts `keyed`, which is `word`.
+pub(crate) fn check(
+    word: &Ident,
+    args: &ServiceArgs,
+    item: &ItemTrait,
+    methods: &[ApiMethod],
+    errors: &mut CompileErrors,
+) {
+    if args.singleton {
+        errors.at(
+            word,
+            "a `keyed` service runs on many nodes: leave out `singleton`, and write `.exclusive()` on the service \
+             for one object of a key at any time",
+        );
+    }
+    if args.transparent {
+        errors.at(word, "the client of a `keyed` service needs a key, so it cannot implement the trait: leave out `transparent`");
+    }
+    chooses_no_nodes(word, &args.calls, errors);
+    for method in methods {
+        chooses_no_nodes(&method.ident, &method.options.calls, errors);
+    }
+    if let Some(method) = methods.iter().find(|method| method.ident == "key") {
+        errors.at(
+            &method.ident,
+            "`key` is a method of the client of a `keyed` service: choose another name, and keep this one on the \
+             wire with `#[api(name = \"key\")]` if you need to",
+        );
+    }
+    if let Some(name) = own_on_leave(item) {
+        errors.at(
+            name,
+            "a `keyed` service has `on_leave` already: remove it here, and write `async fn on_leave(&mut self, \
+             reason: LeaveReason)` in the implementation",
+        );
+    }
+}
+
+fn chooses_no_nodes(at: &Ident, calls: &CallSettings, errors: &mut CompileErrors) {
+    let options = [
+        ("on", calls.on.is_some()),
+        ("policy", calls.policy.is_some()),
+        ("stragglers", calls.stragglers.is_some()),
+    ];
+    for (option, _) in options.iter().filter(|(_, is_set)| *is_set) {
+        errors.at(at, format!("the key of a call chooses its node in a `keyed` service: leave out `{option}`"));
+    }
+}
+
+pub(crate) fn takes_borrowed_self(sig: &Signature, errors: &mut CompileErrors) {
+    const WHY: &str = "the object stays for the next call, so an `#[api]` method takes `&mut self` or `&self`";
+    match sig.inputs.first() {
+        Some(FnArg::Receiver(receiver)) => match &receiver.kind {
+            ReceiverKind::Reference(_, None, _) => {}
+            ReceiverKind::Reference(_, Some(lifetime), _) => {
+                errors.at(lifetime, "an `#[api]` method has no lifetimes: write `&mut self`");
+            }
+            _ => errors.at(receiver, WHY),
+        },
+        _ => errors.at(&sig.ident, format!("{WHY} first: write `{}(&mut self, ..)`", sig.ident)),
+    }
+}
+
+fn own_on_leave(item: &ItemTrait) -> Option<&Ident> {
+    item.items.iter().find_map(|member| match member {
+        TraitItem::Fn(function) if function.sig.ident == "on_leave" => Some(&function.sig.ident),
+        _ => None,
+    })
+}
+
+pub(crate) fn declares_on_leave(item: &ItemTrait) -> bool {
+    own_on_leave(item).is_some()
+}
+
+/// The method that the trait gets.
+pub(crate) fn on_leave(service: &ServiceTrait) -> Option<TokenStream> {
+    let krate = &service.krate;
+    (service.args.keyed.is_some() && !declares_on_leave(&service.item)).then(|| {
+        quote! {
+            /// Runs before the object ends, after its last call, for 5 s at most. It does not run after a crash, a lost
+            /// lock, or a call that was cut off. By default it does nothing.
+            fn on_leave(
+                &mut self,
+                reason: #krate::keyed::LeaveReason,
+            ) -> impl ::core::future::Future<Output = ()> + ::core::marker::Send {
+                let _ = reason;
+                ::core::future::ready(())
+            }
+        }
+    })
+}
+
+/// The methods of the client, with those of the service, in which `__K` says whether the client has a key.
+pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStream {
+    let (krate, client, contract) = (&service.krate, &service.client, &service.item.ident);
+    let vis = &service.item.vis;
+    let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
+    let named = free("named").then(|| {
+        quote! {
+            /// The same for the service that was started under this name.
+            ///
+            /// # Errors
+            ///
+            /// No service can be called so.
+            #vis fn named(
+                node: &#krate::Node,
+                name: &::core::primitive::str,
+            ) -> ::core::result::Result<Self, #krate::BadServiceName> {
+                __nebula::Handle::named(node, name).map(|handle| Self(handle, #krate::call::NoKey))
+            }
+        }
+    });
+    let key = free("key").then(|| {
+        quote! {
+            /// The client of the object with this key, whose text has 1 to 256 bytes. With another key, each call fails
+            /// before it is sent.
+            #vis fn key(&self, key: impl ::core::fmt::Display) -> #client<#krate::call::WithKey> {
+                #client(::core::clone::Clone::clone(&self.0), #krate::call::WithKey::new(&key))
+            }
+        }
+    });
+    quote! {
+        impl #client {
+            /// A client whose calls go through `node`, each to the object of its key.
+            #vis fn new(node: &#krate::Node) -> Self {
+                Self(__nebula::Handle::new(node), #krate::call::NoKey)
+            }
+
+            #named
+
+            /// A client that calls this one object whatever the key, without node and network: for tests.
+            #vis fn local(object: impl #contract) -> Self {
+                Self(__nebula::Handle::local_object(object), #krate::call::NoKey)
+            }
+        }
+
+        impl<__K: ::core::clone::Clone> #client<__K> {
+            #key
+
+            /// The same client with other defaults for its calls.
+            #vis fn with(
+                &self,
+                set: impl ::core::ops::FnOnce(#krate::Options) -> #krate::Options,
+            ) -> Self {
+                Self(__nebula::Handle::with(&self.0, set), ::core::clone::Clone::clone(&self.1))
+            }
+
+            /// The same client for a task that a handler spawns: its calls inherit the deadline
+            /// and the cancellation of `cx`.
+            #vis fn within(&self, cx: &#krate::Context) -> Self {
+                Self(__nebula::Handle::within(&self.0, cx), ::core::clone::Clone::clone(&self.1))
+            }
+
+            #methods
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The key of a call to a keyed service, and the turns that the call holds.
+
+use std::fmt::{self, Write as _};
+
+use macula::rpc::Headers;
+
+use crate::client::call::Call;
+use crate::client::options::Options;
+use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget};
+use crate::cluster::{NodeInfo, Nodes, StickyKey};
+use crate::context::with_current_call;
+use crate::service::method::Method;
+use crate::service::plugin::Refusal;
+use crate::status::Status;
+use crate::trace::{KEY_HEADER, TURNS_HEADER};
+
+/// The length of a key in bytes, at most.
+pub const MAX_KEY_BYTES: usize = 256;
+/// The entry in the metadata of a keyed service that is exclusive, by which callers assign its keys to nodes.
+#[doc(hidden)]
+pub const EXCLUSIVE_METADATA: &str = "nebula-exclusive";
+/// The number of objects in a chain of calls that are remembered: the last ones.
+const MAX_TURNS: usize = 8;
+
+/// Returns the value of the header [`KEY_HEADER`] if it is a key.
+///
+/// # Errors
+///
+/// There is none, or it is empty or too long. The status has the code `key_required` or `invalid_key`.
+#[doc(hidden)]
+#[inline]
+pub fn check_key(key: Option<&str>) -> Result<&str, Refusal> {
+    match key {
+        Some(key) if (1..=MAX_KEY_BYTES).contains(&key.len()) => Ok(key),
+        key => Err(bad_key(key.is_some())),
+    }
+}
+
+#[cold]
+fn bad_key(is_given: bool) -> Refusal {
+    Refusal::Denied(match is_given {
+        true => Status::new("invalid_key", 400, "a key has 1 to 256 bytes"),
+        false => Status::new(
+            "key_required",
+            400,
+            "this service has one object for each key: send the key in the header `nebula-key`",
+        ),
+    })
+}
+
+/// The parameter of the client of a keyed service before `key(..)` has named an object.
+#[derive(Clone, Copy, Debug)]
+pub struct NoKey;
+
+/// The parameter of the client that `key(..)` returns: `CartClient<WithKey>` calls one object.
+#[derive(Clone, Debug)]
+pub struct WithKey(Option<(Headers, StickyKey)>);
+
+impl WithKey {
+    #[doc(hidden)]
+    pub fn new(key: &dyn fmt::Display) -> Self {
+        let mut text = KeyText { bytes: [0; MAX_KEY_BYTES], len: 0 };
+        let key = write!(text, "{key}").ok().and_then(|()| str::from_utf8(&text.bytes[..text.len]).ok());
+        Self(check_key(key).ok().and_then(|key| {
+            let mut headers = Headers::new();
+            headers.insert(KEY_HEADER, key).ok()?;
+            Some((headers, StickyKey::of(key)))
+        }))
+    }
+
+    fn options(&self) -> Options {
+        let mut options = Options::default();
+        match &self.0 {
+            Some((headers, hash)) => options.set_key(headers.clone(), *hash),
+            None => options.refuse(bad_key(true)),
+        }
+        options
+    }
+}
+
+/// A key while it is formatted, which needs no allocation.
+struct KeyText {
+    bytes: [u8; MAX_KEY_BYTES],
+    len: usize,
+}
+
+impl fmt::Write for KeyText {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        let room = self.bytes.get_mut(self.len..self.len + text.len()).ok_or(fmt::Error)?;
+        room.copy_from_slice(text.as_bytes());
+        self.len += text.len();
+        Ok(())
+    }
+}
+
+/// The parameter of a client whose methods can be called.
+#[diagnostic::on_unimplemented(
+    message = "a call of a `keyed` service needs the key of its object",
+    label = "this client has no key",
+    note = "write `.key(..)` before the method, as in `carts.key(\"ada\").add(..)`"
+)]
+pub trait HasKey {
+    /// Sends the call to the object.
+    fn address<'a, M: Method>(&self, call: Call<'a, M>) -> Call<'a, M, OneObject>;
+}
+
+impl HasKey for WithKey {
+    fn address<'a, M: Method>(&self, mut call: Call<'a, M>) -> Call<'a, M, OneObject> {
+        call.spec.options = self.options();
+        call.retyped()
+    }
+}
+
+/// The call goes to the object of a key, on whichever node that is.
+#[derive(Clone, Copy, Debug)]
+pub struct OneObject;
+
+/// The targets of a call that may choose its nodes.
+#[diagnostic::on_unimplemented(
+    message = "a call with a key goes to the one node that has its object",
+    label = "this chooses nodes",
+    note = "await the call itself; to call several objects, make one call with `.key(..)` for each"
+)]
+pub trait ChoosesNodes {}
+
+impl ChoosesNodes for AnyTarget {}
+impl ChoosesNodes for Configured {}
+impl ChoosesNodes for PickedTarget {}
+
+/// No method implements the bound: these only make the compiler say what is wrong.
+#[doc(hidden)]
+impl<M: Method> Call<'_, M, OneObject> {
+    pub fn on(self, _: impl Sized) -> Self
+    where
+        M: ChoosesNodes,
+    {
+        self
+    }
+
+    pub fn to(self, _: impl Sized) -> Self
+    where
+        M: ChoosesNodes,
+    {
+        self
+    }
+
+    pub fn pick(self, _: impl FnOnce(Nodes) -> Option<NodeInfo>) -> Self
+    where
+        M: ChoosesNodes,
+    {
+        self
+    }
+}
+
+/// Adds the objects that wait for a call of this service to its headers: that of the handler which makes the call, and
+/// those that wait for the handler.
+///
+/// # Errors
+///
+/// The call goes to one of them, so it would wait for its own end.
+pub(crate) fn pass_turns(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
+    let name = |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());
+    let held = with_current_call(|own, outer| {
+        let key = own.filter(|own| own.is_keyed()).zip(outer.get(KEY_HEADER));
+        let own = key.map(|(own, key)| name(own.service_name(), key));
+        let earlier = outer.get(TURNS_HEADER).into_iter().flat_map(|turns| turns.split(','));
+        let earlier = earlier.filter(|turn| turn.len() == 16).map(str::to_owned);
+        own.into_iter().chain(earlier).take(MAX_TURNS).collect::<Vec<_>>()
+    });
+    let Some(held) = held.filter(|held| !held.is_empty()) else { return Ok(()) };
+    if headers.get(KEY_HEADER).is_some_and(|key| held.contains(&name(service, key))) {
+        return Err(Refusal::Denied(Status::new(
+            "call_cycle",
+            508,
+            "the object waits for this call, so the call would never get its turn: call the method on `self`, or \
+             send the call with `.cast()`",
+        )));
+    }
+    headers.insert_optional(TURNS_HEADER, &held.join(","));
+    Ok(())
+}

@@ -1,0 +1,111 @@
+//! The hidden service `nebula.keys.Cart`, through which the nodes of the service `Cart` ask each other for keys.
+//!
+//! It is a service of the mesh without a lifecycle, since it must answer while `Cart` is paused or its node shuts down.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use macula::rpc::admission::Gate;
+use macula::rpc::{self, DeadlineBudget, HandlerError, HandlerFuture, Headers, Incoming, RpcError};
+use nebula::NodeId;
+use nebula::nodes::StickyKey;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::logic::claims::{MAX_STRAYS, Question};
+use super::objects::{Objects, place};
+use super::upkeep::Site;
+
+pub(super) const PREFIX: &str = "nebula.keys.";
+/// In place of the hash of a signature.
+const VERSION: [u8; 8] = *b"keys\0\0\0\x01";
+/// A message without an answer is sent again after this time.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// The messages that are answered at once, and those that wait. An answer never waits.
+const AT_ONCE: usize = 1024;
+/// The size of the largest notice of strays.
+const MAX_BYTES: usize = 300 * MAX_STRAYS;
+
+/// A request is whether the service of the sender is exclusive, and this, in postcard.
+#[derive(Deserialize, Serialize)]
+pub(super) enum Message<'m> {
+    /// Whether this key is free. The reply is an `Answer`.
+    Claim(&'m str, Question),
+    /// The sender has objects of these keys. The reply is whether the receiver serves.
+    Strays(#[serde(borrow)] Vec<&'m str>),
+}
+
+/// The wire id of the only method.
+#[inline]
+fn method_id(hidden_name: &str) -> u64 {
+    StickyKey::of(hidden_name).weight(&NodeId::from_bytes([0; 32]))
+}
+
+impl Site {
+    pub(super) async fn send<R: DeserializeOwned>(
+        &self,
+        to: NodeId,
+        message: Message<'_>,
+    ) -> Result<R, RpcError> {
+        let malformed = |error: postcard::Error| RpcError::Malformed(error.to_string());
+        let request = rpc::Request {
+            method: method_id(&self.hidden_name),
+            key: VERSION,
+            body: postcard::to_stdvec(&(self.settings.is_exclusive, message)).map_err(malformed)?.into(),
+            headers: Headers::new(),
+            term: DeadlineBudget::fixed(Instant::now() + TIMEOUT),
+            moved: None,
+            sent: None,
+            leave_if_silent: true,
+        };
+        postcard::from_bytes(&self.mesh.call_to(to, request).await.result?).map_err(malformed)
+    }
+}
+
+pub(super) fn service<T: Send + 'static>(objects: &Arc<Objects<T>>, name: &str) -> rpc::Service {
+    let method = rpc::Method::new("ask", method_id(name), VERSION, Gate::new(AT_ONCE, AT_ONCE));
+    rpc::Service::new(name, [method], Arc::new(Answerer(Arc::downgrade(objects))))
+}
+
+struct Answerer<T: Send + 'static>(Weak<Objects<T>>);
+
+impl<T: Send + 'static> Answerer<T> {
+    fn answer(&self, from: NodeId, body: &[u8]) -> Result<Bytes, HandlerError> {
+        let objects = self.0.upgrade().ok_or(HandlerError::Draining)?;
+        let malformed = |why: &str| HandlerError::Malformed(why.to_owned());
+        let request = Some(body).filter(|body| body.len() <= MAX_BYTES);
+        let request = request.and_then(|body| postcard::from_bytes::<(bool, Message<'_>)>(body).ok());
+        let (is_exclusive, message) = request.ok_or_else(|| malformed("it does not know this message"))?;
+        objects.read_status();
+        let written = objects.with_table(|table| {
+            let settings = table.settings();
+            (is_exclusive == settings.is_exclusive).then(|| match message {
+                Message::Claim(key, question) => {
+                    postcard::to_stdvec(&table.answer(from, (key, place(key, settings)), question))
+                }
+                Message::Strays(keys) => postcard::to_stdvec(&table.had(from, &keys)),
+            })
+        });
+        let written = written.ok_or_else(|| malformed("only one of the two nodes has `.exclusive()`"))?;
+        written.map(Bytes::from).map_err(|error| HandlerError::Unwritable(error.to_string()))
+    }
+}
+
+impl<T: Send + 'static> rpc::Handler for Answerer<T> {
+    fn handle(&self, call: Incoming) -> HandlerFuture {
+        std::future::ready(self.answer(call.caller.node, &call.body).map(Into::into)).boxed()
+    }
+
+    fn is_internal(&self) -> bool {
+        true
+    }
+
+    fn outlasts_drain(&self) -> bool {
+        !cfg!(mutant = "keys_are_free_when_a_node_drains")
+    }
+}

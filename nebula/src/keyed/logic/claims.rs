@@ -1,0 +1,223 @@
+//! Decides whether a node may make the object of a key.
+//!
+//! A node enters the key in its table, and then asks each other node. Of two that do so at once, each finds the other's
+//! entry, and the one that comes first for the key wins. So there is one object as long as no living node is taken for
+//! lost, however late the directory is.
+//!
+//! An answer may also *cede* all keys for which the asking node comes before the answering one. The question is then left
+//! out for these keys, since the other node could only get one back by asking. So in a cluster that does not change,
+//! objects are made without any message.
+//!
+//! Sources: G. Ricart and A. Agrawala, "An optimal algorithm for mutual exclusion in computer networks" (1981); O. Carvalho
+//! and G. Roucairol, "On mutual exclusion in computer networks" (1983), for permissions that are kept.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::peers::{Contact, Listing, Member, Source};
+use super::table::{LeaveReason, Table, Waiter};
+
+/// The most keys in one notice of [strays](Table::strays).
+pub(crate) const MAX_STRAYS: usize = 256;
+
+/// How long a claim waits for its lock before it begins anew: a node that it has passed over may be back, and keep the lock.
+pub(crate) const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// The next step of a call that has a turn and no object.
+#[derive(Debug)]
+pub(crate) enum Claim<N> {
+    /// The other nodes are not known yet.
+    Wait,
+    Ask(Vec<N>, Question),
+    /// Take the lock of the key.
+    Lock,
+    Make,
+    /// Another node has the key.
+    Refuse,
+}
+
+/// Asks whether a key is free.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(crate) struct Question {
+    /// The life and the epoch of the node that asks.
+    life: u64,
+    epoch: u64,
+    /// A hash of the nodes that it knows.
+    digest: u64,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Verdict {
+    Free,
+    /// Its object ends here: ask again.
+    Soon,
+    /// This node serves, and comes first.
+    Mine,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Answer<N> {
+    pub(crate) verdict: Verdict,
+    cedes: bool,
+    /// The nodes that this one knows, with their lives, unless the other one knows the same.
+    peers: Vec<(N, u64)>,
+}
+
+impl<N: Member, O, W: Waiter> Table<N, O, W> {
+    /// Takes over which other nodes the directory lists.
+    pub(crate) fn set_listed(&mut self, listed: &[Listing<N>]) {
+        listed.iter().for_each(|listing| self.meet((listing.id, listing.life), Source::Itself));
+        self.peers.set_listed(listed);
+    }
+
+    /// Lets claims go on. Before this, the node must have been announced, and have read the directory anew.
+    pub(crate) fn peers_are_known(&mut self) {
+        self.knows_peers = true;
+    }
+
+    /// The next step for the turn of this entry.
+    pub(crate) fn claim(&mut self, id: u32, has_lock: bool) -> Claim<N> {
+        let ((me, life), epoch) = (self.me, self.epoch);
+        let entry = self.slots.get(id as usize).and_then(Option::as_ref);
+        let Some(entry) = entry.filter(|entry| entry.leaving.is_none()) else {
+            return Claim::Refuse;
+        };
+        if !self.knows_peers {
+            return Claim::Wait;
+        }
+        let agreed = entry.agreed.as_deref().unwrap_or_default();
+        let open = self.peers.0.iter().filter(|peer| {
+            !(peer.has_ceded && me.is_ahead(peer.id, entry.place) || agreed.contains(&peer.id))
+        });
+        let open: Vec<_> = open.map(|peer| peer.id).collect();
+        if !open.is_empty() && !cfg!(mutant = "object_is_made_without_asking") {
+            return Claim::Ask(open, Question { life, epoch, digest: self.digest() });
+        }
+        if self.settings.is_exclusive && !has_lock && !cfg!(mutant = "exclusive_takes_no_lock") {
+            return Claim::Lock;
+        }
+        if let Some(entry) = self.entry(id) {
+            entry.agreed = None;
+        }
+        Claim::Make
+    }
+
+    /// Begins the claim of this entry, or begins it anew. Returns its key.
+    pub(crate) fn begin_claim(&mut self, id: u32) -> Option<Arc<str>> {
+        let entry = self.entry(id)?;
+        entry.agreed = Some(Vec::new());
+        Some(Arc::clone(&entry.key))
+    }
+
+    /// Whether the claim of this entry has failed.
+    pub(crate) fn is_refused(&mut self, id: u32) -> bool {
+        self.entry(id).is_none_or(|entry| entry.leaving.is_some())
+    }
+
+    /// Answers the question of another node. It never waits, so two claims cannot block each other.
+    pub(crate) fn answer(
+        &mut self,
+        from: N,
+        (key, place): (&str, N::Place),
+        question: Question,
+    ) -> Answer<N> {
+        self.meet((from, question.life), Source::Itself);
+        let verdict = match self.find(key) {
+            _ if self.serves && self.me.0.is_ahead(from, place) => Verdict::Mine,
+            None => Verdict::Free,
+            Some(id) => {
+                self.end_first(id);
+                Verdict::Soon
+            }
+        };
+        let cedes = self.peers.get(from).is_some_and(|peer| peer.keys_ahead == 0);
+        let tells = question.digest != self.digest() && !cfg!(mutant = "answer_names_no_nodes");
+        let peers = self.peers.vouched(self.now).filter(|_| tells).collect();
+        Answer { verdict, cedes, peers }
+    }
+
+    /// Handles the answer to a question of the claim of this entry.
+    pub(crate) fn answered(&mut self, id: u32, by: N, question: Question, answer: &Answer<N>) {
+        answer.peers.iter().for_each(|peer| self.meet(*peer, Source::ThirdNode));
+        if answer.cedes
+            && question.epoch == self.epoch
+            && let Some(peer) = self.peers.get(by)
+        {
+            peer.has_ceded = true;
+        }
+        match answer.verdict {
+            Verdict::Free => self.pass_over(id, by),
+            Verdict::Soon => {}
+            Verdict::Mine => self.end(id, LeaveReason::Moved),
+        }
+    }
+
+    /// Handles a node that has not answered for this time. Returns whether the claim goes on without it.
+    pub(crate) fn unanswered(&mut self, id: u32, by: N, contact: Contact, waited: Duration) -> bool {
+        let is_lost = self.peers.is_lost(by, contact, waited, self.now);
+        if is_lost {
+            self.pass_over(id, by);
+        }
+        is_lost
+    }
+
+    /// Lets the claim go on without a node that has no object of the key, or does not have the service.
+    pub(crate) fn pass_over(&mut self, id: u32, node: N) {
+        if let Some(agreed) = self.entry(id).and_then(|entry| entry.agreed.as_mut()) {
+            agreed.push(node);
+        }
+    }
+
+    /// The serving nodes that come before this one for some of its keys. They are new, or were lost.
+    pub(crate) fn heirs(&self) -> impl Iterator<Item = N> {
+        self.peers.0.iter().filter(|peer| peer.serves && peer.keys_ahead > 0).map(|peer| peer.id)
+    }
+
+    /// Some of the keys whose objects are here, though the heir comes first. It is [told](Self::had) of them, and they are
+    /// [given up](Self::give_up) if it answers that it serves.
+    pub(crate) fn strays(&self, heir: N) -> Vec<Arc<str>> {
+        let made = self.entries().filter(|entry| entry.agreed.is_none() && entry.leaving.is_none());
+        let strays = made.filter(|entry| heir.is_ahead(self.me.0, entry.place));
+        strays.take(MAX_STRAYS).map(|entry| Arc::clone(&entry.key)).collect()
+    }
+
+    /// Handles the notice that another node has objects of these keys. Those of this node end, since the two nodes were
+    /// cut off from each other, and each may lack what the other has saved. Returns whether this node serves.
+    pub(crate) fn had(&mut self, from: N, keys: &[impl AsRef<str>]) -> bool {
+        if let Some(peer) = self.peers.get(from) {
+            peer.has_ceded = false;
+        }
+        self.epoch += 1;
+        for key in keys.iter().filter(|_| !cfg!(mutant = "second_object_outlasts_a_cut")) {
+            if let Some(id) = self.find(key.as_ref())
+                && self.entry(id).is_some_and(|entry| entry.agreed.is_none())
+            {
+                self.end(id, LeaveReason::Moved);
+            }
+        }
+        self.serves
+    }
+
+    pub(crate) fn give_up(&mut self, keys: &[Arc<str>]) {
+        for key in keys {
+            if let Some(id) = self.find(key) {
+                self.end(id, LeaveReason::Moved);
+            }
+        }
+    }
+
+    fn meet(&mut self, (id, life): (N, u64), source: Source) {
+        let (me, slots) = (self.me.0, &self.slots);
+        let keys_ahead = || slots.iter().flatten().filter(|it| id.is_ahead(me, it.place)).count();
+        if id != me {
+            self.peers.meet((id, life), source, self.now, keys_ahead);
+        }
+    }
+
+    fn digest(&self) -> u64 {
+        let all = self.peers.vouched(self.now).chain([self.me]);
+        all.fold(0, |digest, (id, life)| digest ^ id.digest(life))
+    }
+}

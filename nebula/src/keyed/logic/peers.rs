@@ -1,0 +1,174 @@
+//! The other nodes that may have objects of a service.
+//!
+//! A node learns of them from the directory, from their questions, and from the answers of third nodes. The last way
+//! lets two nodes that start at the same moment find each other before the directory lists them.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+/// How long a node is still asked after it was last listed or heard of.
+const REMEMBERED: Duration = Duration::from_secs(10);
+/// How long it may take until a node that others know is a known member of the cluster here.
+const NEWS_TIME: Duration = Duration::from_secs(2);
+/// The most nodes that are remembered on the word of others.
+const MAX_PEERS: usize = 4096;
+
+/// The id of a node.
+pub(crate) trait Member: Copy + Ord {
+    /// The hash by which a key is assigned to a node.
+    type Place: Copy;
+
+    /// The node with the highest weight comes first.
+    fn weight(self, place: Self::Place) -> u64;
+
+    /// A hash of the node in one of its lives.
+    fn digest(self, life: u64) -> u64;
+
+    /// Whether this node comes before the other one for a key.
+    fn is_ahead(self, other: Self, place: Self::Place) -> bool {
+        (Reverse(self.weight(place)), self) < (Reverse(other.weight(place)), other)
+    }
+}
+
+/// A node that the directory lists as one that answers questions about keys.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Listing<N> {
+    pub(crate) id: N,
+    /// Rises with each restart of the node.
+    pub(crate) life: u64,
+    /// Whether it takes calls of the service.
+    pub(crate) serves: bool,
+}
+
+/// What the connections show of a node that has not answered yet.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Contact {
+    /// It answers pings, or a connection is being made.
+    Alive,
+    /// Its connection has fallen silent, or none could be made.
+    Silent,
+    /// It is no known member of the cluster, and has no connection.
+    NoMember,
+}
+
+/// How a node has learned of another one.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Source {
+    Itself,
+    ThirdNode,
+}
+
+#[derive(Debug)]
+pub(super) struct Peer<N> {
+    pub(super) id: N,
+    life: u64,
+    /// When this life became known.
+    since: Duration,
+    /// Whether the directory has listed this life.
+    was_listed: bool,
+    is_listed: bool,
+    pub(super) serves: bool,
+    /// When it was last listed or has asked.
+    seen: Option<Duration>,
+    /// When it was last seen or named by another node.
+    mentioned: Duration,
+    /// It has none of the keys for which this node comes before it, and asks before it takes one.
+    pub(super) has_ceded: bool,
+    /// The number of keys that this node has, though the peer comes before it.
+    pub(super) keys_ahead: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct Peers<N>(pub(super) Vec<Peer<N>>);
+
+impl<N: Member> Peers<N> {
+    pub(super) fn get(&mut self, id: N) -> Option<&mut Peer<N>> {
+        let at = self.0.binary_search_by_key(&id, |peer| peer.id).ok()?;
+        self.0.get_mut(at)
+    }
+
+    /// Notes that a node is there. `keys_ahead` is called if it is new.
+    pub(super) fn meet(
+        &mut self,
+        (id, life): (N, u64),
+        source: Source,
+        now: Duration,
+        keys_ahead: impl FnOnce() -> usize,
+    ) {
+        if let Err(at) = self.0.binary_search_by_key(&id, |peer| peer.id)
+            && (source == Source::Itself || self.0.len() < MAX_PEERS)
+        {
+            let peer = Peer {
+                id,
+                life,
+                since: now,
+                was_listed: false,
+                is_listed: false,
+                serves: false,
+                seen: None,
+                mentioned: now,
+                has_ceded: false,
+                keys_ahead: keys_ahead(),
+            };
+            self.0.insert(at, peer);
+        }
+        let Some(peer) = self.get(id) else { return };
+        if life > peer.life {
+            (peer.life, peer.since, peer.was_listed) = (life, now, false);
+        }
+        peer.mentioned = now;
+        if source == Source::Itself {
+            peer.seen = Some(now);
+        }
+    }
+
+    /// Takes over the directory, all of whose nodes were met. One that it no longer lists is not forgotten at once: it
+    /// may have started again and have made objects already.
+    pub(super) fn set_listed(&mut self, listed: &[Listing<N>]) {
+        self.0.iter_mut().for_each(|peer| (peer.is_listed, peer.serves) = (false, false));
+        for listing in listed {
+            if let Some(peer) = self.get(listing.id) {
+                (peer.is_listed, peer.serves) = (true, listing.serves);
+                peer.was_listed |= listing.life >= peer.life;
+            }
+        }
+    }
+
+    pub(super) fn forget_old(&mut self, now: Duration) {
+        for peer in self.0.iter_mut().filter(|peer| peer.is_listed) {
+            (peer.seen, peer.mentioned) = (Some(now), now);
+        }
+        self.0.retain(|peer| now < peer.mentioned + REMEMBERED);
+    }
+
+    /// The nodes that this one names to others. What it has only heard is not passed on, or a dead node would never be
+    /// forgotten. Neither is a node that has left the directory, for which a new node would wait in vain.
+    pub(super) fn vouched(&self, now: Duration) -> impl Iterator<Item = (N, u64)> {
+        let is_new = move |peer: &Peer<N>| {
+            !peer.was_listed && peer.seen.is_some_and(|at| now < at + REMEMBERED)
+        };
+        self.0.iter().filter(move |peer| peer.is_listed || is_new(peer)).map(|peer| (peer.id, peer.life))
+    }
+
+    /// Whether a node that has not answered for this time is taken to have no object.
+    ///
+    /// A living node is waited for without a limit, since the first connection to it may take any time. A dead one costs
+    /// no more than the time in which its connection falls silent.
+    pub(super) fn is_lost(
+        &mut self,
+        id: N,
+        contact: Contact,
+        waited: Duration,
+        now: Duration,
+    ) -> bool {
+        match contact {
+            Contact::Alive => {
+                cfg!(mutant = "question_for_key_has_a_time_limit") && waited.as_millis() >= 300
+            }
+            Contact::Silent => !cfg!(mutant = "silent_node_is_asked_for_key"),
+            Contact::NoMember => {
+                self.get(id).is_none_or(|peer| peer.was_listed || now >= peer.since + NEWS_TIME)
+            }
+        }
+    }
+}

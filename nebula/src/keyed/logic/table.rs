@@ -1,0 +1,392 @@
+//! The objects of one service on one node, and the calls that wait for them.
+//!
+//! Promise: each key has one turn. Whoever has it has the object too, or the right to make it, until it calls
+//! [`Table::finish`]. A key stays in the table from before its claim until its object has ended, so no other node is told
+//! that it is free meanwhile.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::peers::{Member, Peers};
+use super::recency::Recency;
+
+/// The most calls that wait for one object.
+pub(crate) const MAX_WAITING: usize = 64;
+/// The most objects beyond the limit of a node that are still ending.
+const MAX_EXCESS: usize = 1024;
+/// The interval of [`Table::tick`]. Calls read no clock, and use the time of the last tick.
+pub(crate) const TICK: Duration = Duration::from_millis(250);
+/// The calls of an object are counted for this time and for the one before it.
+const WINDOW_SECONDS: u64 = 10;
+
+/// Its order is never used: lists are made from [`Table::entries`].
+#[allow(clippy::disallowed_types)]
+type KeyIndex = std::collections::HashMap<Arc<str>, u32>;
+
+/// Why an object ends: the argument of `on_leave`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum LeaveReason {
+    /// It has had no call for the [idle time](nebula::Service::idle_after).
+    Idle,
+    /// The node has [too many objects](nebula::Service::max_objects), and this one was idle longest.
+    Crowded,
+    /// Its key goes to another node, or another node has had an object of this key too.
+    Moved,
+    /// The service takes no more calls on this node.
+    Stopped,
+}
+
+impl LeaveReason {
+    /// Whether the calls that wait must ask again which node has the key.
+    #[inline]
+    fn gives_up_key(self) -> bool {
+        matches!(self, Self::Moved | Self::Stopped)
+    }
+}
+
+/// The settings of a keyed service.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) max_objects: usize,
+    pub(crate) idle_after: Duration,
+    pub(crate) is_exclusive: bool,
+}
+
+impl Settings {
+    pub(crate) const DEFAULT: Self =
+        Self { max_objects: 100_000, idle_after: Duration::from_secs(600), is_exclusive: false };
+}
+
+/// A call that waits for its turn. Dropping it refuses the call.
+pub(crate) trait Waiter {
+    fn has_given_up(&self) -> bool;
+}
+
+/// What becomes of a call that has arrived.
+#[derive(Debug)]
+pub(crate) enum Arrival<O> {
+    /// It has the turn of this entry. Without an object, it must [claim](Table::claim) the key and make one.
+    Turn(u32, Option<O>),
+    Queued,
+    NotServing,
+    /// The key is about to go to another node.
+    Moving,
+    QueueFull,
+    /// The node has as many objects as it may, and none is idle.
+    TableFull,
+}
+
+#[derive(Debug)]
+pub(crate) struct Entry<N: Member, O, W> {
+    pub(crate) key: Arc<str>,
+    pub(super) place: N::Place,
+    /// `None` while somebody has the turn.
+    object: Option<O>,
+    /// The nodes that have agreed to the claim. `None` once the object may be made.
+    pub(super) agreed: Option<Vec<N>>,
+    queue: VecDeque<W>,
+    pub(super) leaving: Option<LeaveReason>,
+    /// Another node waits for its end.
+    is_wanted: bool,
+    used: Duration,
+    /// The calls in the window of `used`, and in the one before it.
+    calls: [u32; 2],
+}
+
+impl<N: Member, O, W> Entry<N, O, W> {
+    /// The calls that run or wait.
+    pub(crate) fn load(&self) -> usize {
+        usize::from(self.object.is_none()) + self.queue.len()
+    }
+
+    /// The time since a call has last begun or ended.
+    pub(crate) fn unused(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.used)
+    }
+
+    /// The calls of the last 10 to 20 seconds, and that time.
+    pub(crate) fn recent_calls(&self, now: Duration) -> (u32, Duration) {
+        let [present, last] = self.calls_at(now);
+        let began = Duration::from_secs(now.as_secs() / WINDOW_SECONDS * WINDOW_SECONDS);
+        let span = now - began.saturating_sub(Duration::from_secs(WINDOW_SECONDS));
+        (present.saturating_add(last), span.max(TICK))
+    }
+
+    fn calls_at(&self, now: Duration) -> [u32; 2] {
+        let [present, _] = self.calls;
+        match (now.as_secs() / WINDOW_SECONDS).wrapping_sub(self.used.as_secs() / WINDOW_SECONDS) {
+            0 => self.calls,
+            1 => [0, present],
+            _ => [0, 0],
+        }
+    }
+
+    fn touch(&mut self, now: Duration, calls: u32) {
+        let [present, last] = self.calls_at(now);
+        (self.calls, self.used) = ([present.saturating_add(calls), last], now);
+    }
+}
+
+/// `N` is the id of a node, `O` an object, and `W` a call that waits.
+pub(crate) struct Table<N: Member, O, W> {
+    pub(super) me: (N, u64),
+    pub(super) settings: Settings,
+    pub(super) now: Duration,
+    pub(super) serves: bool,
+    /// Whether the other nodes that were there at the start are known.
+    pub(super) knows_peers: bool,
+    /// Rises when what other nodes have ceded no longer holds.
+    pub(super) epoch: u64,
+    pub(super) peers: Peers<N>,
+    ids: KeyIndex,
+    pub(super) slots: Vec<Option<Entry<N, O, W>>>,
+    vacant: Vec<u32>,
+    idle: Recency,
+    /// The number of entries with `leaving`.
+    leaving: usize,
+    /// The entries whose objects are to be ended. One may be listed twice.
+    endings: VecDeque<u32>,
+}
+
+impl<N: Member, O, W: Waiter> Table<N, O, W> {
+    /// Creates a table that takes no calls yet. `me` is the id and the life of this node.
+    pub(crate) fn new(me: (N, u64)) -> Self {
+        Self {
+            me,
+            settings: Settings::DEFAULT,
+            now: Duration::ZERO,
+            serves: false,
+            knows_peers: false,
+            epoch: 0,
+            peers: Peers(Vec::new()),
+            ids: KeyIndex::new(),
+            slots: Vec::new(),
+            vacant: Vec::new(),
+            idle: Recency::default(),
+            leaving: 0,
+            endings: VecDeque::new(),
+        }
+    }
+
+    /// Prepares a start of the service. No object is made before [`peers_are_known`](Self::peers_are_known).
+    pub(crate) fn start(&mut self, me: (N, u64), settings: Settings) {
+        (self.me, self.settings, self.knows_peers) = (me, settings, false);
+    }
+
+    /// Sets whether the service takes calls here. If it does not, all objects end.
+    pub(crate) fn set_serves(&mut self, serves: bool) {
+        if std::mem::replace(&mut self.serves, serves) == serves {
+            return;
+        }
+        // Other nodes take the keys of this one while it does not serve.
+        if !cfg!(mutant = "ceded_keys_outlast_a_pause") {
+            self.epoch += 1;
+            self.peers.0.iter_mut().for_each(|peer| peer.has_ceded = false);
+        }
+        if !serves {
+            (0..self.slots.len() as u32).for_each(|id| self.end(id, LeaveReason::Stopped));
+        }
+    }
+
+    /// Sets the time, and ends the objects that have been idle for too long.
+    pub(crate) fn tick(&mut self, now: Duration) {
+        self.now = now;
+        self.peers.forget_old(now);
+        let limit = self.settings.idle_after.saturating_add(TICK);
+        while let Some(id) = self.idle.oldest()
+            && self.entry(id).is_some_and(|entry| entry.unused(now) >= limit)
+        {
+            self.end(id, LeaveReason::Idle);
+        }
+    }
+
+    /// Handles a call. `place` is called for a new key, and `waiter` if the call must wait.
+    pub(crate) fn arrive(
+        &mut self,
+        key: &str,
+        place: impl FnOnce() -> N::Place,
+        waiter: impl FnOnce() -> W,
+    ) -> Arrival<O> {
+        if !self.serves {
+            return Arrival::NotServing;
+        }
+        let (now, Some(id)) = (self.now, self.find(key)) else { return self.insert(key, place()) };
+        let Some(entry) = self.entry(id) else { return Arrival::Moving };
+        if entry.leaving.is_none()
+            && let Some(object) = entry.object.take()
+        {
+            entry.touch(now, 1);
+            self.idle.remove(id);
+            return Arrival::Turn(id, Some(object));
+        }
+        if entry.leaving.is_some_and(LeaveReason::gives_up_key) {
+            return Arrival::Moving;
+        }
+        if entry.queue.len() >= MAX_WAITING {
+            entry.queue.retain(|waiter| !waiter.has_given_up());
+        }
+        if entry.queue.len() >= MAX_WAITING {
+            return Arrival::QueueFull;
+        }
+        entry.touch(now, 1);
+        entry.queue.push_back(waiter());
+        Arrival::Queued
+    }
+
+    /// Ends a turn, with the object unless that has ended. Returns the call that has the turn now, and its object.
+    pub(crate) fn finish(&mut self, id: u32, object: Option<O>) -> Option<(W, Option<O>)> {
+        let now = self.now;
+        let entry = self.entry(id)?;
+        entry.touch(now, 0);
+        if object.is_some() && entry.leaving.is_some() {
+            entry.object = object;
+            match entry.is_wanted {
+                true => self.endings.push_front(id),
+                false => self.endings.push_back(id),
+            }
+            return None;
+        }
+        match (entry.queue.pop_front(), object) {
+            (Some(waiter), Some(object)) => Some((waiter, Some(object))),
+            (Some(waiter), None) => {
+                entry.agreed = Some(Vec::new());
+                self.leaving -= usize::from(self.entry(id)?.leaving.take().is_some());
+                Some((waiter, None))
+            }
+            (None, Some(object)) => {
+                entry.object = Some(object);
+                self.idle.push(id);
+                None
+            }
+            (None, None) => {
+                self.remove(id);
+                None
+            }
+        }
+    }
+
+    /// Ends an object after the call that runs in it.
+    pub(crate) fn end(&mut self, id: u32, reason: LeaveReason) {
+        let Some(entry) = self.entry(id) else { return };
+        let (earlier, is_idle) = (entry.leaving, entry.object.is_some());
+        entry.leaving = earlier.filter(|earlier| earlier.gives_up_key()).or(Some(reason));
+        if reason.gives_up_key() {
+            entry.queue.clear();
+        }
+        if earlier.is_none() {
+            self.leaving += 1;
+            if is_idle {
+                self.idle.remove(id);
+                self.endings.push_back(id);
+            }
+        }
+    }
+
+    /// Ends an object before all that no other node waits for.
+    pub(super) fn end_first(&mut self, id: u32) {
+        self.end(id, LeaveReason::Moved);
+        if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_wanted, true)) {
+            self.endings.push_front(id);
+        }
+    }
+
+    /// Ends the idle objects for which `has_lost_lock` is true.
+    pub(crate) fn end_unlocked(&mut self, has_lost_lock: impl Fn(&O) -> bool) {
+        for id in 0..self.slots.len() as u32 {
+            if self.entry(id).and_then(|entry| entry.object.as_ref()).is_some_and(&has_lost_lock) {
+                self.end(id, LeaveReason::Moved);
+            }
+        }
+    }
+
+    pub(crate) fn has_endings(&self) -> bool {
+        !self.endings.is_empty()
+    }
+
+    /// Takes the turn of an object that is to be ended now. It is [finished](Self::finish) without the object.
+    pub(crate) fn next_ending(&mut self) -> Option<(u32, O, LeaveReason)> {
+        loop {
+            let id = self.endings.pop_front()?;
+            if let Some(entry) = self.entry(id)
+                && let Some(reason) = entry.leaving
+                && let Some(object) = entry.object.take()
+            {
+                return Some((id, object, reason));
+            }
+        }
+    }
+
+    pub(crate) fn find(&self, key: &str) -> Option<u32> {
+        self.ids.get(key).copied()
+    }
+
+    pub(crate) fn settings(&self) -> Settings {
+        self.settings
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.now
+    }
+
+    /// The number of keys, also those whose objects are being made or ended.
+    pub(crate) fn len(&self) -> usize {
+        self.ids.len()
+    }
+
+    pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry<N, O, W>> {
+        self.slots.iter().flatten()
+    }
+
+    pub(crate) fn entry(&mut self, id: u32) -> Option<&mut Entry<N, O, W>> {
+        self.slots.get_mut(id as usize)?.as_mut()
+    }
+
+    #[cold]
+    fn insert(&mut self, key: &str, place: N::Place) -> Arrival<O> {
+        let most = self.settings.max_objects.min(u32::MAX as usize - MAX_EXCESS);
+        if self.len() >= most + MAX_EXCESS {
+            return Arrival::TableFull;
+        }
+        if self.len() - self.leaving >= most {
+            let Some(oldest) = self.idle.oldest() else { return Arrival::TableFull };
+            self.end(oldest, LeaveReason::Crowded);
+        }
+        let id = self.vacant.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() as u32 - 1
+        });
+        let key = Arc::<str>::from(key);
+        self.ids.insert(Arc::clone(&key), id);
+        if let Some(slot) = self.slots.get_mut(id as usize) {
+            *slot = Some(Entry {
+                key,
+                place,
+                object: None,
+                agreed: Some(Vec::new()),
+                queue: VecDeque::new(),
+                leaving: None,
+                is_wanted: false,
+                used: self.now,
+                calls: [1, 0],
+            });
+        }
+        self.count_ahead(place, 1);
+        Arrival::Turn(id, None)
+    }
+
+    fn remove(&mut self, id: u32) {
+        let Some(entry) = self.slots.get_mut(id as usize).and_then(Option::take) else { return };
+        self.ids.remove(&entry.key);
+        self.vacant.push(id);
+        self.leaving -= usize::from(entry.leaving.is_some());
+        self.count_ahead(entry.place, -1);
+    }
+
+    fn count_ahead(&mut self, place: N::Place, change: isize) {
+        for peer in self.peers.0.iter_mut().filter(|peer| peer.id.is_ahead(self.me.0, place)) {
+            peer.keys_ahead = peer.keys_ahead.saturating_add_signed(change);
+        }
+    }
+}

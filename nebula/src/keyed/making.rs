@@ -1,0 +1,192 @@
+//! Makes an object: claims its key from the other nodes, takes its lock if the service is exclusive, and calls the function
+//! of the program.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use macula::rpc::RpcError;
+use nebula::NodeId;
+use nebula::lock::{Lock, LockError};
+use nebula::nodes::StickyKey;
+use nebula::plugin::Refusal;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Key;
+use super::exchange::Message;
+use super::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question, Verdict};
+use super::logic::peers::Contact;
+use super::objects::{Living, Objects, Turn, elsewhere};
+use super::upkeep::Site;
+
+/// How often a claim that waits looks at the table and at the connections.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The first and the longest pause before a node is asked again.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+
+impl<T: Send + 'static> Turn<T> {
+    /// Makes the object, unless the turn has one that can be used.
+    pub(super) async fn with_object(mut self) -> Result<Self, Refusal> {
+        if self.is_ready() {
+            return Ok(self);
+        }
+        self.drop_object();
+        let (objects, id) = (self.objects.clone().ok_or_else(elsewhere)?, self.id);
+        let text = objects.with_table(|table| table.begin_claim(id)).ok_or_else(elsewhere)?;
+        let claim = KeyClaim { objects: &objects, id, key: &text };
+        let lock = claim.win().await?;
+        let key = Key::new(text, lock.as_ref().map(|lock| lock.token()));
+        let make = AssertUnwindSafe(async { (objects.make)(key.clone()).await }).catch_unwind();
+        let made = match &lock {
+            None => make.await,
+            Some(lock) => lock.hold(make).await.map_err(|_| elsewhere())?,
+        };
+        let panicked = |_| Refusal::Failed("the function that makes the object panicked".into());
+        self.object = Some(Box::new(Living { value: made.map_err(panicked)??, key, lock }));
+        Ok(self)
+    }
+}
+
+/// The claim of a call that has the turn of a key.
+struct KeyClaim<'c, T: Send + 'static> {
+    objects: &'c Objects<T>,
+    id: u32,
+    key: &'c str,
+}
+
+impl<T: Send + 'static> KeyClaim<'_, T> {
+    /// Returns when the object may be made, with its lock if it needs one.
+    async fn win(&self) -> Result<Option<Arc<Lock>>, Refusal> {
+        if self.ask_all(false).await? {
+            return Ok(None);
+        }
+        let keep_asking = async {
+            loop {
+                let _ = timeout(ASK_AGAIN_AFTER, self.refused()).await;
+                self.objects.with_table(|table| table.begin_claim(self.id));
+                if let Err(refusal) = self.ask_all(false).await {
+                    return refusal;
+                }
+            }
+        };
+        let lock = tokio::select! {
+            biased;
+            lock = self.lock() => lock?,
+            refusal = keep_asking => return Err(refusal),
+        };
+        self.ask_all(true).await?;
+        Ok(Some(lock))
+    }
+
+    /// Asks until all nodes have agreed. Returns whether the object may be made, which it may not without its lock.
+    async fn ask_all(&self, has_lock: bool) -> Result<bool, Refusal> {
+        loop {
+            match self.objects.with_table(|table| table.claim(self.id, has_lock)) {
+                Claim::Make => return Ok(true),
+                Claim::Lock => return Ok(false),
+                Claim::Refuse => return Err(elsewhere()),
+                Claim::Wait => sleep(PAUSES.0).await,
+                Claim::Ask(peers, question) => {
+                    let site = self.objects.site().ok_or_else(elsewhere)?;
+                    let ask = |peer| self.ask(&site, peer, question);
+                    let mut answers: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
+                    while answers.next().await.transpose()?.is_some() {}
+                }
+            }
+        }
+    }
+
+    /// Asks one node until it has agreed or is lost.
+    async fn ask(&self, site: &Site, peer: NodeId, question: Question) -> Result<(), Refusal> {
+        let (began, mut pause) = (Instant::now(), PAUSES.0);
+        let is_lost = |contact| {
+            self.objects.with_table(|table| table.unanswered(self.id, peer, contact, began.elapsed()))
+        };
+        let watch = async || {
+            loop {
+                if self.is_refused() {
+                    return Err(elsewhere());
+                }
+                if is_lost(site.contact(peer)) {
+                    return Ok(());
+                }
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        let ask = async {
+            loop {
+                match site.send::<Answer<NodeId>>(peer, Message::Claim(self.key, question)).await {
+                    Ok(answer) => {
+                        self.objects.with_table(|it| it.answered(self.id, peer, question, &answer));
+                        match answer.verdict {
+                            Verdict::Free => return Ok(()),
+                            Verdict::Mine => return Err(elsewhere()),
+                            Verdict::Soon => {}
+                        }
+                    }
+                    // The questions are answered until the last object has ended, also by a node that shuts down.
+                    Err(RpcError::UnknownMethod | RpcError::Draining) => {
+                        self.objects.with_table(|table| table.pass_over(self.id, peer));
+                        return Ok(());
+                    }
+                    Err(RpcError::Malformed(why)) => {
+                        let node = peer.short();
+                        return Err(Refusal::Failed(format!("the node {node} cannot be asked for the key: {why}")));
+                    }
+                    Err(_) => {}
+                }
+                sleep(pause).await;
+                pause = (2 * pause).min(PAUSES.1);
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = watch() => ended,
+            ended = ask => ended,
+        }
+    }
+
+    fn is_refused(&self) -> bool {
+        self.objects.with_table(|table| table.is_refused(self.id))
+    }
+
+    async fn refused(&self) {
+        while !self.is_refused() {
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// The lock of the part of the key. All objects of the part share it, and it is given back with the last of them.
+    async fn lock(&self) -> Result<Arc<Lock>, Refusal> {
+        let site = self.objects.site().ok_or_else(elsewhere)?;
+        let part = StickyKey::of(self.key).part();
+        let held = site.locks.get(part).ok_or_else(elsewhere)?;
+        let _alone = held.taking.lock().await;
+        if let Some(lock) = held.lock.lock().upgrade().filter(|lock| lock.is_held()) {
+            return Ok(lock);
+        }
+        let node = site.host.node().ok_or_else(elsewhere)?;
+        let lock = match node.lock(format!("{}/{part}", site.host.service())).await {
+            Ok(lock) => Arc::new(lock),
+            Err(error @ (LockError::Unavailable { .. } | LockError::NodeStopped)) => {
+                return Err(Refusal::Unavailable(error.to_string()));
+            }
+            Err(error) => return Err(Refusal::Failed(error.to_string())),
+        };
+        *held.lock.lock() = Arc::downgrade(&lock);
+        Ok(lock)
+    }
+}
+
+impl Site {
+    #[inline]
+    fn contact(&self, peer: NodeId) -> Contact {
+        match self.mesh.peer(&peer) {
+            state if state.suspect => Contact::Silent,
+            state if state.connected || self.mesh.view().node(&peer).is_some() => Contact::Alive,
+            _ => Contact::NoMember,
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! The plugin of a keyed service, and its task, which follows the directory and ends objects.
+
+use std::borrow::Cow;
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use macula::Mesh;
+use macula::directory::{NodeRecord, NodeStatus};
+use macula::sync::Mutex;
+use macula::text::Safe;
+use nebula::call::EXCLUSIVE_METADATA;
+use nebula::lock::Lock;
+use nebula::nodes::StickyKey;
+use nebula::plugin::{Host, Plugin};
+use nebula::{Children, Error, NodeId, Restart, plugin};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use super::LeaveReason;
+use super::exchange::{self, Message, PREFIX};
+use super::logic::peers::Listing;
+use super::logic::table::{Settings, TICK};
+use super::objects::{Objects, Turn};
+use super::report::ObjectList;
+
+/// The time that `on_leave` has.
+const LEAVE_TIME: Duration = Duration::from_secs(5);
+/// The most objects of a service whose `on_leave` runs at once.
+const LEAVING_AT_ONCE: usize = 256;
+/// How long a service that starts waits for the present records of the other nodes.
+const REFRESH_TIME: Duration = Duration::from_secs(3);
+/// How often a service that stops looks whether its objects have ended.
+const STOP_PERIOD: Duration = Duration::from_millis(2);
+/// The longest name of a service that leaves room for the names of its hidden service and its locks.
+const MAX_NAME_BYTES: usize = 128 - PREFIX.len();
+
+/// The node on which the service runs.
+pub(super) struct Site {
+    pub(super) mesh: Mesh,
+    pub(super) host: Host,
+    pub(super) hidden_name: String,
+    pub(super) settings: Settings,
+    is_global: bool,
+    /// One for each part of the keys, if the service is exclusive.
+    pub(super) locks: Vec<PartLock>,
+}
+
+#[derive(Default)]
+pub(super) struct PartLock {
+    /// Held while the lock is requested.
+    pub(super) taking: tokio::sync::Mutex<()>,
+    pub(super) lock: Mutex<Weak<Lock>>,
+}
+
+/// It is the outermost plugin, so the others have started before the first object is made, and stop after the last one has
+/// ended.
+pub(crate) struct KeyedPlugin<T: Send + 'static> {
+    pub(crate) objects: Arc<Objects<T>>,
+    pub(crate) settings: Arc<Mutex<Settings>>,
+    pub(crate) is_global: bool,
+    /// The zero of the table's time.
+    pub(crate) began: Instant,
+}
+
+#[plugin]
+impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
+    fn name(&self) -> Cow<'static, str> {
+        "keyed".into()
+    }
+
+    async fn start(&self, host: &Host) -> nebula::Result<Children> {
+        let site = Arc::new(self.site(host)?);
+        let life = site.mesh.record(&site.mesh.id()).map_or(0, |record| record.incarnation);
+        self.objects.with_table(|table| {
+            table.start((site.mesh.id(), life), site.settings);
+            table.tick(self.began.elapsed());
+        });
+        if site.is_global {
+            let hidden = exchange::service(&self.objects, &site.hidden_name);
+            site.mesh.serve(hidden).map_err(|error| Error::msg(error.to_string()))?;
+        }
+        *self.objects.site.lock() = Some(Arc::clone(&site));
+        if let Some(extensions) = host.extensions() {
+            extensions.insert(ObjectList::new(&self.objects));
+        }
+        let (objects, began) = (Arc::clone(&self.objects), self.began);
+        let upkeep = Mutex::new(Some(Upkeep { objects, site, began }));
+        Ok(Children::new().child("objects", Restart::Never, move |stop| {
+            let upkeep = upkeep.lock().take();
+            async move {
+                if let Some(upkeep) = upkeep {
+                    stop.run_until_cancelled(upkeep.run()).await;
+                }
+            }
+        }))
+    }
+
+    async fn stop(&self, _: &Host) -> nebula::Result<()> {
+        self.objects.with_table(|table| table.set_serves(false));
+        while self.objects.with_table(|table| table.len()) > 0 {
+            sleep(STOP_PERIOD).await;
+        }
+        Ok(())
+    }
+}
+
+impl<T: Send + 'static> KeyedPlugin<T> {
+    fn site(&self, host: &Host) -> nebula::Result<Site> {
+        let node = host.node().ok_or_else(|| Error::msg("the node has stopped"))?;
+        let (name, settings) = (host.service(), *self.settings.lock());
+        if name.len() > MAX_NAME_BYTES {
+            let advice = format!("the name of a keyed service has at most {MAX_NAME_BYTES} bytes");
+            return Err(Error::msg(advice));
+        }
+        let mut others = node.cluster().instances(name).into_iter().filter(|other| !other.local);
+        if let Some(other) =
+            others.find(|it| it.metadata.contains_key(EXCLUSIVE_METADATA) != settings.is_exclusive)
+        {
+            return Err(Error::msg(format!(
+                "`{name}` has `.exclusive()` on only one of this node and {}: to change that, stop the service on \
+                 all nodes first",
+                Safe(&other.node_name)
+            )));
+        }
+        let parts = if settings.is_exclusive { StickyKey::PARTS } else { 0 };
+        Ok(Site {
+            mesh: node.mesh().clone(),
+            host: host.clone(),
+            hidden_name: format!("{PREFIX}{name}"),
+            settings,
+            is_global: self.is_global,
+            locks: (0..parts).map(|_| PartLock::default()).collect(),
+        })
+    }
+}
+
+impl<T: Send + 'static> Objects<T> {
+    /// Tells the table whether the service takes calls now, and returns that.
+    pub(super) fn read_status(&self) -> bool {
+        let service = self.site().and_then(|site| site.host.node()?.service(site.host.service()));
+        self.with_table(|table| {
+            let serves = service.as_ref().is_some_and(|service| service.accepts_calls());
+            table.set_serves(serves);
+            serves
+        })
+    }
+
+    /// Takes the turn of the next object that is to be ended.
+    fn next_ending(self: &Arc<Self>) -> Option<(Turn<T>, LeaveReason)> {
+        let (id, object, reason) = self.table.lock().next_ending()?;
+        let mut turn = Turn::new(Arc::clone(self), id, Some(object));
+        // From here on, the object is dropped with the turn.
+        turn.begin();
+        Some((turn, reason))
+    }
+}
+
+/// The task of a service. When it is dropped, the service has no objects any more, and answers no questions.
+struct Upkeep<T: Send + 'static> {
+    objects: Arc<Objects<T>>,
+    site: Arc<Site>,
+    began: Instant,
+}
+
+impl<T: Send + 'static> Upkeep<T> {
+    async fn run(&self) {
+        tokio::join!(self.meet_peers(), self.follow(), self.end_objects());
+    }
+
+    /// Announces this node, and then reads the directory anew. So of two nodes that start, one at least knows the other.
+    async fn meet_peers(&self) {
+        let Site { mesh, hidden_name, is_global, .. } = &*self.site;
+        if *is_global {
+            let mut changes = mesh.watch_view();
+            let is_listed = || mesh.record(&mesh.id()).is_some_and(|own| lists(&own, hidden_name));
+            while !is_listed() {
+                let _ = timeout(TICK, changes.changed()).await;
+            }
+            mesh.refresh(REFRESH_TIME).await;
+            self.read_directory();
+        }
+        self.objects.with_table(|table| table.peers_are_known());
+    }
+
+    /// Keeps the table up to date, and hands objects to the nodes that come first for them.
+    async fn follow(&self) {
+        let (mut changes, mut ticks) = (self.site.mesh.watch_view(), interval(TICK));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut notices, mut told) = (FuturesUnordered::new(), Vec::new());
+        self.read_directory();
+        loop {
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => self.tick(),
+                Ok(()) = changes.changed() => self.read_directory(),
+                Some(heir) = notices.next() => {
+                    told.retain(|told| *told != heir);
+                    continue;
+                }
+            }
+            self.objects.read_status();
+            let heirs: Vec<_> = self.objects.with_table(|table| table.heirs().collect());
+            for heir in heirs {
+                if !told.contains(&heir) {
+                    told.push(heir);
+                    notices.push(self.hand_over(heir));
+                }
+            }
+        }
+    }
+
+    fn tick(&self) {
+        let is_lost = |part: &PartLock| part.lock.lock().upgrade().is_some_and(|it| !it.is_held());
+        let has_lost = self.site.locks.iter().any(is_lost);
+        self.objects.with_table(|table| {
+            table.tick(self.began.elapsed());
+            if has_lost {
+                table.end_unlocked(|object| !object.is_usable());
+            }
+        });
+    }
+
+    fn read_directory(&self) {
+        let Site { mesh, host, hidden_name, is_global, .. } = &*self.site;
+        let view = mesh.view();
+        let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
+        let listed = records.filter(|record| *is_global && lists(record, hidden_name)).map(|record| {
+            let serves = record.status == NodeStatus::Serving && lists(record, host.service());
+            Listing { id: record.node, life: record.incarnation, serves }
+        });
+        let listed: Vec<_> = listed.collect();
+        self.objects.with_table(|table| table.set_listed(&listed));
+    }
+
+    /// Gives up the objects for which this node comes after another one, if that answers and serves.
+    async fn hand_over(&self, heir: NodeId) -> NodeId {
+        loop {
+            let keys = self.objects.with_table(|table| table.strays(heir));
+            let notice = Message::Strays(keys.iter().map(|key| &**key).collect());
+            if keys.is_empty() || !matches!(self.site.send(heir, notice).await, Ok(true)) {
+                return heir;
+            }
+            self.objects.with_table(|table| table.give_up(&keys));
+        }
+    }
+
+    async fn end_objects(&self) {
+        let mut leaving = FuturesUnordered::new();
+        loop {
+            while leaving.len() < LEAVING_AT_ONCE
+                && let Some((turn, reason)) = self.objects.next_ending()
+            {
+                leaving.push(self.leave(turn, reason));
+            }
+            tokio::select! {
+                biased;
+                Some(()) = leaving.next() => tokio::task::coop::consume_budget().await,
+                () = self.objects.has_endings.notified() => {}
+            }
+        }
+    }
+
+    /// Runs `on_leave`, unless the object was discarded or has lost its lock.
+    async fn leave(&self, mut turn: Turn<T>, reason: LeaveReason) {
+        let Some(object) = turn.object.as_mut().filter(|object| object.is_usable()) else { return };
+        let leave = async { (self.objects.leave)(&mut object.value, reason).await };
+        let leave = timeout(LEAVE_TIME, leave).map(|ended| ended.is_ok());
+        let leave = AssertUnwindSafe(leave).catch_unwind();
+        let ended = match &object.lock {
+            None => Ok(leave.await),
+            Some(lock) => lock.hold(leave).await,
+        };
+        let fault = match ended {
+            Ok(Ok(true)) => return,
+            Ok(Ok(false)) => "took more than 5 s",
+            Ok(Err(_)) => "panicked",
+            Err(_) => "has lost its lock",
+        };
+        let (service, key) = (self.site.host.service(), Safe(object.key.as_str()));
+        tracing::error!(service, %key, "`on_leave` of an object {fault}, and was not completed");
+    }
+}
+
+impl<T: Send + 'static> Drop for Upkeep<T> {
+    fn drop(&mut self) {
+        *self.objects.site.lock() = None;
+        self.objects.with_table(|table| table.set_serves(false));
+        while self.objects.next_ending().is_some() {}
+        if self.site.is_global && Handle::try_current().is_ok() {
+            self.site.mesh.remove_service(&self.site.hidden_name);
+        }
+    }
+}
+
+#[inline]
+fn lists(record: &NodeRecord, service: &str) -> bool {
+    record.services.iter().any(|known| known.name == service)
+}

@@ -1,0 +1,265 @@
+//! A node: the real table, and in place of the tasks of `nebula/src/keyed` the same steps as events.
+
+mod turns;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nebula::lock::contract::{EXPIRES_AFTER, LEASE_DURATION};
+use rand::RngExt;
+
+use super::world::{Event, KEYS, Local, MAX_LAG, NODES, PARTS, Record, Scenario, World};
+use crate::logic::claims::Question;
+use crate::logic::peers::Listing;
+use crate::logic::table::{Settings, TICK, Table, Waiter};
+
+#[derive(Clone, Copy)]
+pub(super) struct Call {
+    pub(super) caller: usize,
+    pub(super) attempt: u64,
+    pub(super) key: usize,
+}
+
+/// A call in a queue. The node refuses it if the table has dropped it.
+struct Queued(Arc<Call>);
+
+impl Waiter for Queued {
+    fn has_given_up(&self) -> bool {
+        false
+    }
+}
+
+struct Object {
+    key: usize,
+    version: u64,
+    /// The grant of the lock of its part.
+    lock: Option<Arc<u64>>,
+}
+
+/// The lock of a part of the keys, as the voters know it.
+#[derive(Default)]
+pub(super) struct PartLock {
+    token: u64,
+    /// The node, its life, and the grant, of which each object and claim has a clone.
+    holder: Option<(usize, u64, Arc<u64>)>,
+    /// When the holder stops counting on it, and when the voters give it to another one.
+    ends: Option<(u64, u64)>,
+}
+
+/// A task of some node.
+#[derive(Clone, Copy)]
+pub(super) struct Task {
+    node: usize,
+    life: u64,
+    number: u64,
+}
+
+/// What has the turn of a key.
+struct Turn {
+    number: u64,
+    id: u32,
+    key: usize,
+    /// `None` if it ends the object.
+    call: Option<Call>,
+    object: Option<Object>,
+    lock: Option<Arc<u64>>,
+    /// When the code of the object that runs now ends.
+    runs_until: Option<u64>,
+    is_making: bool,
+    round: u32,
+    /// The nodes that were asked in this round and have not answered, and since when.
+    open: Vec<usize>,
+    asked_at: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Node {
+    pub(super) record: Record,
+    table: Option<Table<u8, Object, Queued>>,
+    turns: Vec<Turn>,
+    turns_taken: u64,
+    queued: Vec<Arc<Call>>,
+    pub(super) is_shutting_down: bool,
+    pub(super) ended_at: Option<u64>,
+    /// The time from which all know this life.
+    pub(super) known_from: u64,
+    /// The time from which it has a connection to each node.
+    pub(super) connected_from: [Option<u64>; NODES],
+}
+
+impl Node {
+    /// Whether it has an object that is not just being made or ended.
+    pub(super) fn has_settled_object(&self, key: usize) -> bool {
+        self.table.as_ref().is_some_and(|table| table.find(KEYS[key]).is_some())
+            && self.turns.iter().all(|turn| turn.key != key)
+    }
+
+    fn table(&mut self) -> &mut Table<u8, Object, Queued> {
+        self.table.as_mut().unwrap()
+    }
+}
+
+impl World {
+    pub(super) fn start(&mut self, node: usize) {
+        let old = self.nodes[node].record;
+        let record = Record { life: old.life + 1, is_member: true, serves: true, ..old };
+        let mut table = Table::new((node as u8, record.life));
+        let settings = Settings {
+            max_objects: KEYS.len(),
+            idle_after: Duration::from_millis([0, 600_000, 600_000][self.rng.random_range(0..3)]),
+            is_exclusive: self.scenario == Scenario::Faults { is_exclusive: true },
+        };
+        table.start((node as u8, record.life), settings);
+        table.tick(Duration::from_millis(self.now));
+        table.set_serves(true);
+        let known_from = self.now + MAX_LAG;
+        self.nodes[node] = Node { record, table: Some(table), known_from, ..Node::default() };
+        self.views[node] = [Record::default(); NODES];
+        self.announce(node, 0);
+        for of in (0..NODES).filter(|of| *of != node) {
+            let (record, lag) = (self.nodes[of].record, self.lag());
+            self.after(lag, Event::News { observer: node, of, record });
+        }
+        let refresh = 2 * self.delay();
+        self.later(node, refresh, Local::Refreshed);
+        self.later(node, TICK.as_millis() as u64, Local::Tick);
+    }
+
+    pub(super) fn set_serves(&mut self, node: usize, serves: bool) {
+        self.nodes[node].record.serves = serves;
+        self.nodes[node].table().set_serves(serves);
+        self.announce(node, 0);
+        self.tidy(node);
+    }
+
+    pub(super) fn shut_down(&mut self, node: usize) {
+        self.nodes[node].is_shutting_down = true;
+        self.set_serves(node, false);
+    }
+
+    pub(super) fn crash(&mut self, node: usize) {
+        let record = Record { is_member: false, serves: false, ..self.nodes[node].record };
+        let ended = Node { record, ended_at: Some(self.now), ..Node::default() };
+        let Node { turns, queued, .. } = std::mem::replace(&mut self.nodes[node], ended);
+        for turn in &turns {
+            self.rows[turn.key].running -= u32::from(turn.runs_until.is_some());
+        }
+        let calls = turns.iter().filter_map(|turn| turn.call);
+        calls.chain(queued.iter().map(|call| **call)).for_each(|call| self.lose(call));
+    }
+
+    /// The node no longer reaches the voters. Its last renewal was sent up to a second ago.
+    pub(super) fn stop_renewing(&mut self, node: usize) {
+        let renewed = self.now.saturating_sub(self.rng.random_range(0..1000));
+        let [lease, expiry] = [LEASE_DURATION, EXPIRES_AFTER].map(|it| it.as_millis() as u64);
+        for part in 0..PARTS {
+            let lock = &mut self.locks[part];
+            if lock.holder.as_ref().is_some_and(|holder| holder.0 == node) && lock.ends.is_none() {
+                lock.ends = Some((renewed + lease, renewed + expiry));
+                let what = Local::LeaseEnds { part, token: lock.token };
+                self.later(node, renewed + lease - self.now, what);
+            }
+        }
+    }
+
+    pub(super) fn read_directory(&mut self, node: usize) {
+        let listed = self.views[node].iter().enumerate().filter(|(_, record)| record.is_member);
+        let listing = |(id, record): (usize, &Record)| Listing {
+            id: id as u8,
+            life: record.life,
+            serves: record.serves,
+        };
+        let listed: Vec<_> = listed.map(listing).collect();
+        if let Some(table) = &mut self.nodes[node].table {
+            table.set_listed(&listed);
+        }
+    }
+
+    pub(super) fn local(&mut self, node: usize, life: u64, what: Local) {
+        if self.nodes[node].record.life != life || self.nodes[node].table.is_none() {
+            return;
+        }
+        match what {
+            Local::Tick => {
+                self.nodes[node].table().tick(Duration::from_millis(self.now));
+                self.tell_heirs(node);
+                self.later(node, TICK.as_millis() as u64, Local::Tick);
+            }
+            // It asks the members that it knows, which those that have just started may not be.
+            Local::Refreshed => {
+                for of in (0..NODES).filter(|of| *of != node) {
+                    if self.nodes[of].known_from <= self.now {
+                        self.learn(node, of, self.nodes[of].record);
+                    }
+                }
+                self.nodes[node].table().peers_are_known();
+            }
+            Local::Wake { task } => self.wake(node, task),
+            Local::Answer { task, round, by, answer, question } => {
+                self.answered(node, (task, round), by, question, &answer);
+            }
+            Local::GiveUp { keys } => self.nodes[node].table().give_up(&keys),
+            Local::LeaseEnds { part, token } => self.lease_ends(node, part, token),
+        }
+        self.tidy(node);
+    }
+
+    pub(super) fn question(
+        &mut self,
+        to: usize,
+        (task, round): (Task, u32),
+        key: usize,
+        question: Question,
+    ) {
+        if self.cut_since(task.node, to).is_some() || self.nodes[to].table.is_none() {
+            return;
+        }
+        self.nodes[to].connected_from[task.node] = Some(self.now);
+        let key = (KEYS[key], self.places[key]);
+        let answer = self.nodes[to].table().answer(task.node as u8, key, question);
+        let what = Local::Answer { task: task.number, round, by: to, answer, question };
+        let delay = self.delay();
+        self.after(delay, Event::Local { node: task.node, life: task.life, what });
+        self.tidy(to);
+    }
+
+    pub(super) fn strays(&mut self, to: usize, (node, life): (usize, u64), keys: Vec<Arc<str>>) {
+        if self.cut_since(node, to).is_some() || self.nodes[to].table.is_none() {
+            return;
+        }
+        if self.nodes[to].table().had(node as u8, &keys) {
+            let delay = self.delay();
+            self.after(delay, Event::Local { node, life, what: Local::GiveUp { keys } });
+        }
+        self.tidy(to);
+    }
+
+    fn tell_heirs(&mut self, node: usize) {
+        for heir in self.nodes[node].table().heirs().collect::<Vec<_>>() {
+            let keys = self.nodes[node].table().strays(heir);
+            if !keys.is_empty() {
+                let (from, delay) = ((node, self.nodes[node].record.life), self.delay());
+                self.after(delay, Event::Strays { to: heir.into(), from, keys });
+            }
+        }
+    }
+
+    /// Refuses the calls that the table has dropped, ends objects, and completes a shutdown.
+    fn tidy(&mut self, node: usize) {
+        while let Some(at) = self.nodes[node].queued.iter().position(|it| Arc::strong_count(it) == 1) {
+            let call = self.nodes[node].queued.swap_remove(at);
+            self.reply(node, *call, false);
+        }
+        while let Some((id, object, _)) = self.nodes[node].table().next_ending() {
+            self.take_turn(node, id, object.key, None, Some(object));
+        }
+        if self.nodes[node].is_shutting_down && self.nodes[node].table().len() == 0 {
+            self.crash(node);
+            self.announce(node, 0);
+        }
+    }
+
+    fn later(&mut self, node: usize, time: u64, what: Local) {
+        self.after(time, Event::Local { node, life: self.nodes[node].record.life, what });
+    }
+}

@@ -1,0 +1,252 @@
+//! The way of a call through a node: its turn, the claim, the lock, and the code of the object.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::RngExt;
+
+use super::{Call, Object, Queued, Task, Turn};
+use crate::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question};
+use crate::logic::peers::Contact;
+use crate::logic::table::Arrival;
+use crate::simulation::world::{Event, KEYS, Local, PARTS, Scenario, World};
+
+/// How often a claim looks at its connections, or at its lock.
+const LOOK: u64 = 50;
+
+impl World {
+    pub(in crate::simulation) fn arrive(&mut self, node: usize, call: Call) {
+        if !self.reaches(call, node) || self.nodes[node].table.is_none() {
+            return self.lose(call);
+        }
+        let (place, shared) = (self.places[call.key], Arc::new(call));
+        let waiter = || Queued(Arc::clone(&shared));
+        match self.nodes[node].table().arrive(KEYS[call.key], || place, waiter) {
+            Arrival::Turn(id, object) => self.take_turn(node, id, call.key, Some(call), object),
+            Arrival::Queued => self.nodes[node].queued.push(shared),
+            _ => self.reply(node, call, false),
+        }
+        self.tidy(node);
+    }
+
+    pub(super) fn take_turn(
+        &mut self,
+        node: usize,
+        id: u32,
+        key: usize,
+        call: Option<Call>,
+        object: Option<Object>,
+    ) {
+        let has_lost_lock = object.as_ref().is_some_and(|it| !self.holds(key, it.lock.as_ref()));
+        if has_lost_lock {
+            call.inspect(|call| self.reply(node, *call, false));
+            drop(object);
+            return self.finish(node, id, None);
+        }
+        let own = &mut self.nodes[node];
+        own.turns_taken += 1;
+        let turn = Turn {
+            number: own.turns_taken,
+            id,
+            key,
+            call,
+            lock: object.as_ref().and_then(|object| object.lock.clone()),
+            object,
+            runs_until: None,
+            is_making: false,
+            round: 0,
+            open: Vec::new(),
+            asked_at: self.now,
+        };
+        match turn.object {
+            Some(_) => self.run_code(node, turn),
+            None => self.claim(node, turn),
+        }
+    }
+
+    pub(super) fn wake(&mut self, node: usize, number: u64) {
+        let turns = &mut self.nodes[node].turns;
+        let Some(at) = turns.iter().position(|turn| turn.number == number) else { return };
+        match turns[at].runs_until {
+            Some(until) if until > self.now => {}
+            Some(_) => {
+                let turn = turns.swap_remove(at);
+                self.code_has_ended(node, turn);
+            }
+            None => {
+                let turn = turns.swap_remove(at);
+                self.claim(node, turn);
+            }
+        }
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        node: usize,
+        (number, round): (u64, u32),
+        by: usize,
+        question: Question,
+        answer: &Answer<u8>,
+    ) {
+        let own = &mut self.nodes[node];
+        let is_open = |turn: &&mut Turn| {
+            (turn.number, turn.round) == (number, round) && turn.open.contains(&by)
+        };
+        let Some(turn) = own.turns.iter_mut().find(is_open) else { return };
+        turn.open.retain(|open| *open != by);
+        let id = turn.id;
+        own.table().answered(id, by as u8, question, answer);
+    }
+
+    pub(super) fn lease_ends(&mut self, node: usize, part: usize, token: u64) {
+        let is_lost = |key: usize, lock: &Option<Arc<u64>>| {
+            key % PARTS == part && lock.as_deref() == Some(&token)
+        };
+        self.nodes[node].table().end_unlocked(|object| is_lost(object.key, &object.lock));
+        while let Some(at) = self.nodes[node].turns.iter().position(|it| is_lost(it.key, &it.lock)) {
+            let turn = self.nodes[node].turns.swap_remove(at);
+            self.rows[turn.key].running -= u32::from(turn.runs_until.is_some());
+            self.refuse(node, turn);
+        }
+    }
+
+    fn claim(&mut self, node: usize, mut turn: Turn) {
+        let (id, asked_at) = (turn.id, turn.asked_at);
+        let waited = Duration::from_millis(self.now - asked_at);
+        turn.open.retain(|peer| {
+            let contact = self.contact(node, *peer, asked_at);
+            !self.nodes[node].table().unanswered(id, *peer as u8, contact, waited)
+        });
+        // A question has a timeout, after which it is asked again.
+        let waits = !turn.open.is_empty() && waited < Duration::from_secs(2);
+        if !waits || self.nodes[node].table().is_refused(id) {
+            match self.nodes[node].table().claim(id, turn.lock.is_some()) {
+                Claim::Refuse => return self.refuse(node, turn),
+                Claim::Make => {
+                    (turn.is_making, turn.open) = (true, Vec::new());
+                    return self.run_code(node, turn);
+                }
+                Claim::Wait => {}
+                Claim::Lock => {
+                    turn.lock = self.try_lock(node, turn.key % PARTS);
+                    if turn.lock.is_none() && waited >= ASK_AGAIN_AFTER {
+                        self.nodes[node].table().begin_claim(id);
+                        turn.asked_at = self.now;
+                    }
+                }
+                Claim::Ask(peers, question) => {
+                    (turn.round, turn.asked_at) = (turn.round + 1, self.now);
+                    turn.open = peers.into_iter().map(usize::from).collect();
+                    for to in &turn.open {
+                        self.ask(node, &turn, *to, question);
+                    }
+                }
+            }
+        }
+        self.later(node, LOOK, Local::Wake { task: turn.number });
+        self.nodes[node].turns.push(turn);
+    }
+
+    fn ask(&mut self, node: usize, turn: &Turn, to: usize, question: Question) {
+        let is_known = self.views[node][to].is_member;
+        if !is_known && self.nodes[node].connected_from[to].is_none() {
+            return;
+        }
+        let dial = if self.scenario == Scenario::Kill { 5 } else { self.rng.random_range(5..700) };
+        let from = *self.nodes[node].connected_from[to].get_or_insert(self.now + dial);
+        let task = Task { node, life: self.nodes[node].record.life, number: turn.number };
+        let delay = from.saturating_sub(self.now) + self.delay();
+        self.outcome.questions += 1;
+        self.after(delay, Event::Question { to, task, round: turn.round, key: turn.key, question });
+    }
+
+    fn contact(&self, node: usize, peer: usize, asked_at: u64) -> Contact {
+        let gone = self.nodes[peer].ended_at.or(self.cut_since(node, peer));
+        let is_connected = self.nodes[node].connected_from[peer].is_some() && gone.is_none();
+        match gone {
+            _ if !self.views[node][peer].is_member && !is_connected => Contact::NoMember,
+            // Only a connection that is in use is found to be silent.
+            Some(since) if self.now >= since.max(asked_at) + self.silence_time() => Contact::Silent,
+            _ => Contact::Alive,
+        }
+    }
+
+    fn try_lock(&mut self, node: usize, part: usize) -> Option<Arc<u64>> {
+        let (life, lock) = (self.nodes[node].record.life, &mut self.locks[part]);
+        let is_over = |end: fn((u64, u64)) -> u64| lock.ends.is_some_and(|it| self.now >= end(it));
+        let is_free = match &lock.holder {
+            Some((id, of, grant)) if (*id, *of) == (node, life) && !is_over(|ends| ends.0) => {
+                return Some(Arc::clone(grant));
+            }
+            Some((.., grant)) if lock.ends.is_none() => Arc::strong_count(grant) == 1,
+            Some(_) => is_over(|ends| ends.1),
+            None => true,
+        };
+        if !is_free || self.cut.as_ref().is_some_and(|(side, _)| side[node]) {
+            return None;
+        }
+        lock.token += 1;
+        let grant = Arc::new(lock.token);
+        (lock.holder, lock.ends) = (Some((node, life, Arc::clone(&grant))), None);
+        Some(grant)
+    }
+
+    fn holds(&self, key: usize, grant: Option<&Arc<u64>>) -> bool {
+        let lock = &self.locks[key % PARTS];
+        let is_running = lock.ends.is_none_or(|(lease, _)| self.now < lease);
+        grant.is_none_or(|grant| **grant == lock.token && is_running)
+    }
+
+    fn run_code(&mut self, node: usize, mut turn: Turn) {
+        self.code_begins(turn.key);
+        if turn.is_making {
+            let version = self.rows[turn.key].version;
+            turn.object = Some(Object { key: turn.key, version, lock: turn.lock.clone() });
+            self.outcome.made += 1;
+        }
+        let is_slow = self.scenario != Scenario::Kill && self.rng.random_ratio(1, 50);
+        let takes = self.rng.random_range(1..if is_slow { 800 } else { 30 });
+        turn.runs_until = Some(self.now + takes);
+        self.later(node, takes, Local::Wake { task: turn.number });
+        self.nodes[node].turns.push(turn);
+    }
+
+    fn code_has_ended(&mut self, node: usize, mut turn: Turn) {
+        let row = &mut self.rows[turn.key];
+        row.running -= 1;
+        if std::mem::take(&mut turn.is_making) {
+            return self.run_code(node, turn);
+        }
+        let (Some(call), Some(object)) = (turn.call, &mut turn.object) else {
+            return self.refuse(node, turn);
+        };
+        if object.version != row.version {
+            // The object discards itself.
+            self.outcome.refused_writes += 1;
+            return self.refuse(node, turn);
+        }
+        object.version += 1;
+        row.version = object.version;
+        self.outcome.calls += 1;
+        self.reply(node, call, true);
+        // Some calls are cut off at their end, which ends the object.
+        let object = turn.object.take().filter(|_| !self.rng.random_ratio(1, 30));
+        let id = turn.id;
+        drop(turn);
+        self.finish(node, id, object);
+    }
+
+    /// Ends a turn without its object.
+    fn refuse(&mut self, node: usize, turn: Turn) {
+        let Turn { id, call, .. } = { turn };
+        call.inspect(|call| self.reply(node, *call, false));
+        self.finish(node, id, None);
+    }
+
+    fn finish(&mut self, node: usize, id: u32, object: Option<Object>) {
+        if let Some((Queued(call), object)) = self.nodes[node].table().finish(id, object) {
+            self.nodes[node].queued.retain(|queued| !Arc::ptr_eq(queued, &call));
+            self.take_turn(node, id, call.key, Some(*call), object);
+        }
+    }
+}
