@@ -29,7 +29,7 @@ struct BenchmarkCommand {
     command: &'static str,
 }
 
-const BENCHMARKS: [BenchmarkCommand; 10] = [
+const BENCHMARKS: [BenchmarkCommand; 11] = [
     benchmark(
         "calls",
         "Calls",
@@ -53,6 +53,7 @@ const BENCHMARKS: [BenchmarkCommand; 10] = [
     benchmark("events", "Events", "events", "cargo run --release"),
     benchmark("shared-state", "Shared state", "shared", "cargo run --release"),
     benchmark("locks", "Locks", "locks", "cargo run --release"),
+    benchmark("keyed", "Keyed services", ".", "cargo run --release -- keyed"),
     benchmark("gateway", "Gateway", "gateway", "cargo run --release"),
     benchmark("compile-time", "Compile time and binary size", ".", "./methods"),
 ];

@@ -22,12 +22,13 @@ use tokio::runtime::{Builder, Runtime};
 use crate::Failure;
 use crate::args::Args;
 use crate::local::{Counter, CounterClient, SELECTORS, Up, chained, node, thousand};
+use crate::peers::keyed::Keys;
 use crate::peers::nebula::{Nebula, RenamedEchoerClient};
 use crate::peers::{Peer, Place};
 use crate::views;
 
 /// The operations, and the number of repetitions of each.
-const OPERATIONS: [(&str, u32); 23] = [
+const OPERATIONS: [(&str, u32); 25] = [
     ("direct", 10_000),
     ("local", 10_000),
     ("served-here", 5_000),
@@ -49,6 +50,8 @@ const OPERATIONS: [(&str, u32); 23] = [
     ("remote-64-names", 500),
     ("remote-64-by-64", 30),
     ("remote-64k", 30),
+    ("remote-sticky-by-64", 30),
+    ("remote-keyed-by-64", 30),
     ("syscalls-64-times-100", 10),
     ("syscalls-64k-times-100", 3),
 ];
@@ -169,6 +172,8 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         "remote-64-names" => runtime.block_on(with_names(times)),
         "remote-64-by-64" => runtime.block_on(remote(times, 64, 64)),
         "remote-64k" => runtime.block_on(remote(times, 1, 64 << 10)),
+        "remote-sticky-by-64" => runtime.block_on(with_keys::<false>(times)),
+        "remote-keyed-by-64" => runtime.block_on(with_keys::<true>(times)),
         "syscalls-64-times-100" => over_udp(100 * times, 64),
         "syscalls-64k-times-100" => over_udp(100 * times, 64 << 10),
         _ => Err(format!("there is no operation `{name}`").into()),
@@ -283,6 +288,18 @@ async fn remote(times: u32, callers: usize, bytes: usize) -> Result<(), Failure>
     }
     for _ in 0..times {
         for reply in join_all((0..callers).map(|_| client.echo(payload.clone()))).await {
+            reply?;
+        }
+    }
+    Ok(())
+}
+
+/// Calls of 64 keys at once: of their objects, or sticky ones.
+async fn with_keys<const IS_KEYED: bool>(times: u32) -> Result<(), Failure> {
+    let (_server, client) = Keys::<IS_KEYED, 64>::in_memory().await?;
+    let payload = Bytes::from(vec![7; 64]);
+    for _ in 0..times {
+        for reply in join_all((0..64).map(|_| client.echo(payload.clone()))).await {
             reply?;
         }
     }

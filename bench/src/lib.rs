@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod compare;
 pub mod grow;
 pub mod instructions;
+pub mod keyed;
 pub mod load;
 pub mod local;
 pub mod meter;

@@ -1,7 +1,7 @@
 //! The entry point; see the library of this package, and `bench/README.md`.
 
 use bench::args::Args;
-use bench::{Failure, all, cluster, compare, grow, instructions, micro, profile, role};
+use bench::{Failure, all, cluster, compare, grow, instructions, keyed, micro, profile, role};
 
 const USAGE: &str = "\
 give one of
@@ -10,6 +10,7 @@ give one of
           [--idle CONNECTIONS] [--idle-nodes NODES] [--chart FILE]
   cluster [--nodes 10,100,1000] [--seconds 30] [--processes 20]
   grow [--rounds 3] [--slice MS]
+  keyed [--rounds 7] [--slice MS]
   micro
   profile CANDIDATE CALLERS SECONDS [BYTES]
   instructions [--accept]
@@ -31,6 +32,7 @@ fn main() -> Result<(), Failure> {
         Some("all") => all::run(args),
         Some("cluster") => cluster::run(args),
         Some("grow") => grow::run(args),
+        Some("keyed") => keyed::run(args),
         Some("compare") => compare::run(args),
         Some("profile") => profile::run(args),
         Some("instructions") => instructions::run(args),

@@ -3,6 +3,9 @@
 
 #![cfg(unix)]
 
+#[path = "bins/carts.rs"]
+mod carts;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpStream, UdpSocket};
 use std::path::Path;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use nebula::call::KEY_HEADER;
 use nebula::nodes::MethodDescription;
 use nebula::{CallError, Executed, Node};
 use serde_json::{Map, Value};
@@ -24,6 +25,18 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     let method = methods.into_iter().find(|method| method.name == name.method);
     let arguments = parse(&call.arguments, method).map_err(CommandError::NotRun)?;
     let mut request = node.call_raw(&name.service, &name.method, arguments);
+    let (is_keyed, name) = (service.as_ref().map(|service| service.keyed), &name.service);
+    match (&call.key, is_keyed) {
+        (None, Some(true)) => {
+            let advice = format!("`{name}` has one object for each key: name it with `--key KEY`");
+            return Err(CommandError::Usage(advice));
+        }
+        (Some(_), Some(false)) => {
+            return Err(CommandError::Usage(format!("`{name}` is not keyed: leave out `--key`")));
+        }
+        (Some(key), _) => request = request.header(KEY_HEADER, key),
+        (None, _) => {}
+    }
     if let Some(seconds) = call.timeout {
         let timeout = Duration::try_from_secs_f64(seconds);
         let timeout =

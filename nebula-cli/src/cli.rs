@@ -115,11 +115,15 @@ pub(crate) enum CliCommand {
         #[arg(long, requires = "name")]
         key: Option<String>,
     },
+    /// Lists the busiest objects of a keyed service, and their nodes
+    ///
+    /// The calls are those of the last 10 to 20 seconds. LOAD is the number of calls that run or wait now.
+    Keys(KeysCommand),
     /// Lists the locks and singletons with the nodes that hold them
     Leaders,
     /// Shows the load, the calls and the errors of all nodes, refreshed each second
     ///
-    /// Arrow keys choose a node and the column to sort by. Enter shows the busiest methods of the node and its last
+    /// Arrow keys choose a node and the column to sort by. Enter shows the busiest methods and objects of the node and its last
     /// failed calls.
     Top,
     /// Looks for problems, and says how to solve them
@@ -202,6 +206,21 @@ pub(crate) struct CallCommand {
     /// Call only nodes that match this selector, such as `&db`
     #[arg(long, value_name = "SELECTOR")]
     pub(crate) on: Option<nebula::Selector>,
+    /// The key of the object, if the service is keyed
+    #[arg(long, conflicts_with = "on")]
+    pub(crate) key: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct KeysCommand {
+    /// The name of the service
+    #[arg(add = Names::new(complete::services))]
+    pub(crate) service: String,
+    /// Only the object of this key
+    pub(crate) key: Option<String>,
+    /// The number of objects to list, up to 1000
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) most: u32,
 }
 
 #[derive(Debug, Subcommand)]

@@ -11,6 +11,7 @@ mod doctor;
 mod drain;
 mod events;
 mod inspect;
+mod keys;
 mod locate;
 mod lock;
 mod output;
@@ -152,6 +153,7 @@ async fn ask(
             events::follow(node, name, key.as_deref(), output).await
         }
         CliCommand::Events { name: None, .. } => events::list(node, output).await,
+        CliCommand::Keys(options) => keys::keys(node, options, output).await,
         CliCommand::Leaders => voters::leaders(node, output).await,
         CliCommand::Voters { command } => voters::voters(node, command.as_ref(), output).await,
         CliCommand::History { about, since } => {

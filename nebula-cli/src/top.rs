@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::output::{age, count_of, cut, latency, natural_order};
-use crate::rows::{MemberState, NodeRow, failure_rows, method_rows, node_rows};
+use crate::rows::{MemberState, NodeRow, failure_rows, method_rows, node_rows, object_rows};
 use crate::survey::follow_departures;
 use crate::{CommandError, CommandResult};
 
@@ -211,12 +211,15 @@ fn draw_details(frame: &mut Frame<'_>, area: Rect, node: &NodeRow, report: Optio
 }
 
 /// The busiest methods of a node, and the causes for which its own calls have failed. Each gets half of the lines if it
-/// needs them.
+/// needs them. The busiest objects share those of the methods.
 fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     let reports = [("", report)];
     let (methods, failures) = (method_rows(&reports, None), failure_rows(&reports, None));
     let shown = height.saturating_sub(failures.len().min(height / 2));
-    let methods = methods.into_iter().take(shown).map(|row| {
+    let mut objects = object_rows(&reports, None);
+    objects.retain(|row| row.per_second > 0.0 || row.load > 0);
+    objects.truncate(shown.saturating_sub(methods.len()).max(shown / 2));
+    let methods = methods.into_iter().take(shown - objects.len()).map(|row| {
         let name = cut(&format!("{}.{}", row.service, row.method), 26);
         let (calls, failed, p99) = (row.per_second, row.failed_per_second, latency(row.p99_us));
         let cause = if row.refused > row.failed / 2 { " (refused)" } else { "" };
@@ -224,11 +227,15 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
             "{name:<26} {calls:>6.0} calls/s  p99 {p99:<6} {failed:>5.0} failed/s{cause}"
         ))
     });
+    let objects = objects.into_iter().map(|row| {
+        let (name, calls) = (cut(&format!("{}[{}]", row.service, row.key), 26), row.per_second);
+        Line::from(format!("{name:<26} {calls:>6.0} calls/s  {} running or waiting", row.load))
+    });
     let failures = failures.into_iter().map(|row| {
         let (ago, count) = (age(row.age_ms / 1000), row.count);
         Line::from(cut(&format!("{ago} ago, {count} × {}: {}", row.method, row.error), 400)).red()
     });
-    let lines: Vec<_> = methods.chain(failures).collect();
+    let lines: Vec<_> = methods.chain(objects).chain(failures).collect();
     if lines.is_empty() { vec![Line::from("no calls and no failures").dim()] } else { lines }
 }
 
@@ -415,6 +422,24 @@ mod tests {
         {
             assert!(text.contains(part), "{part} is not in\n{text}");
         }
+    }
+
+    #[test]
+    fn details_list_the_objects_that_have_calls() {
+        let object = |key: &str, calls: u32| {
+            let (window, idle) = (seconds(10), seconds(0));
+            serde_json::json!({ "key": key, "calls": calls, "window": window, "load": 0, "idle": idle })
+        };
+        let service = serde_json::json!({
+            "name": "Cart", "takes_calls": true, "state": "running", "reason": "", "since": seconds(1),
+            "running": 0, "queued": 0, "max_concurrent": 1, "queue": 1,
+            "objects": { "count": 2, "max_objects": 9, "busiest": [object("ada\u{1b}", 70), object("bob", 0)] },
+        });
+        let lines = report_lines(&report(serde_json::json!({ "services": [service] })), 10);
+        let [line] = &lines[..] else { panic!("{lines:?}") };
+        let line = line.to_string();
+        assert!(line.starts_with("Cart[ada") && line.contains(" 7 calls/s"), "{line}");
+        assert!(!line.contains('\u{1b}'));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
 use macula::sync::Mutex;
+use nebula::call::{KEY_HEADER, MAX_KEY_BYTES};
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{Executed, Headers, Node, Status, TraceContext};
 use serde_json::value::RawValue;
@@ -105,12 +106,19 @@ impl ExposedMethod {
         Ok(json_response(200, Box::<str>::from(call.await?).into()))
     }
 
-    /// The headers that go along: those of the caller, and the trace.
+    /// The headers that go along: those of the caller, the key of an object, and the trace.
     async fn headers(&self, parts: &Parts) -> Result<Headers, Status> {
         let mut headers = match &self.caller {
             Some(identify) => identify(parts.clone()).await?,
             None => Headers::new(),
         };
+        // A key that the gateway has chosen for this caller stays.
+        if let Some(key) = parts.headers.get(KEY_HEADER).filter(|_| headers.get(KEY_HEADER).is_none()) {
+            let key = str::from_utf8(key.as_bytes()).ok().filter(|key| key.len() <= MAX_KEY_BYTES);
+            key.and_then(|key| headers.insert(KEY_HEADER, key).ok()).ok_or_else(|| {
+                Status::new("invalid_key", 400, "A key has 1 to 256 bytes of UTF-8")
+            })?;
+        }
         let trace = parts.headers.get(TRACE).and_then(|trace| trace.to_str().ok());
         let is_trace = |trace: &&str| trace.parse::<TraceContext>().is_ok();
         if let Some(trace) = trace.filter(is_trace).filter(|_| headers.get(TRACE).is_none()) {

@@ -33,7 +33,16 @@ pub(crate) async fn handle(
         for name in methods {
             let known = description.iter().flat_map(|description| &description.methods);
             let method = known.into_iter().find(|method| method.name == *name);
-            paths.insert(path(service, name), json!({ "post": operation(service, name, method) }));
+            let mut operation = operation(service, name, method);
+            if description.as_ref().is_some_and(|description| description.keyed) {
+                operation["parameters"] = json!([{
+                    "name": nebula::call::KEY_HEADER,
+                    "in": "header",
+                    "description": "The key of the object, unless the gateway chooses it",
+                    "schema": { "type": "string" },
+                }]);
+            }
+            paths.insert(path(service, name), json!({ "post": operation }));
         }
     }
     for name in &document.events {

@@ -3,6 +3,7 @@
 
 pub mod connects;
 pub mod irpc;
+pub mod keyed;
 pub mod macula;
 pub mod mux;
 pub mod nats;
@@ -163,6 +164,18 @@ macro_rules! with_peer {
             // Always the same server, where there are several.
             "nebula-one" => {
                 type $peer = $crate::compare::fanout::One;
+                $body
+            }
+            "keyed" => {
+                type $peer = $crate::peers::keyed::Keys<true, 10_000>;
+                $body
+            }
+            "keyed-one" => {
+                type $peer = $crate::peers::keyed::Keys<true, 1>;
+                $body
+            }
+            "sticky" => {
+                type $peer = $crate::peers::keyed::Keys<false, 10_000>;
                 $body
             }
             "macula" => {

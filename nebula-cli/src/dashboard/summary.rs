@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::doctor::examine;
 use crate::events::event_rows;
-use crate::rows::{failure_rows, incident_rows, instance_rows, method_rows};
+use crate::rows::{failure_rows, incident_rows, instance_rows, method_rows, object_rows};
 use crate::survey::{Attempts, Survey, reports};
 
 /// All browsers share one survey for this time.
@@ -80,6 +80,7 @@ pub(super) async fn of_service(node: &Node, name: &str, survey: &Survey) -> Valu
     json!({
         "description": description,
         "instances": instances,
+        "objects": object_rows(&reports, Some(name)),
         "methods": method_rows(&reports, Some(name)),
         "failures": failure_rows(&reports, Some(name)),
         "incidents": Vec::from_iter(incidents.take(MAX_INCIDENTS)),
@@ -95,6 +96,7 @@ pub(super) async fn of_node(node: &Node, id: NodeId) -> Result<Value, String> {
         "failures": failure_rows(&reports, None),
         "incidents": incident_rows(&reports, &ClusterHistory::default()),
         "services": instance_rows(&reports),
+        "objects": object_rows(&reports, None),
         "refused_calls": report.refused_calls,
         "through": report.through,
     }))

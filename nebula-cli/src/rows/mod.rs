@@ -3,6 +3,7 @@
 mod calls;
 mod incidents;
 mod nodes;
+mod objects;
 mod services;
 
 use nebula::Node;
@@ -14,6 +15,7 @@ pub(crate) use self::incidents::{IncidentRow, incident_rows};
 #[cfg(test)]
 pub(crate) use self::nodes::NodeFigures;
 pub(crate) use self::nodes::{MemberState, NodeRow, node_rows, others, wait_for_figures};
+pub(crate) use self::objects::{ObjectRow, object_rows, sort_objects};
 pub(crate) use self::services::{
     ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };

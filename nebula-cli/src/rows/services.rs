@@ -63,6 +63,8 @@ pub(crate) struct InstanceRow {
     pub(crate) queued: u32,
     pub(crate) max_concurrent: u32,
     pub(crate) queue: u32,
+    /// How many objects it has and may have, if it is keyed.
+    pub(crate) objects: Option<(u64, u64)>,
 }
 
 pub(crate) fn instance_rows(reports: &[NamedReport<'_>]) -> Vec<InstanceRow> {
@@ -76,6 +78,7 @@ pub(crate) fn instance_rows(reports: &[NamedReport<'_>]) -> Vec<InstanceRow> {
         queued: service.queued,
         max_concurrent: service.max_concurrent,
         queue: service.queue,
+        objects: service.objects.as_ref().map(|objects| (objects.count, objects.max_objects)),
     };
     instances(reports).map(row).collect()
 }

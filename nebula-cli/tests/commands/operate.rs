@@ -2,7 +2,7 @@
 
 use nebula_voter::Voter;
 
-use crate::common::{Store, TestCluster};
+use crate::common::{FOR_TERMINALS, Store, TestCluster, visits};
 use crate::{assert_says, output, run, text};
 
 /// Repeats a command until the node from which the tool learns has heard of a change.
@@ -32,6 +32,30 @@ async fn drain_asks_for_force_only_when_a_service_has_no_other_node() {
     assert_says(&run(&cluster, &["resume", "db-1"]).await, 0, r#""state":"up""#);
     expect_soon(&cluster, &["call", "Users.find", "2"], 0, "null").await;
     assert_says(&run(&cluster, &["history", "db-1", "--table"]).await, 0, "db-1 was resumed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_lists_the_objects_that_calls_with_a_key_have_made() {
+    let cluster = TestCluster::start(&format!("cli-keys-{}", std::process::id())).await;
+    cluster.node.serve(visits()).await.unwrap();
+    let cases = [
+        (&["call", "Visits.count", "--key", "home"][..], 0, "1"),
+        (&["call", "Visits.count", "--key", "home"], 0, "2"),
+        (&["call", "Visits.count", "--key", FOR_TERMINALS], 0, "1"),
+        (&["call", "Visits.count"], 2, "name it with `--key KEY`"),
+        (&["call", "Visits.count", "--key", ""], 4, "a key has 1 to 256 bytes"),
+        (&["call", "Users.find", "1", "--key", "a"], 2, "leave out `--key`"),
+        (&["keys", "Visits", "--table"], 0, "2 objects on 1 node"),
+        (&["keys", "Visits", "home", "--table"], 0, "home  db-1"),
+        (&["keys", "Visits", "help", "--table"], 0, "has an object of `help`"),
+        (&["keys", "Visits"], 0, r#""node":"db-1","objects":2"#),
+        (&["keys", "Users"], 4, "is not keyed"),
+    ];
+    for (args, status, expected) in cases {
+        let ran = run(&cluster, args).await;
+        assert_says(&ran, status, expected);
+        assert!(!ran.stdout.contains(&0x1b), "{args:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -53,6 +53,25 @@ impl Users for Store {
     }
 }
 
+#[service(global, keyed)]
+pub(crate) trait Visits {
+    #[api]
+    async fn count(&mut self) -> u64;
+}
+
+struct Page(u64);
+
+impl Visits for Page {
+    async fn count(&mut self) -> u64 {
+        self.0 += 1;
+        self.0
+    }
+}
+
+pub(crate) fn visits() -> nebula::Service {
+    nebula::Service::keyed(|_: String| async { Ok::<_, String>(Page(0)) })
+}
+
 /// What somebody says in a room.
 #[event(key = room)]
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -27,6 +27,8 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
     let users = UsersClient::new(&other);
     users.find(1).await.unwrap();
     users.hang().await.unwrap_err();
+    cluster.node.serve(common::visits()).await.unwrap();
+    common::VisitsClient::new(&other).key(MARKUP).count().await.unwrap();
     let message = Message { room: "kitchen".into(), text: MARKUP.into() };
     cluster.node.publish(message.clone()).await.unwrap();
 
@@ -40,6 +42,10 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
         browser.set_width(PHONE);
         follow_links(&browser);
         read_history(&browser);
+        browser.open(&format!("{url}#/service/Visits"));
+        browser.wait_for_text("#objects", MARKUP);
+        browser.wait_for_text("#instances", "100,000");
+        check_page(&browser);
     });
     while !page.is_finished() {
         cluster.node.publish(message.clone()).await.unwrap();
@@ -115,6 +121,7 @@ fn use_keyboard(browser: &Browser) {
     browser.wait_for("location.hash.startsWith('#/node/')");
     browser.wait_for_text("#methods", "Users.find");
     browser.wait_for_text("#instances", "Users");
+    browser.wait_for_text("#objects", MARKUP);
     browser.wait_for_text("#about", "voter");
     browser.press(ESCAPE);
     browser.wait_for("document.activeElement.matches('#nodes a')");

@@ -3,6 +3,7 @@
 mod ends;
 mod events;
 mod gzip;
+mod keys;
 mod nginx;
 mod proxy;
 mod requests;

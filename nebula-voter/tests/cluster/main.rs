@@ -2,6 +2,7 @@
 
 mod changes;
 mod jobs;
+mod keyed;
 mod locks;
 mod repairs;
 mod singleton;

@@ -8,7 +8,7 @@ import { linkList, nameLink, nodeLink, serviceLink } from "./links.js";
 import { addressOf, stateBadge, successor } from "./nodes.js";
 import { answerWarning, answered, facts, heading, loading, note, pair, section, when } from "./parts.js";
 import { problemsAbout } from "./problems.js";
-import { agedTo, failureTable, incidentTable, instanceTable, methodTable, voterTable } from "./tables.js";
+import { agedTo, failureTable, incidentTable, instanceTable, methodTable, objectTable, voterTable } from "./tables.js";
 
 // An id may be in the list twice, if its node has come back.
 export const findNode = (id) => {
@@ -84,6 +84,7 @@ export const nodePage = (id) => {
         part("instances", "Services", ({ services }) => instanceTable(services, "it serves nothing")),
         part("methods", "Methods", (report) => [methodTable(report.methods), refusals(report.refused_calls)]),
       ),
+      answer.data?.objects?.length > 0 && part("objects", "Busiest objects", ({ objects }) => objectTable(objects)),
       part("failures", "Its calls that failed", ({ failures }) => failureTable(failures, answer.at)),
     ],
     voterSection(node),

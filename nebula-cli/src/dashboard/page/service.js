@@ -7,7 +7,7 @@ import { allServices, sentence } from "./links.js";
 import { byAttention, nodeTable, successor } from "./nodes.js";
 import { alarming, answerWarning, answered, facts, heading, section, table } from "./parts.js";
 import { problemsAbout } from "./problems.js";
-import { agedTo, failureTable, incidentTable, instanceTable, methodColumns, serviceBadge } from "./tables.js";
+import { agedTo, failureTable, incidentTable, instanceTable, methodColumns, objectTable, serviceBadge } from "./tables.js";
 
 const about = (rows, description) => {
   const [first] = rows;
@@ -85,5 +85,6 @@ export const servicePage = (name) => {
     part("incidents", "What happened", () => incidents(answer, absent)),
     part("failures", "Failed calls", ({ failures }) => failureTable(failures, answer.at)),
     part("methods", "Methods", (report) => methods(rows, report)),
+    answer.data?.description?.keyed && part("objects", "Busiest objects", ({ objects }) => objectTable(objects)),
   ];
 };

@@ -128,11 +128,23 @@ export const instanceTable = (given, empty) => {
         one.reason ? sentence(one.reason) : one.takes_calls === false && h("span.dim", "takes no calls"),
       ]],
       ...(isOfNode ? [] : whereColumns(name)),
+      rows.some((one) => one.objects) && ["Objects", "number", (one) => one.objects && ofLimit(...one.objects), "10rem"],
       ["Running", "number", (one) => ofLimit(one.running, one.max_concurrent), "7rem"],
       ["Queued", "number", (one) => ofLimit(one.queued, one.queue), "8rem"],
     ],
   });
 };
+
+// The page of a node names the service of each object, and that of a service its node.
+export const objectTable = (rows) => table({
+  id: "objects", rows, most: 10, empty: "no objects", key: (one) => `${one.service} ${one.node} ${one.key}`,
+  columns: [
+    ["Key", "text", (one) => one.key],
+    route.kind === "node" ? ["Service", "fact", (one) => serviceLink(one.service), "20%"] : ["Node", "fact", (one) => nameLink(one.node), "20%"],
+    ["Calls/s", "number", (one) => rate(one.per_second)],
+    ["Running or waiting", "number", (one) => count(one.load), "10rem"],
+  ],
+});
 
 export const voterTable = (rows) => table({
   id: "voters", rows, key: (one) => one.name, empty: "The cluster has no voters. Locks and singletons need them.",

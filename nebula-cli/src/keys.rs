@@ -1,0 +1,60 @@
+//! Lists the objects of a keyed service.
+
+use futures_util::{StreamExt as _, stream};
+use nebula::{CallError, Node};
+use serde_json::json;
+
+use crate::cli::KeysCommand;
+use crate::inspect::not_served;
+use crate::output::{self, Output, age, count_of, cut};
+use crate::rows::{ObjectRow, sort_objects};
+use crate::survey::AT_ONCE;
+use crate::{CommandError, CommandResult};
+
+pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> CommandResult {
+    let KeysCommand { service, key, most } = command;
+    match node.cluster().describe(service).await {
+        Err(nobody @ CallError::NoProvider(_)) => return Err(not_served(node, service, &nobody).await),
+        Ok(described) if !described.keyed => {
+            return Err(CommandError::NotRun(format!("`{service}` is not keyed, so it has no objects")));
+        }
+        _ => {}
+    }
+    let ask = |instance: nebula::ServiceInstance| async move {
+        let report = node.cluster().objects(instance.node, service, key.as_deref(), *most).await;
+        (instance.node_name, report)
+    };
+    let mut answers = stream::iter(node.cluster().instances(service)).map(ask).buffered(AT_ONCE);
+    let (mut nodes, mut objects, mut silent) = (Vec::new(), Vec::new(), Vec::new());
+    while let Some((name, report)) = answers.next().await {
+        match report {
+            Ok(Some(report)) => {
+                objects.extend(report.busiest.iter().map(|it| ObjectRow::new(service, &name, it)));
+                nodes.push((name, report.count, report.max_objects));
+            }
+            Ok(None) => {}
+            Err(error) => {
+                eprintln!("nebula: no answer from {}: {}", cut(&name, 100), cut(&error.to_string(), 400));
+                silent.push(name);
+            }
+        }
+    }
+    sort_objects(&mut objects, *most as usize);
+    if output == Output::Json {
+        let row = |(node, count, most)| json!({ "node": node, "objects": count, "max_objects": most });
+        let nodes: Vec<_> = nodes.into_iter().map(row).collect();
+        return output::json(&json!({ "nodes": nodes, "objects": objects, "silent": silent }), output);
+    }
+    if !objects.is_empty() {
+        let rows = objects.into_iter().map(|row| {
+            let (calls, idle) = (format!("{:.1}", row.per_second), age(row.idle_ms / 1000));
+            vec![row.key, row.node, calls, row.load.to_string(), idle]
+        });
+        output::table(&["KEY", "NODE", "CALLS/S", "LOAD", "IDLE"], &["IDLE", "LOAD"], rows)?;
+    }  else if let Some(key) = key {
+        output::text(&format!("no node that has answered has an object of `{key}`"))?;
+    }
+    let count = nodes.iter().fold(0, |all: u64, (_, count, _)| all.saturating_add(*count));
+    let count = count_of(usize::try_from(count).unwrap_or(usize::MAX), "object");
+    output::text(&format!("{count} on {}", count_of(nodes.len(), "node")))
+}

@@ -1,0 +1,53 @@
+//! The objects of keyed services.
+
+use nebula::keyed::ObjectReport;
+use serde::Serialize;
+
+use super::{NamedReport, millis};
+
+/// The number of objects that are shown.
+const MAX_ROWS: usize = 50;
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct ObjectRow {
+    pub(crate) service: String,
+    pub(crate) key: String,
+    pub(crate) node: String,
+    /// In the last 10 to 20 seconds.
+    pub(crate) per_second: f64,
+    /// The calls that run or wait.
+    pub(crate) load: u32,
+    pub(crate) idle_ms: u64,
+}
+
+impl ObjectRow {
+    pub(crate) fn new(service: &str, node: &str, object: &ObjectReport) -> Self {
+        Self {
+            service: service.to_owned(),
+            key: object.key.clone(),
+            node: node.to_owned(),
+            per_second: f64::from(object.calls) / object.window.as_secs_f64().max(1.0),
+            load: object.load,
+            idle_ms: millis(object.idle),
+        }
+    }
+}
+
+/// The busiest objects of these nodes, of one service or of all.
+pub(crate) fn object_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<ObjectRow> {
+    let mut rows = Vec::new();
+    for (node, report) in reports {
+        for service in report.services.iter().filter(|it| only.is_none_or(|only| only == it.name)) {
+            let objects = service.objects.iter().flat_map(|objects| &objects.busiest);
+            rows.extend(objects.map(|object| ObjectRow::new(&service.name, node, object)));
+        }
+    }
+    sort_objects(&mut rows, MAX_ROWS);
+    rows
+}
+
+/// Keeps so many, the busiest first.
+pub(crate) fn sort_objects(rows: &mut Vec<ObjectRow>, most: usize) {
+    rows.sort_by(|a, b| b.per_second.total_cmp(&a.per_second).then(a.idle_ms.cmp(&b.idle_ms)));
+    rows.truncate(most);
+}

@@ -1,0 +1,115 @@
+//! Keyed services with `.exclusive()`, in virtual time.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use nebula::keyed::Key;
+use nebula::prelude::*;
+use nebula::testing::{Cluster, TestNode};
+use nebula::{CallError, Service};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep};
+
+use crate::voters::{SECOND, run, start_voters};
+
+#[service(global, keyed, timeout = "15s")]
+trait Account {
+    #[api(idempotent)]
+    async fn token(&self) -> u64;
+    #[api(timeout = "60s")]
+    async fn work(&mut self);
+}
+
+struct Ledger {
+    token: u64,
+    /// The only permit, if its key is `ada`.
+    _alone: Option<OwnedSemaphorePermit>,
+}
+
+impl Account for Ledger {
+    async fn token(&self) -> u64 {
+        self.token
+    }
+
+    async fn work(&mut self) {
+        sleep(50 * SECOND).await;
+    }
+}
+
+async fn start(cluster: &mut Cluster, name: &str, ada: &Arc<Semaphore>) -> TestNode {
+    let ada = Arc::clone(ada);
+    let make = move |key: Key| {
+        let alone = (key.as_str() == "ada").then(|| Arc::clone(&ada).try_acquire_owned());
+        let token = key.token().unwrap().get();
+        async move { alone.transpose().map(|_alone| Ledger { token, _alone }) }
+    };
+    cluster.node(name).serve_fresh(move || Service::keyed(make.clone()).exclusive()).start().await
+}
+
+#[test]
+fn object_has_ended_before_the_next_one_is_made_when_its_node_is_cut_off() {
+    for (seed, is_busy) in [(1, true), (2, false)] {
+        run(seed, async |mut cluster| {
+            let (voters, ada) = (start_voters(&mut cluster).await, Arc::new(Semaphore::new(1)));
+            let nodes = [start(&mut cluster, "a", &ada).await, start(&mut cluster, "b", &ada).await];
+            cluster.settle().await;
+            let account = AccountClient::new(&voters[0].0).key("ada");
+            let token = account.token().await.unwrap();
+            let first = cluster.nodes_with_object("Account", "ada").remove(0);
+            let others = nodes.iter().chain(voters.iter().map(|(node, _)| node));
+            let others: Vec<_> = others.filter(|node| node.id() != first.id()).collect();
+            cluster.partition(&[&first], &others);
+            let (began, near) = (Instant::now(), AccountClient::new(&first).key("ada"));
+            let work = async {
+                if is_busy {
+                    let stopped = near.work().await.unwrap_err();
+                    assert!(matches!(stopped, CallError::Disconnected(_)), "{stopped:#}");
+                }
+            };
+            let (next, ()) = tokio::join!(account.token().into_future(), work);
+            assert!(next.unwrap() > token);
+            assert!(began.elapsed() < 8 * SECOND, "{:?}", began.elapsed());
+            assert!(near.token().await.is_err(), "the side without voters has no object");
+            cluster.heal();
+            cluster.settle().await;
+            assert!(near.token().await.unwrap() > token);
+        });
+    }
+}
+
+#[test]
+fn parts_move_at_once_with_greater_tokens_when_nodes_come_and_go_in_order() {
+    run(3, async |mut cluster| {
+        let (voters, ada) = (start_voters(&mut cluster).await, Arc::new(Semaphore::new(1)));
+        let first = start(&mut cluster, "a", &ada).await;
+        cluster.settle().await;
+        let keys: Vec<_> = (0..100).map(|key| AccountClient::new(&voters[0].0).key(key)).collect();
+        let tokens = async || {
+            let began = Instant::now();
+            let tokens = join_all(keys.iter().map(async |key| key.token().await.unwrap())).await;
+            assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
+            tokens
+        };
+        let before = tokens().await;
+        let second = start(&mut cluster, "b", &ada).await;
+        cluster.settle().await;
+        let after = tokens().await;
+        for (key, (before, after)) in before.iter().zip(&after).enumerate() {
+            let [home] = cluster.nodes_with_object("Account", &key.to_string()).try_into().unwrap();
+            assert_eq!(before.cmp(after).is_lt(), home.id() == second.id());
+        }
+        let calls = [&first, &second].into_iter().flat_map(|node| node.mesh().served_calls());
+        assert_eq!(calls.map(|it| it.counts.failed).sum::<u64>(), 0, "callers know the parts");
+        cluster.shutdown(&first).await.unwrap();
+        assert!(tokens().await.iter().zip(&after).all(|(last, after)| last >= after));
+    });
+}
+
+#[test]
+fn call_says_what_to_write_when_the_cluster_has_no_voter() {
+    run(4, async |mut cluster| {
+        let node = start(&mut cluster, "a", &Arc::new(Semaphore::new(1))).await;
+        let error = AccountClient::new(&node).key("ada").token().await.unwrap_err();
+        assert!(error.to_string().contains("locks need a voter"), "{error:#}");
+    });
+}

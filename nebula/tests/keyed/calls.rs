@@ -1,0 +1,265 @@
+//! Calls of objects: their turns, their keys and their errors.
+
+use futures_util::future::join_all;
+use nebula::call::KEY_HEADER;
+use nebula::keyed::Key;
+use nebula::plugin::{Around, Plugin, Refusal};
+use nebula::prelude::*;
+use nebula::testing::ms;
+use nebula::{CallError, Executed, Service, ServiceError, plugin};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::site::{CounterClient, Database, SECOND, home, run, start};
+
+#[test]
+fn calls_of_a_key_run_one_at_a_time_in_order_when_those_of_other_keys_run_beside_them() {
+    run(1, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
+        let counters = CounterClient::new(&shop);
+        let keys: Vec<_> = (0..12).map(|key| counters.key(key)).collect();
+        join_all(keys.iter().map(|counter| counter.get().into_future())).await;
+        let began = Instant::now();
+        let five = async |counter: &CounterClient<_>| {
+            join_all([500, 10, 200, 0, 290].map(|time| counter.add(time).into_future())).await
+        };
+        for counts in join_all(keys.iter().map(five)).await {
+            assert_eq!(counts, [1, 2, 3, 4, 5].map(Ok));
+        }
+        assert!((SECOND..2 * SECOND).contains(&began.elapsed()), "{:?}", began.elapsed());
+        assert_eq!(database.books().made.len(), 12);
+        let mut homes: Vec<_> = (0..12).map(|key| home(&cluster, &key.to_string()).id()).collect();
+        homes.sort();
+        homes.dedup();
+        assert_eq!(homes.len(), 3);
+    });
+}
+
+#[test]
+fn object_is_made_without_a_question_when_the_nodes_have_not_changed() {
+    run(2, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
+        let questions = || -> u64 {
+            let calls = nodes.iter().flat_map(|node| node.mesh().served_calls());
+            calls.filter(|it| it.service == "nebula.keys.Counter").map(|it| it.counts.ended).sum()
+        };
+        for key in 0..100 {
+            CounterClient::new(&shop).key(key).get().await.unwrap();
+        }
+        assert_eq!(questions(), 6, "each node asks each other one once");
+    });
+}
+
+#[test]
+fn call_without_types_goes_straight_to_the_object_when_it_has_the_header() {
+    run(3, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
+        for key in ["ada", "bob", "eve", "zoë", "tom"] {
+            CounterClient::new(&shop).key(key).note().await.unwrap();
+            for (count, caller) in (2..).zip(nodes.iter().chain([&shop])) {
+                let call = caller.call_raw("Counter", "note", json!([])).header(KEY_HEADER, key);
+                assert_eq!(call.await, Ok(json!(count)));
+            }
+        }
+        let calls = nodes.iter().flat_map(|node| node.mesh().served_calls());
+        assert_eq!(calls.map(|it| it.counts.failed + it.counts.refused).sum::<u64>(), 0);
+        assert!(shop.cluster().describe("Counter").await.unwrap().keyed);
+    });
+}
+
+/// The contract as a program of a release without keyed services writes it.
+#[service(global, name = "Counter")]
+trait OldCounter {
+    #[api]
+    async fn note(&self) -> u64;
+}
+
+#[test]
+fn call_finds_the_object_when_it_is_sent_to_another_node_first() {
+    run(4, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
+        CounterClient::new(&shop).key("ada").note().await.unwrap();
+        let other = nodes.iter().find(|node| node.id() != home(&cluster, "ada").id()).unwrap();
+        let old = OldCounterClient::new(&shop).with(|options| options.header(KEY_HEADER, "ada"));
+        let refused = old.note().to(other.id()).timeout(SECOND).await.unwrap_err();
+        assert_eq!(refused.executed(), Executed::No, "{refused:#}");
+        assert_eq!(old.note().await, Ok(2));
+        assert_eq!(database.books().made, ["ada"]);
+    });
+}
+
+#[test]
+fn call_is_denied_with_advice_when_its_key_is_missing_empty_or_too_long() {
+    run(5, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
+        let without = OldCounterClient::new(&shop).note().await.unwrap_err();
+        let status = without.denial().unwrap();
+        assert_eq!((status.code(), status.http()), ("key_required", 400));
+        assert!(without.to_string().contains("the header `nebula-key`"), "{without}");
+        let counters = CounterClient::new(&shop);
+        for key in [String::new(), "x".repeat(257)] {
+            let typed = counters.key(&key).get().await.unwrap_err();
+            assert_eq!(typed.denial().unwrap().code(), "invalid_key");
+            let raw = shop.call_raw("Counter", "get", json!([])).header(KEY_HEADER, &key).await;
+            assert_eq!(raw.unwrap_err().denial().unwrap().code(), "invalid_key");
+        }
+        assert_eq!(counters.key("x".repeat(256)).get().await, Ok(0));
+    });
+}
+
+#[test]
+fn call_ends_with_the_error_and_nothing_is_kept_when_its_object_cannot_be_made() {
+    run(6, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
+        for caller in nodes.iter().chain([&shop]) {
+            for (key, code) in [("missing", "not_found"), ("panics", "internal_error")] {
+                let error = CounterClient::new(caller).key(key).get().await.unwrap_err();
+                assert_eq!(error.denial().map(|status| status.code()), Some(code), "{error:#}");
+                assert_eq!((error.executed(), error.attempts().len()), (Executed::No, 1));
+                assert!(cluster.nodes_with_object("Counter", key).is_empty());
+            }
+        }
+    });
+}
+
+#[test]
+fn call_is_overloaded_when_64_wait_for_its_object() {
+    run(7, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
+        let ada = CounterClient::new(&shop).key("ada");
+        ada.get().await.unwrap();
+        let ended = join_all((0..66).map(|_| ada.add(20).into_future())).await;
+        assert!(ended[..65].iter().all(Result::is_ok));
+        assert!(matches!(ended[65], Err(CallError::Overloaded { .. })), "{:?}", ended[65]);
+    });
+}
+
+#[test]
+fn call_has_not_run_and_the_object_stays_when_its_time_ends_in_the_queue() {
+    run(8, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
+        for caller in [&shop, &nodes[0]] {
+            let ada = CounterClient::new(caller).key("ada");
+            let (slow, late) = (ada.add(3000), ada.note().timeout(SECOND));
+            let (slow, late) = tokio::join!(slow.into_future(), late.into_future());
+            let late = late.unwrap_err();
+            assert!(matches!(late, CallError::Deadline(_)), "{late:#}");
+            assert_eq!(late.executed(), Executed::No);
+            assert_eq!(ada.get().await.unwrap(), slow.unwrap());
+        }
+        assert_eq!(database.books().made, ["ada"]);
+    });
+}
+
+#[test]
+fn call_is_denied_when_its_object_waits_for_it() {
+    run(9, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a", "b", "c"]).await;
+        let ada = CounterClient::new(&shop).key("ada");
+        let visit = async |keys: &str| ada.visit(keys.split(' ').map(Into::into).collect()).await;
+        for cycle in ["ada", "bob ada", "bob eve bob", "1 2 3 4 5 6 7 ada"] {
+            assert_eq!(visit(cycle).await, Ok(Some("call_cycle".into())), "{cycle}");
+        }
+        assert_eq!(visit("1 2 3 4 5 6 7 8 9 10").await, Ok(None));
+    });
+}
+
+#[test]
+fn object_gets_its_own_call_when_it_casts_it() {
+    run(10, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
+        let ada = CounterClient::new(&shop).key("ada");
+        ada.add_later().await.unwrap();
+        assert_eq!(ada.get().await, Ok(1));
+    });
+}
+
+#[test]
+fn stream_keeps_the_turn_when_it_sends_its_items() {
+    run(11, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a"]).await;
+        let ada = CounterClient::new(&shop).key("ada");
+        let mut counts = ada.count_to(3).await.unwrap();
+        let read = async {
+            for count in 1..=3 {
+                assert_eq!(counts.next().await, Some(Ok(count)));
+            }
+            assert_eq!(counts.next().await, None);
+        };
+        assert_eq!(tokio::join!(ada.note().into_future(), read).0, Ok(4));
+    });
+}
+
+struct Wrapper;
+
+#[plugin]
+impl Plugin for Wrapper {
+    async fn around(&self, mut call: Around<'_>) -> Result<(), Refusal> {
+        call.next().await
+    }
+}
+
+#[test]
+fn refusal_says_that_nothing_ran_when_a_plugin_wraps_the_call() {
+    run(12, async |mut cluster, database| {
+        let node = database.start_with(&mut cluster, "a", |it| it.plugin(Wrapper)).await;
+        let counters = CounterClient::new(&node);
+        assert_eq!(counters.key("ada").add(1).await, Ok(1));
+        let error = counters.key("missing").get().await.unwrap_err();
+        assert_eq!((error.denial().unwrap().code(), error.executed()), ("not_found", Executed::No));
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_client_calls_its_one_object_when_it_has_any_key() {
+    let counters = CounterClient::local(Database::default().load(Key::detached("ada"), "none"));
+    let (ada, bob) = (counters.key("ada"), counters.key("bob"));
+    let both = tokio::join!(ada.add(100).into_future(), bob.add(1).into_future());
+    assert_eq!(both, (Ok(1), Ok(2)));
+    assert!(matches!(ada.panic().await, Err(CallError::Panicked { .. })));
+    assert!(ada.get().await.unwrap_err().to_string().contains("has ended"));
+}
+
+struct Plain;
+
+impl OldCounter for Plain {
+    async fn note(&self) -> u64 {
+        0
+    }
+}
+
+#[test]
+fn service_does_not_start_when_its_settings_do_not_fit() {
+    run(13, async |mut cluster, database| {
+        let (_nodes, shop) = start(&mut cluster, &database, &["a"]).await;
+        let not_keyed = shop.serve(Service::new(Plain).exclusive()).await.unwrap_err();
+        assert!(matches!(not_keyed, ServiceError::NotKeyed("exclusive")), "{not_keyed}");
+        let mixed = shop.serve(database.service("shop").exclusive()).await.unwrap_err();
+        assert!(mixed.to_string().contains("stop the service on all nodes first"), "{mixed}");
+        let long = shop.serve(database.service("shop").name("n".repeat(117))).await.unwrap_err();
+        assert!(long.to_string().contains("at most 116 bytes"), "{long}");
+    });
+}
+
+#[test]
+fn report_lists_the_busiest_objects_first() {
+    run(14, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
+        for key in ["bob", "ada", "eve", "ada", "bob", "ada"] {
+            CounterClient::new(&shop).key(key).get().await.unwrap();
+        }
+        let listed = async |key, most| {
+            let report = shop.cluster().objects(nodes[0].id(), "Counter", key, most).await;
+            let report = report.unwrap().unwrap();
+            assert_eq!((report.count, report.max_objects), (3, 100_000));
+            report.busiest.into_iter().map(|it| (it.key, it.calls)).collect::<Vec<_>>()
+        };
+        assert_eq!(listed(None, 2).await, [("ada".into(), 3), ("bob".into(), 2)]);
+        assert_eq!(listed(Some("eve"), 2).await, [("eve".into(), 1)]);
+        let report = shop.cluster().report(nodes[0].id()).await.unwrap();
+        assert_eq!(report.services[0].objects.as_ref().unwrap().busiest[0].key, "ada");
+        sleep(20 * SECOND + ms(500)).await;
+        assert_eq!(listed(Some("ada"), 1).await, [("ada".into(), 0)]);
+        assert_eq!(shop.cluster().objects(nodes[0].id(), "Other", None, 1).await, Ok(None));
+    });
+}
