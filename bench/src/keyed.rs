@@ -133,14 +133,23 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         met: ratio.map(is_met),
     };
     let cpu = of("keyed").zip(of("sticky")).map(|(keyed, sticky)| keyed.cpu / sticky.cpu);
-    let rate = |id| of("keyed-one").zip(of(id)).map(|(own, other)| own.per_second / other.per_second);
+    let rate =
+        |id| of("keyed-one").zip(of(id)).map(|(own, other)| own.per_second / other.per_second);
     let targets = [
-        row("CPU of a call to a living object, beside a sticky call", "≤ 1.15 ×", cpu, |it| it <= 1.15),
-        row("calls/s of one object, beside ractor_cluster", "≥ 2 ×", rate("ractor"), |it| it >= 2.0),
-        row("calls/s of one object, beside a `gen_server`", "≥ 2 ×", rate(ERLANG), |it| it >= 2.0),
+        row("CPU of a call to a living object, beside a sticky call", "≤ 1.15 ×", cpu, |it| {
+            it <= 1.15
+        }),
+        row("calls/s of one object, beside ractor_cluster", "≥ 2 ×", rate("ractor"), |it| {
+            it >= 2.0
+        }),
+        row("calls/s of one object, beside a `gen_server`", "≥ 2 ×", rate(ERLANG), |it| {
+            it >= 2.0
+        }),
     ];
     println!("{}", table(&targets));
-    println!("The targets are for 64 callers. Calls have {BYTES} B, and only those of nebula are encrypted.");
+    println!(
+        "The targets are for 64 callers. Calls have {BYTES} B, and only those of nebula are encrypted."
+    );
     for (workload, callers) in CALLERS.into_iter().enumerate() {
         println!("\n| {callers} at a time | calls/s | CPU µs a call | ± |\n|---|---:|---:|---:|");
         for (_, name, _, series) in &pairs {

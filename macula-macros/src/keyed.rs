@@ -52,12 +52,18 @@ fn chooses_no_nodes(at: &Ident, calls: &CallSettings, errors: &mut CompileErrors
         ("stragglers", calls.stragglers.is_some()),
     ];
     for (option, _) in options.iter().filter(|(_, is_set)| *is_set) {
-        errors.at(at, format!("the key of a call chooses its node in a `keyed` service: leave out `{option}`"));
+        errors.at(
+            at,
+            format!(
+                "the key of a call chooses its node in a `keyed` service: leave out `{option}`"
+            ),
+        );
     }
 }
 
 pub(crate) fn takes_borrowed_self(sig: &Signature, errors: &mut CompileErrors) {
-    const WHY: &str = "the object stays for the next call, so an `#[api]` method takes `&mut self` or `&self`";
+    const WHY: &str =
+        "the object stays for the next call, so an `#[api]` method takes `&mut self` or `&self`";
     match sig.inputs.first() {
         Some(FnArg::Receiver(receiver)) => match &receiver.kind {
             ReceiverKind::Reference(_, None, _) => {}

@@ -14,9 +14,13 @@ use crate::{CommandError, CommandResult};
 pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> CommandResult {
     let KeysCommand { service, key, most } = command;
     match node.cluster().describe(service).await {
-        Err(nobody @ CallError::NoProvider(_)) => return Err(not_served(node, service, &nobody).await),
+        Err(nobody @ CallError::NoProvider(_)) => {
+            return Err(not_served(node, service, &nobody).await);
+        }
         Ok(described) if !described.keyed => {
-            return Err(CommandError::NotRun(format!("`{service}` is not keyed, so it has no objects")));
+            return Err(CommandError::NotRun(format!(
+                "`{service}` is not keyed, so it has no objects"
+            )));
         }
         _ => {}
     }
@@ -34,16 +38,24 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
             }
             Ok(None) => {}
             Err(error) => {
-                eprintln!("nebula: no answer from {}: {}", cut(&name, 100), cut(&error.to_string(), 400));
+                eprintln!(
+                    "nebula: no answer from {}: {}",
+                    cut(&name, 100),
+                    cut(&error.to_string(), 400)
+                );
                 silent.push(name);
             }
         }
     }
     sort_objects(&mut objects, *most as usize);
     if output == Output::Json {
-        let row = |(node, count, most)| json!({ "node": node, "objects": count, "max_objects": most });
+        let row =
+            |(node, count, most)| json!({ "node": node, "objects": count, "max_objects": most });
         let nodes: Vec<_> = nodes.into_iter().map(row).collect();
-        return output::json(&json!({ "nodes": nodes, "objects": objects, "silent": silent }), output);
+        return output::json(
+            &json!({ "nodes": nodes, "objects": objects, "silent": silent }),
+            output,
+        );
     }
     if !objects.is_empty() {
         let rows = objects.into_iter().map(|row| {
@@ -51,7 +63,7 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
             vec![row.key, row.node, calls, row.load.to_string(), idle]
         });
         output::table(&["KEY", "NODE", "CALLS/S", "LOAD", "IDLE"], &["IDLE", "LOAD"], rows)?;
-    }  else if let Some(key) = key {
+    } else if let Some(key) = key {
         output::text(&format!("no node that has answered has an object of `{key}`"))?;
     }
     let count = nodes.iter().fold(0, |all: u64, (_, count, _)| all.saturating_add(*count));

@@ -113,7 +113,9 @@ impl ExposedMethod {
             None => Headers::new(),
         };
         // A key that the gateway has chosen for this caller stays.
-        if let Some(key) = parts.headers.get(KEY_HEADER).filter(|_| headers.get(KEY_HEADER).is_none()) {
+        if let Some(key) =
+            parts.headers.get(KEY_HEADER).filter(|_| headers.get(KEY_HEADER).is_none())
+        {
             let key = str::from_utf8(key.as_bytes()).ok().filter(|key| key.len() <= MAX_KEY_BYTES);
             key.and_then(|key| headers.insert(KEY_HEADER, key).ok()).ok_or_else(|| {
                 Status::new("invalid_key", 400, "A key has 1 to 256 bytes of UTF-8")

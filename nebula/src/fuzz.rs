@@ -7,6 +7,8 @@ pub use macula::__fuzz::Target;
 
 use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, Topology};
+use crate::keyed::exchange;
+use crate::keyed::logic::claims::Answer;
 use crate::service::encoding::args::Args;
 use crate::service::encoding::shape::{Shape, ShapeOf};
 use crate::service::values::Format;
@@ -26,7 +28,21 @@ pub const TARGETS: &[Target] = &[
     Target { name: "reply", run: reply, samples: replies, memory: (64, 4 << 20) },
     Target { name: "selector", run: selector, samples: selectors, memory: (200, 64 << 10) },
     Target { name: "topology", run: topology, samples: topologies, memory: (400, 64 << 10) },
+    Target { name: "keys", run: keys, samples: key_messages, memory: (64, 64 << 10) },
 ];
+
+fn keys(bytes: &[u8]) {
+    if let Some(again) = exchange::read(bytes).and_then(|read| postcard::to_stdvec(&read).ok()) {
+        assert!(exchange::read(&again).is_some(), "it reads back");
+    }
+    let _ = postcard::from_bytes::<Answer<crate::NodeId>>(bytes);
+}
+
+/// A claim, a notice of strays, and an answer that names a node.
+fn key_messages() -> Vec<Vec<u8>> {
+    let answer = [&[0, 1, 1][..], &[7; 32], &[9]].concat();
+    vec![b"\0\0\x03ada\x01\x02\x03".to_vec(), b"\x01\x01\x02\x03ada\x03bob".to_vec(), answer]
+}
 
 fn runtime(bytes: &[u8]) {
     if let Some(runtime) = Runtime::decode(bytes) {

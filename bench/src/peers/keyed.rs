@@ -91,7 +91,9 @@ impl<const IS_KEYED: bool, const KEYS: usize> Peer for Keys<IS_KEYED, KEYS> {
         let key = &self.keys[self.turn.fetch_add(1, Ordering::Relaxed) % KEYS];
         Ok(match IS_KEYED {
             true => self.keyed.key(key).echo(payload).await?,
-            false => self.plain.echo(payload).policy(Policy::sticky(key)).header("user", key).await?,
+            false => {
+                self.plain.echo(payload).policy(Policy::sticky(key)).header("user", key).await?
+            }
         })
     }
 }

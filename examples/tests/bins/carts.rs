@@ -92,14 +92,16 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
             let serves = |server: &Server| serving().any(|name| name == server.0);
             until("all nodes", || servers.iter().all(serves)).await;
             let counts: Vec<_> = receipts.iter().map(|own| own.borrow().added.len()).collect();
-            let has_more = |(own, count): (&RefCell<Receipts>, _)| own.borrow().added.len() > count + 10;
+            let has_more =
+                |(own, count): (&RefCell<Receipts>, _)| own.borrow().added.len() > count + 10;
             until("more items", || receipts.iter().zip(&counts).all(has_more)).await;
             let name = receipts[kill % USERS].borrow().node.clone();
             for own in receipts.iter().filter(|own| own.borrow().node == name) {
                 own.borrow_mut().killed_at = Some(Instant::now());
             }
             servers.retain(|server| server.0 != name);
-            until("the carts", || receipts.iter().all(|own| own.borrow().killed_at.is_none())).await;
+            until("the carts", || receipts.iter().all(|own| own.borrow().killed_at.is_none()))
+                .await;
             servers.push(start(NODES + kill));
         }
         is_over.set(true);
@@ -116,5 +118,7 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
     silences.sort();
     let at = |percent: usize| silences[(silences.len() * percent).div_ceil(100) - 1];
     let (count, median, p99, longest) = (silences.len(), at(50), at(99), at(100));
-    println!("{kills} kills, {count} silent carts: median {median:.0?}, p99 {p99:.0?}, longest {longest:.0?}");
+    println!(
+        "{kills} kills, {count} silent carts: median {median:.0?}, p99 {p99:.0?}, longest {longest:.0?}"
+    );
 }

@@ -8,8 +8,8 @@ use syn::{Attribute, Type, Visibility};
 use super::info::{method_info, service_info};
 use crate::model::{ApiMethod, ServiceTrait};
 use crate::recover::ends;
-use crate::{keyed, syntax};
 use crate::syntax::{bare, last_segment};
+use crate::{keyed, syntax};
 
 pub(crate) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream {
     let (krate, ident, client) = (&service.krate, &service.item.ident, &service.client);
@@ -24,7 +24,9 @@ pub(crate) fn expand(service: &ServiceTrait, lints: &TokenStream) -> TokenStream
         let vis = spanned(vis.to_token_stream(), client.span());
         let handle = quote_spanned!(client.span()=> #krate::__private::Handle<#client>);
         match service.args.keyed {
-            Some(_) => quote_spanned!(client.span()=> #vis struct #client<Key = #krate::call::NoKey>(#handle, Key);),
+            Some(_) => {
+                quote_spanned!(client.span()=> #vis struct #client<Key = #krate::call::NoKey>(#handle, Key);)
+            }
             None => quote_spanned!(client.span()=> #vis struct #client(#handle);),
         }
     };

@@ -51,7 +51,8 @@ fn turn() -> Ident {
 }
 
 fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
-    let (krate, ident, client, turn) = (&service.krate, &service.item.ident, &service.client, turn());
+    let (krate, ident, client, turn) =
+        (&service.krate, &service.item.ident, &service.client, turn());
     let leave = match keyed::declares_on_leave(&service.item) {
         // That is an error, which should be the only one.
         true => quote!(::core::future::ready(::core::mem::drop((object, reason)))),

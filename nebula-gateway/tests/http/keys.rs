@@ -30,7 +30,9 @@ async fn ask(router: &Router, request: Request<Body>) -> (u16, String) {
 }
 
 async fn name(router: &Router, key: Option<&[u8]>) -> (u16, String) {
-    let request = key.into_iter().fold(Request::post("/Named/name"), |request, key| request.header("nebula-key", key));
+    let request = key
+        .into_iter()
+        .fold(Request::post("/Named/name"), |request, key| request.header("nebula-key", key));
     ask(router, request.body(Body::empty()).unwrap()).await
 }
 
@@ -50,7 +52,8 @@ async fn request_reaches_the_object_of_its_header_unless_the_gateway_chooses_the
         let (status, text) = name(&open, Some(key)).await;
         assert!(status == 400 && text.contains("invalid_key"), "{text}");
     }
-    let (_, document) = ask(&open, Request::get("/openapi.json").body(Body::empty()).unwrap()).await;
+    let (_, document) =
+        ask(&open, Request::get("/openapi.json").body(Body::empty()).unwrap()).await;
     assert!(document.contains(r#""name":"nebula-key""#), "{document}");
 
     let own = gateway().caller(|_: Parts| async {

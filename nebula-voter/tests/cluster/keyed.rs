@@ -51,7 +51,8 @@ fn object_has_ended_before_the_next_one_is_made_when_its_node_is_cut_off() {
     for (seed, is_busy) in [(1, true), (2, false)] {
         run(seed, async |mut cluster| {
             let (voters, ada) = (start_voters(&mut cluster).await, Arc::new(Semaphore::new(1)));
-            let nodes = [start(&mut cluster, "a", &ada).await, start(&mut cluster, "b", &ada).await];
+            let nodes =
+                [start(&mut cluster, "a", &ada).await, start(&mut cluster, "b", &ada).await];
             cluster.settle().await;
             let account = AccountClient::new(&voters[0].0).key("ada");
             let token = account.token().await.unwrap();

@@ -60,7 +60,8 @@ impl WithKey {
     #[doc(hidden)]
     pub fn new(key: &dyn fmt::Display) -> Self {
         let mut text = KeyText { bytes: [0; MAX_KEY_BYTES], len: 0 };
-        let key = write!(text, "{key}").ok().and_then(|()| str::from_utf8(&text.bytes[..text.len]).ok());
+        let key =
+            write!(text, "{key}").ok().and_then(|()| str::from_utf8(&text.bytes[..text.len]).ok());
         Self(check_key(key).ok().and_then(|key| {
             let mut headers = Headers::new();
             headers.insert(KEY_HEADER, key).ok()?;
@@ -159,7 +160,8 @@ impl<M: Method> Call<'_, M, OneObject> {
 ///
 /// The call goes to one of them, so it would wait for its own end.
 pub(crate) fn pass_turns(headers: &mut Headers, service: &str) -> Result<(), Refusal> {
-    let name = |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());
+    let name =
+        |service: &str, key: &str| format!("{:016x}", StickyKey::of(&(service, key)).number());
     let held = with_current_call(|own, outer| {
         let key = own.filter(|own| own.is_keyed()).zip(outer.get(KEY_HEADER));
         let own = key.map(|(own, key)| name(own.service_name(), key));

@@ -8,12 +8,12 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use macula::identity::NodeId;
 use tokio::time::{Instant, timeout_at};
 
-use crate::keyed::ObjectsReport;
 use super::contract::{NodeDiagnosticsClient, NodeReport};
 use super::history::{ClusterHistory, merge};
 use super::{PastFigures, service};
 use crate::client::error::CallError;
 use crate::cluster::NodeInfo;
+use crate::keyed::ObjectsReport;
 use crate::node::Node;
 
 /// The number of nodes that are asked which nodes came and went.

@@ -57,7 +57,12 @@ pub(crate) trait NodeDiagnostics {
 
     /// So many of the busiest objects of a keyed service, or the one of this key. `None` if it has no such service.
     #[api(idempotent, timeout = "5s", max_concurrent = 4)]
-    async fn objects(&self, service: String, key: Option<String>, most: u32) -> Option<ObjectsReport>;
+    async fn objects(
+        &self,
+        service: String,
+        key: Option<String>,
+        most: u32,
+    ) -> Option<ObjectsReport>;
 }
 
 /// What a node has done lately.

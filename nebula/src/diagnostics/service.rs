@@ -84,7 +84,12 @@ impl NodeDiagnostics for DiagnosticsService {
         resume(&node).await
     }
 
-    async fn objects(&self, service: String, key: Option<String>, most: u32) -> Option<ObjectsReport> {
+    async fn objects(
+        &self,
+        service: String,
+        key: Option<String>,
+        most: u32,
+    ) -> Option<ObjectsReport> {
         report_objects(&self.node()?.service(&service)?, key.as_deref(), most as usize)
     }
 }

@@ -33,11 +33,17 @@ const MAX_BYTES: usize = 300 * MAX_STRAYS;
 
 /// A request is whether the service of the sender is exclusive, and this, in postcard.
 #[derive(Deserialize, Serialize)]
-pub(super) enum Message<'m> {
+pub(crate) enum Message<'m> {
     /// Whether this key is free. The reply is an `Answer`.
     Claim(&'m str, Question),
     /// The sender has objects of these keys. The reply is whether the receiver serves.
     Strays(#[serde(borrow)] Vec<&'m str>),
+}
+
+/// Reads a request.
+#[inline]
+pub(crate) fn read(body: &[u8]) -> Option<(bool, Message<'_>)> {
+    postcard::from_bytes(Some(body).filter(|body| body.len() <= MAX_BYTES)?).ok()
 }
 
 /// The wire id of the only method.
@@ -56,7 +62,9 @@ impl Site {
         let request = rpc::Request {
             method: method_id(&self.hidden_name),
             key: VERSION,
-            body: postcard::to_stdvec(&(self.settings.is_exclusive, message)).map_err(malformed)?.into(),
+            body: postcard::to_stdvec(&(self.settings.is_exclusive, message))
+                .map_err(malformed)?
+                .into(),
             headers: Headers::new(),
             term: DeadlineBudget::fixed(Instant::now() + TIMEOUT),
             moved: None,
@@ -78,9 +86,8 @@ impl<T: Send + 'static> Answerer<T> {
     fn answer(&self, from: NodeId, body: &[u8]) -> Result<Bytes, HandlerError> {
         let objects = self.0.upgrade().ok_or(HandlerError::Draining)?;
         let malformed = |why: &str| HandlerError::Malformed(why.to_owned());
-        let request = Some(body).filter(|body| body.len() <= MAX_BYTES);
-        let request = request.and_then(|body| postcard::from_bytes::<(bool, Message<'_>)>(body).ok());
-        let (is_exclusive, message) = request.ok_or_else(|| malformed("it does not know this message"))?;
+        let (is_exclusive, message) =
+            read(body).ok_or_else(|| malformed("it does not know this message"))?;
         objects.read_status();
         let written = objects.with_table(|table| {
             let settings = table.settings();
@@ -91,7 +98,8 @@ impl<T: Send + 'static> Answerer<T> {
                 Message::Strays(keys) => postcard::to_stdvec(&table.had(from, &keys)),
             })
         });
-        let written = written.ok_or_else(|| malformed("only one of the two nodes has `.exclusive()`"))?;
+        let written =
+            written.ok_or_else(|| malformed("only one of the two nodes has `.exclusive()`"))?;
         written.map(Bytes::from).map_err(|error| HandlerError::Unwritable(error.to_string()))
     }
 }

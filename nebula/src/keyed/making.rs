@@ -102,7 +102,8 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
     async fn ask(&self, site: &Site, peer: NodeId, question: Question) -> Result<(), Refusal> {
         let (began, mut pause) = (Instant::now(), PAUSES.0);
         let is_lost = |contact| {
-            self.objects.with_table(|table| table.unanswered(self.id, peer, contact, began.elapsed()))
+            self.objects
+                .with_table(|table| table.unanswered(self.id, peer, contact, began.elapsed()))
         };
         let watch = async || {
             loop {
@@ -133,7 +134,9 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
                     }
                     Err(RpcError::Malformed(why)) => {
                         let node = peer.short();
-                        return Err(Refusal::Failed(format!("the node {node} cannot be asked for the key: {why}")));
+                        return Err(Refusal::Failed(format!(
+                            "the node {node} cannot be asked for the key: {why}"
+                        )));
                     }
                     Err(_) => {}
                 }

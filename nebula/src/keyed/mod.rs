@@ -36,7 +36,7 @@
 // This folder uses only the public APIs of nebula and macula. Nearly all of it is generic over the type of the objects, so
 // that no machine code is made for it in programs without keyed services.
 
-mod exchange;
+pub(crate) mod exchange;
 mod key;
 pub(crate) mod logic;
 mod making;

@@ -84,6 +84,8 @@ impl<T: Send + 'static> AnyObjects for Objects<T> {
     }
 
     fn end(&self, key: &str) -> bool {
-        self.with_table(|table| table.find(key).map(|id| table.end(id, LeaveReason::Idle)).is_some())
+        self.with_table(|table| {
+            table.find(key).map(|id| table.end(id, LeaveReason::Idle)).is_some()
+        })
     }
 }

@@ -227,10 +227,11 @@ impl<T: Send + 'static> Upkeep<T> {
         let Site { mesh, host, hidden_name, is_global, .. } = &*self.site;
         let view = mesh.view();
         let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-        let listed = records.filter(|record| *is_global && lists(record, hidden_name)).map(|record| {
-            let serves = record.status == NodeStatus::Serving && lists(record, host.service());
-            Listing { id: record.node, life: record.incarnation, serves }
-        });
+        let listed =
+            records.filter(|record| *is_global && lists(record, hidden_name)).map(|record| {
+                let serves = record.status == NodeStatus::Serving && lists(record, host.service());
+                Listing { id: record.node, life: record.incarnation, serves }
+            });
         let listed: Vec<_> = listed.collect();
         self.objects.with_table(|table| table.set_listed(&listed));
     }

@@ -163,7 +163,11 @@ struct KeyedDispatch<S, T: Send + 'static> {
 
 impl<S: 'static, T: ServeKeyed<S>> KeyedDispatch<S, T> {
     fn erase(owner: Arc<Objects<T>>) -> Arc<dyn Dispatch> {
-        Arc::new(Self { objects: Arc::downgrade(&owner), _owner: Some(owner), service: PhantomData })
+        Arc::new(Self {
+            objects: Arc::downgrade(&owner),
+            _owner: Some(owner),
+            service: PhantomData,
+        })
     }
 }
 

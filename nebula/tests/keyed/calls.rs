@@ -1,12 +1,13 @@
 //! Calls of objects: their turns, their keys and their errors.
 
 use futures_util::future::join_all;
+use macula::rpc::{DeadlineBudget, Request, RpcError};
 use nebula::call::KEY_HEADER;
 use nebula::keyed::Key;
 use nebula::plugin::{Around, Plugin, Refusal};
 use nebula::prelude::*;
 use nebula::testing::ms;
-use nebula::{CallError, Executed, Service, ServiceError, plugin};
+use nebula::{CallError, Executed, Incoming, Service, ServiceError, plugin, stream};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -187,6 +188,63 @@ fn stream_keeps_the_turn_when_it_sends_its_items() {
             assert_eq!(counts.next().await, None);
         };
         assert_eq!(tokio::join!(ada.note().into_future(), read).0, Ok(4));
+    });
+}
+
+#[test]
+fn node_keeps_its_objects_when_it_is_asked_nonsense() {
+    run(15, async |mut cluster, database| {
+        let (nodes, shop) = start(&mut cluster, &database, &["a"]).await;
+        let ada = CounterClient::new(&shop).key("ada");
+        ada.note().await.unwrap();
+        let record = shop.mesh().record(&nodes[0].id()).unwrap();
+        let hidden = record.services.iter().find(|it| it.name == "nebula.keys.Counter").unwrap();
+        let exclusive = b"\x01\0\x03ada\0\0\0".to_vec();
+        for body in [vec![], vec![0, 9], vec![0, 1, 0xff, 0xff, 0x7f], vec![0; 80_000], exclusive] {
+            let request = Request {
+                method: hidden.methods[0].id,
+                key: hidden.methods[0].key,
+                body: body.into(),
+                headers: Default::default(),
+                term: DeadlineBudget::fixed(Instant::now() + SECOND),
+                moved: None,
+                sent: None,
+                leave_if_silent: false,
+            };
+            let answer = shop.mesh().call_to(nodes[0].id(), request).await.result;
+            assert!(matches!(answer, Err(RpcError::Malformed(_))), "{answer:?}");
+        }
+        assert_eq!(ada.note().await, Ok(2));
+    });
+}
+
+#[service(keyed)]
+trait Draft {
+    #[api]
+    async fn write(&mut self, cx: &Context, words: Incoming<String>) -> String;
+}
+
+impl Draft for String {
+    async fn write(&mut self, _: &Context, mut words: Incoming<String>) -> String {
+        while let Some(word) = words.next().await {
+            self.push_str(&word.unwrap());
+        }
+        self.clone()
+    }
+}
+
+#[test]
+fn each_node_has_its_own_objects_when_the_service_is_not_global() {
+    run(16, async |mut cluster, _| {
+        let drafts = || Service::keyed(|key: String| async { Ok::<_, String>(key) });
+        for name in ["a", "b"] {
+            let node = cluster.node(name).serve_fresh(drafts).start().await;
+            cluster.settle().await;
+            let draft = DraftClient::new(&node).key("Dear");
+            let write = |word: &str| draft.write(stream::iter([word.to_owned()])).into_future();
+            let written = tokio::join!(write(" Ada"), write(","));
+            assert_eq!(written, (Ok("Dear Ada".into()), Ok("Dear Ada,".into())));
+        }
     });
 }
 

@@ -91,7 +91,8 @@ fn object_is_made_anew_when_it_has_discarded_itself() {
 fn service_begins_without_objects_when_it_was_paused_or_stopped() {
     run(6, async |mut cluster, database| {
         let node = database.start(&mut cluster, "a").await;
-        let (service, ada) = (node.service("Counter").unwrap(), CounterClient::new(&node).key("ada"));
+        let (service, ada) =
+            (node.service("Counter").unwrap(), CounterClient::new(&node).key("ada"));
         ada.note().await.unwrap();
         service.deactivate("for a test").await.unwrap();
         assert_eq!(database.books().left, [("ada".into(), Stopped)]);

@@ -51,7 +51,8 @@ fn key_waits_for_its_own_call_only_when_its_node_shuts_down() {
             sleep(ms(100)).await;
             cluster.shutdown(&leaving).await.unwrap();
         };
-        let ended = tokio::join!(busy.add(3000).into_future(), later(&busy), later(&idle), shutdown);
+        let ended =
+            tokio::join!(busy.add(3000).into_future(), later(&busy), later(&idle), shutdown);
         assert_eq!(ended, (Ok(2), (Ok(3), 3), (Ok(2), 0), ()));
         let books = database.books();
         assert!(books.left.contains(&("0".into(), Stopped)));

@@ -95,7 +95,8 @@ impl Database {
         set: fn(Service) -> Service,
     ) -> TestNode {
         let database = self.clone();
-        let node = cluster.node(name).serve_fresh(move || set(database.service(name))).start().await;
+        let node =
+            cluster.node(name).serve_fresh(move || set(database.service(name))).start().await;
         self.books().nodes.insert(name, Node::clone(&node));
         node
     }

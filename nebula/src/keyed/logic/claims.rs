@@ -155,7 +155,13 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
     }
 
     /// Handles a node that has not answered for this time. Returns whether the claim goes on without it.
-    pub(crate) fn unanswered(&mut self, id: u32, by: N, contact: Contact, waited: Duration) -> bool {
+    pub(crate) fn unanswered(
+        &mut self,
+        id: u32,
+        by: N,
+        contact: Contact,
+        waited: Duration,
+    ) -> bool {
         let is_lost = self.peers.is_lost(by, contact, waited, self.now);
         if is_lost {
             self.pass_over(id, by);

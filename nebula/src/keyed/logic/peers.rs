@@ -147,7 +147,10 @@ impl<N: Member> Peers<N> {
         let is_new = move |peer: &Peer<N>| {
             !peer.was_listed && peer.seen.is_some_and(|at| now < at + REMEMBERED)
         };
-        self.0.iter().filter(move |peer| peer.is_listed || is_new(peer)).map(|peer| (peer.id, peer.life))
+        self.0
+            .iter()
+            .filter(move |peer| peer.is_listed || is_new(peer))
+            .map(|peer| (peer.id, peer.life))
     }
 
     /// Whether a node that has not answered for this time is taken to have no object.

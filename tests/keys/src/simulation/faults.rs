@@ -34,7 +34,9 @@ impl World {
     pub(super) fn begin(&mut self) {
         let count = if self.scenario == Scenario::Kill { 4 } else { self.rng.random_range(1..=3) };
         (0..count).for_each(|node| self.start(node));
-        for (observer, of) in (0..self.views.len()).flat_map(|all| (0..count).map(move |of| (all, of))) {
+        for (observer, of) in
+            (0..self.views.len()).flat_map(|all| (0..count).map(move |of| (all, of)))
+        {
             self.learn(observer, of, self.nodes[of].record);
         }
         for node in &mut self.nodes[..count] {

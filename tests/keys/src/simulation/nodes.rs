@@ -246,7 +246,9 @@ impl World {
 
     /// Refuses the calls that the table has dropped, ends objects, and completes a shutdown.
     fn tidy(&mut self, node: usize) {
-        while let Some(at) = self.nodes[node].queued.iter().position(|it| Arc::strong_count(it) == 1) {
+        while let Some(at) =
+            self.nodes[node].queued.iter().position(|it| Arc::strong_count(it) == 1)
+        {
             let call = self.nodes[node].queued.swap_remove(at);
             self.reply(node, *call, false);
         }

@@ -57,24 +57,63 @@ pub(super) enum Event {
     Fault,
     Heal,
     /// A record reaches a node, or the callers of a site, which are numbered after the nodes.
-    News { observer: usize, of: usize, record: Record },
-    Send { caller: usize },
-    Arrive { node: usize, call: Call },
-    Reply { call: Call, has_run: bool },
+    News {
+        observer: usize,
+        of: usize,
+        record: Record,
+    },
+    Send {
+        caller: usize,
+    },
+    Arrive {
+        node: usize,
+        call: Call,
+    },
+    Reply {
+        call: Call,
+        has_run: bool,
+    },
     /// Something of one life of a node.
-    Local { node: usize, life: u64, what: Local },
-    Question { to: usize, task: Task, round: u32, key: usize, question: Question },
-    Strays { to: usize, from: (usize, u64), keys: Vec<Arc<str>> },
+    Local {
+        node: usize,
+        life: u64,
+        what: Local,
+    },
+    Question {
+        to: usize,
+        task: Task,
+        round: u32,
+        key: usize,
+        question: Question,
+    },
+    Strays {
+        to: usize,
+        from: (usize, u64),
+        keys: Vec<Arc<str>>,
+    },
 }
 
 pub(super) enum Local {
     Tick,
     Refreshed,
     /// A task looks at its claim again, or its code has ended.
-    Wake { task: u64 },
-    Answer { task: u64, round: u32, by: usize, answer: Answer<u8>, question: Question },
-    GiveUp { keys: Vec<Arc<str>> },
-    LeaseEnds { part: usize, token: u64 },
+    Wake {
+        task: u64,
+    },
+    Answer {
+        task: u64,
+        round: u32,
+        by: usize,
+        answer: Answer<u8>,
+        question: Question,
+    },
+    GiveUp {
+        keys: Vec<Arc<str>>,
+    },
+    LeaseEnds {
+        part: usize,
+        token: u64,
+    },
 }
 
 #[derive(Debug, Default)]

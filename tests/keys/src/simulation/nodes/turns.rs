@@ -103,7 +103,8 @@ impl World {
             key % PARTS == part && lock.as_deref() == Some(&token)
         };
         self.nodes[node].table().end_unlocked(|object| is_lost(object.key, &object.lock));
-        while let Some(at) = self.nodes[node].turns.iter().position(|it| is_lost(it.key, &it.lock)) {
+        while let Some(at) = self.nodes[node].turns.iter().position(|it| is_lost(it.key, &it.lock))
+        {
             let turn = self.nodes[node].turns.swap_remove(at);
             self.rows[turn.key].running -= u32::from(turn.runs_until.is_some());
             self.refuse(node, turn);
