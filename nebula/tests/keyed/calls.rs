@@ -227,7 +227,7 @@ trait Draft {
 impl Draft for String {
     async fn write(&mut self, _: &Context, mut words: Incoming<String>) -> String {
         while let Some(word) = words.next().await {
-            self.push_str(&word.unwrap());
+            self.push_str(&word);
         }
         self.clone()
     }
