@@ -55,7 +55,7 @@ pub(crate) trait AnyObjects: Send + Sync {
     fn report(&self, key: Option<&str>, most: usize) -> ObjectsReport;
 
     /// Begins to end an object as if it had been idle for too long. Returns whether there is one.
-    #[cfg_attr(not(feature = "testing"), allow(dead_code))]
+    #[allow(dead_code, reason = "only the feature `testing` uses it")]
     fn end(&self, key: &str) -> bool;
 }
 
