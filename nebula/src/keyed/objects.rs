@@ -223,7 +223,8 @@ impl<T: Send + 'static> Turn<T> {
 impl<T: Send + 'static> Drop for Turn<T> {
     fn drop(&mut self) {
         let Some(objects) = self.objects.take() else { return };
-        let is_cut_off = self.is_running && !cfg!(mutant = "half_changed_object_is_kept");
+        let is_kept = cfg!(mutant = "object_outlasts_its_panic") && std::thread::panicking();
+        let is_cut_off = self.is_running && !is_kept;
         if is_cut_off || self.object.as_ref().is_some_and(|object| object.key.is_discarded()) {
             self.drop_object();
         }
