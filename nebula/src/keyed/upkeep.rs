@@ -289,7 +289,9 @@ impl<T: Send + 'static> Drop for Upkeep<T> {
     fn drop(&mut self) {
         *self.objects.site.lock() = None;
         self.objects.with_table(|table| table.set_serves(false));
-        while self.objects.next_ending().is_some() {}
+        while let Some((mut turn, _)) = self.objects.next_ending() {
+            turn.drop_object();
+        }
         if self.site.is_global && Handle::try_current().is_ok() {
             self.site.mesh.remove_service(&self.site.hidden_name);
         }
