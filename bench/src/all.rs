@@ -54,6 +54,7 @@ const BENCHMARKS: &[BenchmarkCommand] = &[
     benchmark("shared-state", "Shared state", "shared", "cargo run --release"),
     benchmark("locks", "Locks", "locks", "cargo run --release"),
     benchmark("jobs", "Stored jobs", "jobs", "cargo run --release"),
+    benchmark("keyed", "Keyed services", ".", "cargo run --release -- keyed"),
     benchmark("gateway", "Gateway", "gateway", "cargo run --release"),
     benchmark("bridges", "Bridges", ".", "cargo run --release -- bridges"),
     benchmark("relays", "Relays", "relays", "cargo run --release"),

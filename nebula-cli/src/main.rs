@@ -13,6 +13,7 @@ mod drain;
 mod events;
 mod inspect;
 mod jobs;
+mod keys;
 mod locate;
 mod lock;
 mod output;
@@ -157,6 +158,7 @@ async fn ask(
         }
         CliCommand::Events { name: None, .. } => events::list(node, output).await,
         CliCommand::Jobs(command) => jobs::jobs(node, command, output).await,
+        CliCommand::Keys(options) => keys::keys(node, options, output).await,
         CliCommand::Leaders => voters::leaders(node, output).await,
         CliCommand::Voters { command } => voters::voters(node, command.as_ref(), output).await,
         CliCommand::History { about, since } => {

@@ -13,6 +13,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use macula::sync::Mutex;
+use nebula::call::{KEY_HEADER, MAX_KEY_BYTES};
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{Executed, Headers, Node, Status, Streaming, TraceContext};
 use serde_json::value::RawValue;
@@ -163,10 +164,19 @@ impl RequestReader {
         check_type(&parts.headers, body.is_end_stream())?;
         let is_packed = gzip::is_packed(&parts.headers)?;
         let timeout = wanted_timeout(&parts.headers)?;
-        let headers = match &self.caller {
+        let mut headers = match &self.caller {
             Some(identify) => identify(parts.clone()).await?,
             None => Headers::new(),
         };
+        // A key that the gateway has chosen for this caller stays.
+        if let Some(key) =
+            parts.headers.get(KEY_HEADER).filter(|_| headers.get(KEY_HEADER).is_none())
+        {
+            let key = str::from_utf8(key.as_bytes()).ok().filter(|key| key.len() <= MAX_KEY_BYTES);
+            key.and_then(|key| headers.insert(KEY_HEADER, key).ok()).ok_or_else(|| {
+                Status::new("invalid_key", 400, "A key has 1 to 256 bytes of UTF-8")
+            })?;
+        }
         let body = self.body(&parts.headers, body, is_packed).await?;
         let trace = parts.headers.get(TRACE).and_then(|trace| trace.to_str().ok());
         let trace = trace.map(|trace| {

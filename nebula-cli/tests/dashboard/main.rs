@@ -28,6 +28,8 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
     let users = UsersClient::new(&other);
     users.find(1).await.unwrap();
     users.hang().await.unwrap_err();
+    cluster.node.serve(common::visits()).await.unwrap();
+    common::VisitsClient::new(&other).key(MARKUP).count().await.unwrap();
     let message = Message { room: "kitchen".into(), text: MARKUP.into() };
     cluster.node.publish(message.clone()).await.unwrap();
 
@@ -41,6 +43,10 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
         browser.set_width(PHONE);
         follow_links(&browser);
         read_history(&browser);
+        browser.open(&format!("{url}#/service/Visits"));
+        browser.wait_for_text("#objects", MARKUP);
+        browser.wait_for_text("#instances", "100,000");
+        check_page(&browser);
     });
     while !page.is_finished() {
         cluster.node.publish(message.clone()).await.unwrap();
@@ -118,6 +124,7 @@ fn use_keyboard(browser: &Browser) {
     browser.wait_for("location.hash.startsWith('#/node/')");
     browser.wait_for_text("#methods", "Users.find");
     browser.wait_for_text("#instances", "Users");
+    browser.wait_for_text("#objects", MARKUP);
     browser.wait_for_text("#about", "voter");
     browser.press(ESCAPE);
     browser.wait_for("document.activeElement.matches('#nodes a')");

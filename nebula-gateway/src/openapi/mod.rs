@@ -112,7 +112,15 @@ fn operations(
         let mut known = service.iter().flat_map(|service| &service.methods);
         let method = known.find(|method| method.name == *exposed);
         if !method.is_some_and(|method| method.takes_stream) {
-            let operation = operation::call(name, exposed, method);
+            let mut operation = operation::call(name, exposed, method);
+            if service.is_some_and(|service| service.keyed) {
+                operation["parameters"] = json!([{
+                    "name": nebula::call::KEY_HEADER,
+                    "in": "header",
+                    "description": "The key of the object, unless the gateway chooses it",
+                    "schema": { "type": "string" },
+                }]);
+            }
             paths.insert(path(name, exposed), Value::from_iter([("post", operation)]));
         }
     }

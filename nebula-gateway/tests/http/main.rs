@@ -4,6 +4,7 @@ mod document;
 mod ends;
 mod events;
 mod gzip;
+mod keys;
 mod mcp;
 #[cfg(unix)]
 mod nginx;

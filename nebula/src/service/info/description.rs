@@ -35,6 +35,9 @@ pub struct ServiceDescription {
     #[cfg(feature = "json")]
     #[serde(default)]
     pub definitions: SchemaDefinitions,
+    /// Whether it is [keyed](crate::keyed), so that each call needs the header [`KEY_HEADER`](crate::call::KEY_HEADER).
+    #[serde(default)]
+    pub keyed: bool,
 }
 
 /// A method as its author wrote it. Its types are given by their names in Rust.
@@ -88,6 +91,7 @@ impl ServiceDescription {
             methods: info.methods().iter().map(|method| describe(info, method)).collect(),
             #[cfg(feature = "json")]
             definitions: SchemaDefinitions::default(),
+            keyed: info.is_keyed(),
         }
     }
 }
@@ -121,6 +125,9 @@ impl fmt::Display for ServiceDescription {
         write!(f, "{}", Safe(&self.name))?;
         if !self.version.is_empty() {
             write!(f, " {}", Safe(&self.version))?;
+        }
+        if self.keyed {
+            f.write_str(" (keyed)")?;
         }
         self.methods.iter().try_for_each(|method| {
             f.write_str("\n")?;
