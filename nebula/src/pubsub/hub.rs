@@ -56,7 +56,11 @@ impl EventHub {
 
     /// The topic for events of the type `E`.
     pub(super) fn topic<E: Event>(&self, node: &Node) -> Result<Arc<Topic>, SameName> {
-        self.topic_of::<E>(E::INFO, || Topic::new::<E>(node))
+        self.topic_of::<E>(E::INFO, || {
+            #[cfg(feature = "json")]
+            super::schemas::note_type::<E>(node);
+            Topic::new::<E>(node)
+        })
     }
 
     /// The topic with the name and version of `info`, whose events have the type `E` here.
@@ -68,8 +72,6 @@ impl EventHub {
         let name = (info.name, info.version);
         let known = self.topics.read().get(&name).cloned();
         let topic = known.unwrap_or_else(|| {
-            #[cfg(feature = "json")]
-            super::schemas::note_type::<E>(node);
             // Made without the lock, since it runs code of the application.
             let topic = Arc::new(make());
             Arc::clone(self.topics.write().entry(name).or_insert(topic))
