@@ -10,6 +10,7 @@ use crate::cluster::{Selector, Topology};
 use crate::service::encoding::args::Args;
 use crate::service::encoding::shape::{Shape, ShapeOf};
 use crate::service::values::Format;
+use crate::service::values::text::{MAX_TEXT, text_of};
 
 /// The arguments of a method with one parameter of each kind.
 type FuzzedArgs = (u64, String, Vec<Option<Vec<String>>>, BTreeMap<String, u32>, Selector);
@@ -24,6 +25,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "runtime", run: runtime, samples: runtimes, memory: (4, 64 << 10) },
     Target { name: "arguments", run: arguments, samples: argument_lists, memory: (64, 4 << 20) },
     Target { name: "reply", run: reply, samples: replies, memory: (64, 4 << 20) },
+    Target { name: "value_text", run: value_text, samples: values, memory: (1, 64 << 10) },
     Target { name: "selector", run: selector, samples: selectors, memory: (200, 64 << 10) },
     Target { name: "topology", run: topology, samples: topologies, memory: (400, 64 << 10) },
 ];
@@ -98,6 +100,25 @@ fn replies() -> Vec<Vec<u8>> {
         out
     };
     all.iter().flat_map(|reply| FORMATS.map(|format| encode(reply, format))).collect()
+}
+
+fn value_text(bytes: &[u8]) {
+    let text = text_of(bytes);
+    assert!((1..=MAX_TEXT).contains(&text.len()), "{} bytes", text.len());
+    assert!(!text.contains(char::is_control), "{text:?}");
+}
+
+fn values() -> Vec<Vec<u8>> {
+    vec![
+        // A map with a list of indefinite length: -1, true, `Some(None)`, 1.5 and two bytes.
+        b"\xa1\x61a\x9f\x20\xf5\xc6\xf6\xfa\x3f\xc0\x00\x00\x42\x00\xff\xff".to_vec(),
+        // The lowest number.
+        [&b"\xc3\x50"[..], &[0xff; 16]].concat(),
+        // A text that is cut in a character, and begins with an escape sequence.
+        [&b"\x79\x04\x04\x1b[2J"[..], "é".repeat(512).as_bytes()].concat(),
+        // Lists in lists.
+        vec![0x81; 600],
+    ]
 }
 
 fn selector(bytes: &[u8]) {
