@@ -24,6 +24,9 @@ use crate::metrics;
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// The time to reach one host, unless the URL has `connect_timeout`.
 const HOST_TIME_LIMIT: Duration = Duration::from_secs(3);
+/// The idle time before a TCP keepalive, unless the URL has `keepalives_idle`. Firewalls forget a
+/// connection long before the driver's two hours, and a lease would end while its renewal waits.
+const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// The parameters of a statement.
 pub(crate) type Params<'a> = [(&'a (dyn ToSql + Sync), Type)];
@@ -71,15 +74,7 @@ impl Database {
         url: &str,
         transport: Box<dyn Transport>,
     ) -> Result<Arc<Self>, JobsError> {
-        let mut config: Config =
-            url.parse().map_err(|error| JobsError::Invalid(with_cause(&error)))?;
-        if config.get_connect_timeout().is_none() {
-            config.connect_timeout(HOST_TIME_LIMIT);
-        }
-        if config.get_application_name().is_none() {
-            config.application_name("nebula-jobs");
-        }
-        Ok(Arc::new(Self { node: node.clone(), config, transport }))
+        Ok(Arc::new(Self { node: node.clone(), config: config_of(url)?, transport }))
     }
 
     pub(crate) fn connection(self: &Arc<Self>) -> Connection {
@@ -95,6 +90,27 @@ impl Database {
         client.batch_execute(isolation).await?;
         Ok(Session { client, io })
     }
+}
+
+fn config_of(url: &str) -> Result<Config, JobsError> {
+    let mut config: Config = url.parse().map_err(|error| {
+        // The driver takes a URL with another scheme for the name of an option, and repeats it with
+        // its password.
+        let text = Some(with_cause(&error)).filter(|text| !text.contains(['/', '@']));
+        JobsError::Invalid(text.unwrap_or_else(|| {
+            "invalid connection string: write `postgres://user:password@host/database`".to_owned()
+        }))
+    })?;
+    if config.get_connect_timeout().is_none() {
+        config.connect_timeout(HOST_TIME_LIMIT);
+    }
+    if config.get_keepalives_idle() == Config::new().get_keepalives_idle() {
+        config.keepalives_idle(KEEPALIVE);
+    }
+    if config.get_application_name().is_none() {
+        config.application_name("nebula-jobs");
+    }
+    Ok(config)
 }
 
 struct Session {
@@ -170,4 +186,25 @@ impl Connection {
 
 fn silence() -> String {
     format!("it was silent for {TIME_LIMIT:?}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_has_no_password_when_the_url_is_invalid() {
+        let error = |url: &str| config_of(url).unwrap_err().to_string();
+        for start in ["postgresql+psycopg", "jdbc:postgresql", "\"postgres", " postgres"] {
+            let error = error(&format!("{start}://shop:secret@db/shop?sslmode=require"));
+            assert!(!error.contains("secret"), "{error}");
+        }
+        assert!(error("postgres://shop:secret@db/shop?pool_size=4").contains("`pool_size`"));
+    }
+
+    #[test]
+    fn keepalive_begins_after_a_minute_unless_the_url_sets_it() {
+        let seconds = |url| config_of(url).unwrap().get_keepalives_idle().as_secs();
+        assert_eq!(["host=db", "host=db keepalives_idle=5"].map(seconds), [60, 5]);
+    }
 }
