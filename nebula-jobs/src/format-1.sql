@@ -9,7 +9,8 @@ create table nebula_jobs (
     priority smallint not null check (priority between 1 and 3),
     held boolean not null default false,
     failed boolean not null default false,
-    -- True without a key. Null until a runner has looked at the key.
+    -- Whether it is the one job of its key that may run. True without a key, and null until a runner
+    -- has looked at the key.
     has_turn boolean,
     method text not null,
     call bytea not null,
@@ -93,9 +94,11 @@ end $$;
 create trigger nebula_jobs_deleted after delete on nebula_jobs
 for each row when (old.key is not null and old.has_turn) execute function nebula_jobs_deleted();
 
--- Looks at new jobs with keys.
+-- Looks at new jobs with keys. It does not wait long for the lock: `nebula_jobs_take` is sent behind it,
+-- and would use up attempts if it ran after its runner has given up.
 create function nebula_jobs_give_turns() returns void
-language plpgsql set enable_seqscan = off set enable_bitmapscan = off set jit = off as $$
+language plpgsql set enable_seqscan = off set enable_bitmapscan = off set jit = off
+set lock_timeout = '1s' as $$
 declare
     keys text[];
 begin
@@ -111,6 +114,8 @@ begin
     end if;
 end $$;
 
+-- Leases at most `most` jobs that are due. `late` is for how many seconds a job has been due, and `place`
+-- its position in the order in which the jobs are to begin.
 create function nebula_jobs_take(most int, seed bigint, taker text, margin_ms bigint)
 returns table (
     id bigint, token bigint, call bytea, timeout_ms bigint, attempts int, max_attempts int,
@@ -119,11 +124,11 @@ returns table (
 language plpgsql set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off
 set jit = off set plan_cache_mode = force_generic_plan as $$
 declare
-    places tid[];
+    tids tid[];
     ids bigint[];
     dues timestamptz[];
 begin
-    select array_agg(picked.ctid), array_agg(picked.id), array_agg(picked.due) into places, ids, dues
+    select array_agg(picked.ctid), array_agg(picked.id), array_agg(picked.due) into tids, ids, dues
     from (
         select j.ctid, j.id, j.due from nebula_jobs j
         where j.has_turn and not j.held and not j.failed
@@ -144,7 +149,7 @@ begin
         log = case when j.token is null then j.log else array_prepend(
             nebula_jobs_entry(j.runner, j.attempts, 'lost', 'the lease ended without a result'), j.log[1:19]
         ) end
-    where j.ctid = any(places)
+    where j.ctid = any(tids)
     returning j.id, j.token, j.call, j.timeout_ms, j.attempts, j.max_attempts,
         j.key is not null, j.name is not null,
         coalesce(extract(epoch from now() - j.refused_since), 0)::float8,

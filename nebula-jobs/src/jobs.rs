@@ -52,7 +52,7 @@ pub(crate) struct Queue {
     identity: String,
     pub(crate) settings: Settings,
     pub(crate) database: Arc<Database>,
-    /// For what is rare and may be slow.
+    /// For recurring jobs, counts and tools, whose statements must not delay those of the writer.
     pub(crate) connection: Connection,
     pub(crate) writer: Writer,
 }
@@ -64,8 +64,8 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// The URL or an option is invalid, the database cannot be reached, the user may not create the
-    /// table, or that has [a later format](JobsError::LaterFormat).
+    /// The URL or an option is invalid, the database cannot be reached or is not in UTF-8, the user
+    /// may not create the table, or that has [a later format](JobsError::LaterFormat).
     pub fn connect(node: &Node, url: impl Into<String>) -> JobsBuilder {
         JobsBuilder {
             node: node.clone(),

@@ -28,6 +28,7 @@ pub(crate) struct Table {
 
 /// Changes nothing, and needs no right to, if the format is that of this release or a later one.
 pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError> {
+    check_encoding(connection).await?;
     let table = match read(connection).await? {
         Some(table) if table.version >= CURRENT => table,
         _ => {
@@ -37,6 +38,16 @@ pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError>
         }
     };
     if table.needs > CURRENT { Err(JobsError::LaterFormat(table.needs)) } else { Ok(table) }
+}
+
+/// A key or an error that the database cannot encode would fail the statement that it shares with
+/// other jobs. `SQL_ASCII` takes all bytes.
+async fn check_encoding(connection: &Connection) -> Result<(), JobsError> {
+    let sql = "select where current_setting('server_encoding') in ('UTF8', 'SQL_ASCII')";
+    if connection.query(sql, &[]).await?.is_empty() {
+        return Err(JobsError::Invalid("jobs need a database with the encoding UTF8".into()));
+    }
+    Ok(())
 }
 
 async fn read(connection: &Connection) -> Result<Option<Table>, JobsError> {
@@ -75,6 +86,9 @@ fn migration() -> String {
                 end if;
             end $format$;"
         );
+    }
+    if cfg!(mutant = "newest_job_of_a_key_is_first") {
+        return script.replace("order by key, id", "order by key, id desc");
     }
     script
 }

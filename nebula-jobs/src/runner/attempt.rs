@@ -1,6 +1,6 @@
 //! Makes the call of one job, for as long as its lease holds.
 
-use std::panic::AssertUnwindSafe;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -52,27 +52,32 @@ impl Attempt {
         }
     }
 
-    pub(super) async fn run(self, queue: &Queue, renewals: &mpsc::UnboundedSender<Renewal>) -> End {
-        metrics::taken(queue, self.late);
-        let call = codec::decode::<StoredCall>(&self.call, Format::Cbor);
-        let (outcome, error) = match &call {
-            Ok(call) => self.make(call, queue, renewals).await,
-            // A runner of a later release may read it.
-            Err(error) => (Outcome::Refused, format!("the call cannot be read: {error}")),
-        };
-        let pause = self.history.pause(outcome, &queue.settings, rand::random());
-        call.iter().for_each(|call| metrics::ended(queue, call, outcome.as_str()));
-        let (queue, job, error) = (&queue.name, self.id, storable(&error));
-        match (outcome, pause) {
-            (Outcome::Done, _) => {}
-            (_, Some(pause)) => tracing::debug!(queue, job, error, ?pause, "a job is tried again"),
-            (_, None) => {
-                tracing::warn!(queue, job, error, "a job has failed, and is not tried again")
+    /// Always returns an end, which frees the place of the job in the window.
+    pub(super) async fn run(
+        mut self,
+        queue: &Queue,
+        renewals: &mpsc::UnboundedSender<Renewal>,
+    ) -> End {
+        let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.call), Format::Cbor);
+        // The program's interceptors and its recorder of metrics run in this task.
+        let made = AssertUnwindSafe(async {
+            metrics::taken(queue, self.late);
+            match &call {
+                Ok(call) => self.make(call, queue, renewals).await,
+                // A runner of a later release may read it.
+                Err(error) => (Outcome::Refused, format!("the call cannot be read: {error}")),
             }
-        }
+        });
+        let panicked = |_| (Outcome::Unknown, "the call has panicked on the runner".to_owned());
+        let (outcome, error) = made.catch_unwind().await.unwrap_or_else(panicked);
+        let pause = self.history.pause(outcome, &queue.settings, rand::random());
         let Self { id, token, has_key, is_recurring, .. } = self;
-        let is_finished = outcome == Outcome::Done && !is_recurring;
-        End { id, token, has_key, is_finished, outcome, error, pause, at: Instant::now() }
+        let (is_finished, error) = (outcome == Outcome::Done && !is_recurring, storable(&error));
+        let end =
+            End { id, token, has_key, is_finished, outcome, error, pause, at: Instant::now() };
+        // The hook of the process has reported a panic.
+        let _ = catch_unwind(AssertUnwindSafe(|| report(queue, call.as_ref().ok(), &end)));
+        end
     }
 
     async fn make(
@@ -87,18 +92,15 @@ impl Attempt {
         let Some(timeout) = time_for_call(self.timeout, self.asked.elapsed()) else {
             return (Outcome::Refused, "the lease was nearly over when the job arrived".to_owned());
         };
-        // Interceptors of the program run in this task.
-        let made = AssertUnwindSafe(call.make(&queue.node, timeout)).catch_unwind();
         tokio::select! {
             // A handler does not go on after its process has stood still.
             biased;
             () = self.keep_lease(renewals) => {
                 (Outcome::Unknown, "the call was cancelled, since its lease was not renewed".into())
             }
-            made = made => match made {
-                Ok(Ok(())) => (Outcome::Done, String::new()),
-                Ok(Err(error)) => (Outcome::of(&error), error.to_string()),
-                Err(_) => (Outcome::Unknown, "the call has panicked on the runner".to_owned()),
+            made = call.make(&queue.node, timeout) => match made {
+                Ok(()) => (Outcome::Done, String::new()),
+                Err(error) => (Outcome::of(&error), error.to_string()),
             },
         }
     }
@@ -120,5 +122,17 @@ impl Attempt {
                 Ok(Err(_)) => {}
             }
         }
+    }
+}
+
+fn report(queue: &Queue, call: Option<&StoredCall>, end: &End) {
+    if let Some(call) = call {
+        metrics::ended(queue, call, end.outcome.as_str());
+    }
+    let (queue, job, error) = (&queue.name, end.id, &end.error);
+    match (end.outcome, end.pause) {
+        (Outcome::Done, _) => {}
+        (_, Some(pause)) => tracing::debug!(queue, job, error, ?pause, "a job is tried again"),
+        (_, None) => tracing::warn!(queue, job, error, "a job has failed, and is not tried again"),
     }
 }

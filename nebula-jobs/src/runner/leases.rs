@@ -31,6 +31,9 @@ pub(super) async fn renew(connection: Connection, mut renewals: mpsc::UnboundedR
     let mut batch = Vec::new();
     while renewals.recv_many(&mut batch, usize::MAX).await > 0 {
         batch.retain(|renewal| !renewal.reply.is_closed());
+        if batch.is_empty() {
+            continue;
+        }
         let column = |of: fn(&Renewal) -> i64| Vec::from_iter(batch.iter().map(of));
         let (ids, tokens) = (column(|it| it.id), column(|it| it.token));
         let leases = column(|it| millis(it.timeout + LEASE_MARGIN));

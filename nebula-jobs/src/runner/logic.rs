@@ -83,10 +83,10 @@ impl Outcome {
 /// What has happened to a job so far.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct History {
-    /// With the present one.
+    /// The attempts that have begun, with the present one.
     pub(crate) attempts: u32,
     pub(crate) max_attempts: u32,
-    /// Since when all its calls were refused.
+    /// For how long all its calls have been refused.
     pub(crate) refused_for: Duration,
 }
 

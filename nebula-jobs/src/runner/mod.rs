@@ -132,9 +132,11 @@ impl Runner {
         room: usize,
         mut start: impl FnMut(Attempt),
     ) -> Result<Option<Duration>, JobsError> {
+        // The token of each job is this number xor its id.
+        let seed: i64 = if cfg!(mutant = "token_used_again") { 0 } else { rand::random() };
         let params: [(&(dyn ToSql + Sync), Type); 4] = [
             (&(room as i32), Type::INT4),
-            (&rand::random::<i64>(), Type::INT8),
+            (&seed, Type::INT8),
             (&self.queue.node.name(), Type::TEXT),
             (&millis(LEASE_MARGIN), Type::INT8),
         ];

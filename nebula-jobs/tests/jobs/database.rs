@@ -10,7 +10,7 @@ use rustls::pki_types::CertificateDer;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::postgres::Postgres;
-use crate::site::{HOUR, Site, eventually, outcomes, shared_server};
+use crate::site::{HOUR, PATIENCE, Site, eventually, outcomes, shared_server};
 
 #[tokio::test]
 async fn table_is_created_once_when_many_nodes_start_together() {
@@ -40,6 +40,18 @@ async fn table_is_used_without_the_right_to_create_unless_its_format_is_too_late
     site.until_empty().await;
     sql("insert into nebula_jobs_format values (99, 99)");
     assert_eq!(Jobs::connect(&site.node, url).await.err(), Some(JobsError::LaterFormat(99)));
+}
+
+#[tokio::test]
+async fn database_is_refused_when_it_cannot_store_all_text() {
+    let Some(site) = Site::new("encodings").await else { return };
+    let server = shared_server().unwrap();
+    server.sql("postgres", "create database latin encoding 'LATIN1' template template0");
+    let refused = Jobs::connect(&site.node, server.url("latin")).await;
+    assert!(
+        matches!(&refused, Err(JobsError::Invalid(why)) if why.contains("UTF8")),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test]
@@ -76,7 +88,8 @@ async fn add_fails_and_nothing_is_lost_when_the_database_is_full() {
     let mut stored = Vec::new();
     let error = loop {
         let name = format!("{:04}{}", stored.len(), "x".repeat(1500));
-        match site.add(&name).await {
+        // The stop below may cut off the answer to a runner. These jobs return when their leases end.
+        match site.jobs.add(site.work.step(name.clone()).timeout(PATIENCE / 6)).await {
             Ok(_) => stored.push(name),
             Err(error) => break error,
         }
@@ -139,7 +152,8 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
     // It stores its ends before it stops.
     old_runner.stop().await.unwrap();
     for id in ids {
-        let shown = new.job_in(id, JobState::Running).await;
+        let shown = new.jobs.show(id).await.unwrap().expect("a late end has deleted it");
+        assert_eq!(shown.job.state, JobState::Running);
         assert_eq!((shown.job.attempts, outcomes(&shown)), (1, vec![]));
     }
 }

@@ -43,6 +43,22 @@ async fn job_waits_for_a_later_one_of_its_key_when_that_was_committed_first() {
     site.runs.expect("early").await.succeed();
 }
 
+#[tokio::test]
+async fn job_without_a_key_runs_while_an_open_transaction_deletes_a_job_with_one() {
+    let Some(site) = Site::new("key_lock").await else { return };
+    site.add("deleted").key("k").after(HOUR).await.unwrap();
+    let mut db = client(&site.url).await;
+    db.batch_execute("select nebula_jobs_give_turns()").await.unwrap();
+    let by_hand = db.transaction().await.unwrap();
+    by_hand.batch_execute("delete from nebula_jobs").await.unwrap();
+    site.add("with a key").key("l").await.unwrap();
+    site.add("without").attempts(1).await.unwrap();
+    site.jobs.run().await.unwrap();
+    site.runs.expect("without").await.succeed();
+    by_hand.commit().await.unwrap();
+    site.runs.expect("with a key").await.succeed();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn jobs_keep_the_order_of_their_keys_when_three_runners_race_with_the_adder() {
     let Some(server) = shared_server() else { return };

@@ -8,20 +8,26 @@ use metrics::atomics::AtomicU64;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use nebula_jobs::admin::JobState;
 
-use crate::site::{Site, eventually};
+use crate::site::{Site, eventually, shared_server};
 
 /// Counters and gauges by their name and the values of their labels.
 #[derive(Default)]
-struct Figures(Mutex<BTreeMap<String, Arc<AtomicU64>>>);
+struct Figures {
+    cells: Mutex<BTreeMap<String, Arc<AtomicU64>>>,
+    /// It panics once at each metric of these names, from the last to the first.
+    panics_at: Mutex<Vec<&'static str>>,
+}
 
 impl Figures {
     fn cell(&self, key: &Key) -> Arc<AtomicU64> {
+        let panics = self.panics_at.lock().unwrap().pop_if(|name| *name == key.name()).is_some();
+        assert!(!panics, "the recorder panics on purpose");
         let words = [key.name()].into_iter().chain(key.labels().map(|label| label.value()));
-        Arc::clone(self.0.lock().unwrap().entry(Vec::from_iter(words).join(" ")).or_default())
+        Arc::clone(self.cells.lock().unwrap().entry(Vec::from_iter(words).join(" ")).or_default())
     }
 
     fn get(&self, name: &str) -> Option<u64> {
-        Some(self.0.lock().unwrap().get(name)?.load(Relaxed))
+        Some(self.cells.lock().unwrap().get(name)?.load(Relaxed))
     }
 }
 
@@ -38,7 +44,8 @@ impl Recorder for Figures {
         Gauge::from_arc(self.cell(key))
     }
 
-    fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
+    fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
+        self.cell(key);
         Histogram::noop()
     }
 }
@@ -61,4 +68,18 @@ async fn metrics_count_jobs_and_attempts_when_a_job_fails() {
     runner.activate("test").await.unwrap();
     let failed = || figures.get("nebula_jobs_stored node-1 shop failed").map(f64::from_bits);
     eventually("the gauge", async || (failed() == Some(1.0)).then_some(())).await;
+}
+
+#[tokio::test]
+async fn runner_goes_on_when_the_recorder_panics_before_and_after_a_call() {
+    let panics_at = Mutex::new(vec!["nebula_jobs_attempts_total", "nebula_jobs_delay_seconds"]);
+    let figures = Figures { panics_at, ..Figures::default() };
+    let _installed = metrics::set_default_local_recorder(&figures);
+    let Some(server) = shared_server() else { return };
+    let site = Site::at(server.database("recorder"), |jobs| jobs.concurrency(1)).await;
+    site.add("a").await.unwrap();
+    site.add("b").await.unwrap();
+    site.jobs.run().await.unwrap();
+    site.runs.expect("b").await.succeed();
+    assert!(figures.panics_at.lock().unwrap().is_empty());
 }

@@ -207,7 +207,9 @@ async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() 
     let (site, home) =
         (Site::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
     let home = home.path();
-    let id = site.jobs.add(MailClient::new(&site.node).send(1, HOUR)).await.unwrap();
+    // The longest lease that ends in 10 s, so that a busy machine has time for its renewals.
+    let mail = MailClient::new(&site.node);
+    let id = site.jobs.add(mail.send(1, HOUR).timeout(Duration::from_secs(9))).await.unwrap();
     let mut still = Runner::start(home, &site.url);
     still.until_noted(home, "began").await;
     still.signal("STOP");

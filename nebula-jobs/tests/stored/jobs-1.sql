@@ -86,6 +86,7 @@ CREATE FUNCTION public.nebula_jobs_give_turns() RETURNS void
     SET enable_seqscan TO 'off'
     SET enable_bitmapscan TO 'off'
     SET jit TO 'off'
+    SET lock_timeout TO '1s'
     AS $$
 declare
     keys text[];
@@ -155,11 +156,11 @@ CREATE FUNCTION public.nebula_jobs_take(most integer, seed bigint, taker text, m
     SET plan_cache_mode TO 'force_generic_plan'
     AS $$
 declare
-    places tid[];
+    tids tid[];
     ids bigint[];
     dues timestamptz[];
 begin
-    select array_agg(picked.ctid), array_agg(picked.id), array_agg(picked.due) into places, ids, dues
+    select array_agg(picked.ctid), array_agg(picked.id), array_agg(picked.due) into tids, ids, dues
     from (
         select j.ctid, j.id, j.due from nebula_jobs j
         where j.has_turn and not j.held and not j.failed
@@ -180,7 +181,7 @@ begin
         log = case when j.token is null then j.log else array_prepend(
             nebula_jobs_entry(j.runner, j.attempts, 'lost', 'the lease ended without a result'), j.log[1:19]
         ) end
-    where j.ctid = any(places)
+    where j.ctid = any(tids)
     returning j.id, j.token, j.call, j.timeout_ms, j.attempts, j.max_attempts,
         j.key is not null, j.name is not null,
         coalesce(extract(epoch from now() - j.refused_since), 0)::float8,
