@@ -16,11 +16,13 @@ use macula::rpc::{
     HandlerFuture, Headers, Incoming, Method, Request, RpcError, Service, StopReason,
 };
 use nebula::bridging::{CLUSTERS_METADATA, CallHints, HINTS_HEADER, VIA_HEADER, method_id};
+use nebula::call::{KEY_HEADER, TURNS_HEADER};
 use nebula::{NodeId, Status};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use crate::bridge::{BridgeState, Direction};
+use crate::keyed;
 use crate::names::{Via, loop_text};
 use crate::offers::Offer;
 use crate::quota::Usage;
@@ -89,14 +91,23 @@ impl Route {
     }
 
     /// The nodes to ask, the best one first.
-    fn targets(&self, method: usize, key: [u8; 8], via: Via<'_>) -> Vec<Target> {
+    fn targets(
+        &self,
+        method: usize,
+        key: [u8; 8],
+        via: Via<'_>,
+        object: Option<&str>,
+    ) -> Vec<Target> {
         let (mesh, mut targets) = (self.mesh(), Vec::new());
         let (view, turn) = (mesh.view(), self.turn.fetch_add(1, Ordering::Relaxed));
         let ids = self.ids.get(method).map_or(&[][..], Vec::as_slice);
         // Any other key is one of types, which only the node that has them can compare.
         let is_signature = ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == key);
         for (cluster, (name, &id)) in self.clusters.iter().zip(ids).enumerate() {
-            let (providers, first) = (view.providers(id), targets.len());
+            let ranked = object.map(|object| keyed::ranked_providers(&view, id, object));
+            let turn = if ranked.is_some() { 0 } else { turn };
+            let (providers, first) =
+                (ranked.as_deref().unwrap_or(view.providers(id)), targets.len());
             let (before, after) = providers.split_at(turn % providers.len().max(1));
             let mut round_trip = Duration::MAX;
             for provider in after.iter().chain(before).filter(|_| !via.contains(name)) {
@@ -113,7 +124,11 @@ impl Route {
                 targets.push(Target {
                     is_silent: peer.suspect,
                     round_trip,
-                    load: peer.in_flight + usize::from(peer.foreign_load),
+                    load: if ranked.is_some() {
+                        0
+                    } else {
+                        peer.in_flight + usize::from(peer.foreign_load)
+                    },
                     place: targets.len(),
                     node,
                     cluster,
@@ -132,7 +147,7 @@ impl Route {
         let Incoming { method, body, mut headers, caller, lease: control } = call;
         let (own, hints) = (&self.bridge.cluster, CallHints::read(headers.get(HINTS_HEADER)));
         let via = Via::read(headers.get(VIA_HEADER));
-        let (targets, mut usage) = (self.targets(method, key, via), None);
+        let (targets, mut usage) = (self.targets(method, key, via, headers.get(KEY_HEADER)), None);
         match self.direction {
             Direction::Import => {
                 if let Some(left) = self.clusters.first()
@@ -156,6 +171,8 @@ impl Route {
                     permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
                 usage = Some((used, permit));
                 headers.remove(HINTS_HEADER);
+                // It names objects of the caller's cluster, and those of this one may have the same keys.
+                headers.remove(TURNS_HEADER);
             }
         }
         let (route, has_items) = (Arc::clone(self), AtomicBool::new(false));

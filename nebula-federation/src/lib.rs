@@ -32,6 +32,7 @@ mod bridge;
 mod directory;
 mod events;
 mod forward;
+mod keyed;
 mod names;
 mod offers;
 mod quota;

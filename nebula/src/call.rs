@@ -58,7 +58,7 @@ pub use crate::client::strategy::threshold::{
 };
 pub use crate::cluster::logic::snapshot::Path;
 pub use crate::service::info::method::SignatureKey;
-pub use crate::trace::KEY_HEADER;
+pub use crate::trace::{KEY_HEADER, TURNS_HEADER};
 
 /// The former name of [`AttemptLog`].
 #[deprecated(note = "write `AttemptLog`")]

@@ -3,6 +3,7 @@
 mod calls;
 mod events;
 mod failures;
+mod keyed;
 mod streams;
 mod trust;
 mod types;

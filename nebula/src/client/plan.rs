@@ -106,6 +106,9 @@ impl CallPlan {
         let has_selector = matches!(targets, TargetFilter::Selector(_));
         let topology = shared.place.node().filter(|_| has_selector).and_then(|own| own.declared());
         let info = method.contract().map(|(_, info)| info);
+        let policy = spec.policy();
+        // Another cluster would make a second object of the key, for example while the first one moves.
+        let has_near_object = policy.is_keyed() && !method.names().0.contains('@');
         Self {
             method: method.clone(),
             // A node that is called by name decodes the arguments into its own types.
@@ -115,7 +118,7 @@ impl CallPlan {
             },
             idempotent: info.is_some_and(MethodInfo::is_idempotent),
             targets,
-            policy: spec.policy(),
+            policy,
             version: shared.options.requirement().cloned(),
             started: start.started,
             term: start.term,
@@ -128,7 +131,9 @@ impl CallPlan {
             types,
             headers: start.headers,
             metadata: options.metadata().cloned(),
-            is_near_only: options.is_near_only() || shared.options.is_near_only(),
+            is_near_only: has_near_object
+                || options.is_near_only()
+                || shared.options.is_near_only(),
             bridged_id: None,
             streams: (spec.wants_stream || info.is_some_and(MethodInfo::has_streams)).then(|| {
                 let idle = options.idle_timeout().or(shared.options.idle_timeout());

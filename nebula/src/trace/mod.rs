@@ -36,10 +36,11 @@ pub(crate) const PARENT: &str = "traceparent";
 /// The key of the header with vendor data, which is sent beside it.
 const STATE: &str = "tracestate";
 /// The header with the key of a call to a [keyed](crate::keyed) service. Each call that has it goes to the node of that key,
-/// also one without types.
+/// also one without types. It leaves its cluster only if it names another one, as in `Cart@hq`.
 pub const KEY_HEADER: &str = "nebula-key";
 /// The header with hashes of the objects that wait for a call.
-pub(crate) const TURNS_HEADER: &str = "nebula-turns";
+#[doc(hidden)]
+pub const TURNS_HEADER: &str = "nebula-turns";
 
 /// The parent span in these headers; `None` if it is absent or invalid.
 pub(crate) fn named(headers: &Headers) -> Option<TraceContext> {

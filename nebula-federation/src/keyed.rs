@@ -1,0 +1,22 @@
+//! Finds the node of a key, for calls of keyed services.
+
+use std::cmp::Reverse;
+
+use macula::directory::{Provider, View};
+use nebula::call::EXCLUSIVE_METADATA;
+use nebula::nodes::StickyKey;
+
+/// The providers of a method in the order in which they get the object of this key. Only the first one that serves runs
+/// the call, so their load does not count.
+pub(crate) fn ranked_providers(view: &View, method: u64, key: &str) -> Vec<Provider> {
+    let mut providers = view.providers(method).to_vec();
+    let record = providers.first().and_then(|first| view.node(&first.node)?.record.as_deref());
+    let is_exclusive = record.into_iter().flat_map(|record| &record.services).any(|service| {
+        service.metadata.get(EXCLUSIVE_METADATA).is_some()
+            && service.methods.iter().any(|it| it.id == method)
+    });
+    let hash = StickyKey::of(key);
+    let hash = if is_exclusive { hash.of_part() } else { hash };
+    providers.sort_by_cached_key(|provider| (Reverse(hash.weight(&provider.node)), provider.node));
+    providers
+}
