@@ -7,6 +7,7 @@ mod calls;
 mod database;
 mod keys;
 mod metrics;
+mod objects;
 mod postgres;
 mod processes;
 mod queue;

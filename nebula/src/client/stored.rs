@@ -96,8 +96,8 @@ impl From<StoreError> for Error {
     }
 }
 
-/// Fails if the call names a node by its id, picks its nodes or requires a version, if a header is
-/// invalid, or if the arguments cannot be encoded and decoded again.
+/// Fails if the call names a node by its id, picks its nodes or requires a version, if its key or a header
+/// is invalid, or if the arguments cannot be encoded and decoded again.
 impl<M: Idempotent, Targets> TryFrom<Call<'_, M, Targets>> for StoredCall
 where
     M::Input: SentToMany,
@@ -122,6 +122,9 @@ impl StoredCall {
         let CallSpec { shared, options, .. } = spec;
         if !matches!(spec.target, CallTarget::Unsaid) || shared.options.requirement().is_some() {
             return Err("choose its nodes with `on`, not with `to`, `pick` or `version`".to_owned());
+        }
+        if let Some(refusal) = options.refusal() {
+            return Err(refusal.to_string());
         }
         let (codec, args) = CallCodec::Cbor.write_args(values)?;
         codec.read_args(&args, values)?;

@@ -1,0 +1,120 @@
+//! Stored calls of keyed services, which are their timers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nebula::Service;
+use nebula::call::StoredCall;
+use nebula::prelude::*;
+use nebula::testing::Cluster;
+use nebula_jobs::Jobs;
+use tokio::sync::mpsc;
+
+use crate::calls::stored;
+use crate::site::{HOUR, Runs, Site, WorkClient, shared_server};
+
+#[service(global, keyed)]
+trait Cart {
+    /// Counts its calls.
+    #[api(idempotent)]
+    async fn remind(&mut self) -> u32;
+    /// Stores a call of its own `remind`, and one of [`Work`](crate::site::Work). With a key, it lets that object do so.
+    #[api(timeout = "10m")]
+    async fn plan(&mut self, other: Option<String>);
+}
+
+/// Where objects store their calls.
+enum Store {
+    Channel(mpsc::UnboundedSender<StoredCall>),
+    Queue(Jobs),
+}
+
+struct Reminder {
+    key: String,
+    calls: u32,
+    node: Node,
+    store: Arc<Store>,
+}
+
+impl Cart for Reminder {
+    async fn remind(&mut self) -> u32 {
+        self.calls += 1;
+        self.calls
+    }
+
+    async fn plan(&mut self, other: Option<String>) {
+        let (carts, work) = (CartClient::new(&self.node), WorkClient::new(&self.node));
+        if let Some(other) = other {
+            return carts.key(other).plan(None).await.unwrap();
+        }
+        match &*self.store {
+            Store::Channel(calls) => {
+                calls.send(stored(carts.key(&self.key).remind())).unwrap();
+                calls.send(stored(work.step("mail".into()))).unwrap();
+            }
+            Store::Queue(jobs) => {
+                let delay = Duration::from_millis(50);
+                jobs.add(carts.key(&self.key).remind()).after(delay).key("in order").await.unwrap();
+                jobs.add(work.step("mail".into())).key("in order").await.unwrap();
+            }
+        }
+    }
+}
+
+async fn serve(node: &Node, store: Store) {
+    let (own, store) = (node.clone(), Arc::new(store));
+    let make = move |key: String| {
+        let cart = Reminder { key, calls: 0, node: own.clone(), store: Arc::clone(&store) };
+        async move { Ok::<_, String>(cart) }
+    };
+    node.serve(Service::keyed(make)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stored_call_goes_to_its_object_and_has_nothing_of_the_objects_that_stored_it() {
+    let (mut cluster, (worker, runs)) = (Cluster::new(1), Runs::new());
+    let ((sender, mut calls), mut nodes) = (mpsc::unbounded_channel(), Vec::new());
+    for name in ["a", "b", "c"] {
+        let node = cluster.node(name).serve(worker.clone()).start().await;
+        serve(&node, Store::Channel(sender.clone())).await;
+        nodes.push(node);
+    }
+    cluster.settle().await;
+    let carts = CartClient::new(&nodes[0]);
+    carts.key("bob").plan(Some("ada".into())).await.unwrap();
+    let (timer, mail) = (calls.try_recv().unwrap(), calls.try_recv().unwrap());
+    let own_headers = |call: &StoredCall| -> Vec<_> {
+        let own = call.headers().filter(|(name, _)| name.starts_with("nebula"));
+        own.map(|(name, value)| format!("{name}: {value}")).collect()
+    };
+    assert_eq!((own_headers(&timer), own_headers(&mail)), (vec!["nebula-key: ada".into()], vec![]));
+
+    for runner in &nodes {
+        timer.make(runner, HOUR).await.unwrap();
+    }
+    let call_back = async {
+        let run = runs.expect("mail").await;
+        assert_eq!((run.cx.header("nebula-key"), run.cx.header("nebula-turns")), (None, None));
+        assert_eq!(carts.key("ada").remind().await, Ok(4));
+        run.succeed();
+    };
+    tokio::join!(mail.make(&nodes[0], HOUR), call_back).0.unwrap();
+    let served = nodes.iter().flat_map(|node| node.mesh().served_calls());
+    assert_eq!(served.map(|it| it.counts.failed + it.counts.refused).sum::<u64>(), 0);
+
+    let invalid = StoredCall::try_from(carts.key("").remind()).unwrap_err();
+    assert!(invalid.to_string().contains("a key has 1 to 256 bytes"), "{invalid}");
+}
+
+#[tokio::test]
+async fn timer_calls_its_object_when_that_has_added_it() {
+    let Some(server) = shared_server() else { return };
+    let site = Site::at(server.database("timers"), |jobs| jobs).await;
+    serve(&site.node, Store::Queue(site.jobs.clone())).await;
+    site.jobs.run().await.unwrap();
+    let ada = CartClient::new(&site.node).key("ada");
+    ada.plan(None).await.unwrap();
+    site.runs.expect("mail").await.succeed();
+    // A job runs at least once.
+    assert!(ada.remind().timeout(HOUR).await.unwrap() > 1);
+}
