@@ -13,13 +13,14 @@ use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use macula::sync::Mutex;
-use nebula::call::{KEY_HEADER, MAX_KEY_BYTES};
+use nebula::call::KEY_HEADER;
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{Executed, Headers, Node, Status, Streaming, TraceContext};
 use serde_json::value::RawValue;
 use tokio::time::{Instant, timeout};
 
 use crate::gateway::IdentifyCaller;
+use crate::keyed::insert_key;
 use crate::response::{CallFailure, json_response};
 use crate::{gzip, response};
 
@@ -75,9 +76,9 @@ impl ExposedMethod {
     ) -> Result<Returned, CallFailure> {
         let service = self.descriptions.get(&self.service).await;
         if let Some(method) = self.find(service.as_deref()) {
-            return self.send(arguments, Some(method), request).await;
+            return self.send(arguments, service.as_deref(), Some(method), request).await;
         }
-        let refused = match self.send(arguments.clone(), None, request).await {
+        let refused = match self.send(arguments.clone(), None, None, request).await {
             Err(CallFailure::Failed(status, Executed::No)) if status.http() == 400 => status,
             answered => return answered,
         };
@@ -85,7 +86,7 @@ impl ExposedMethod {
         let service = self.descriptions.update(&self.service).await;
         match self.find(service.as_deref()) {
             Some(method) if method.returns_stream => {
-                self.send(arguments, Some(method), request).await
+                self.send(arguments, service.as_deref(), Some(method), request).await
             }
             _ => Err(refused.into()),
         }
@@ -101,6 +102,7 @@ impl ExposedMethod {
     async fn send(
         &self,
         arguments: Box<RawValue>,
+        service: Option<&ServiceDescription>,
         method: Option<&MethodDescription>,
         request: &AdmittedRequest,
     ) -> Result<Returned, CallFailure> {
@@ -113,7 +115,11 @@ impl ExposedMethod {
         if let Some(idle) = method.and_then(|method| method.idle) {
             call = call.idle(idle);
         }
-        for (key, value) in request.headers.iter() {
+        // With a key, a call of any other service would keep to one node even while that is overloaded.
+        let takes_key = service.is_none_or(|service| service.keyed);
+        for (key, value) in
+            request.headers.iter().filter(|(key, _)| takes_key || *key != KEY_HEADER)
+        {
             call = call.header(key, value);
         }
         match method.zip(timeout) {
@@ -137,8 +143,8 @@ pub(crate) struct AdmittedRequest {
     pub(crate) parts: Parts,
     /// The longest time that the client waits.
     timeout: Option<Duration>,
-    /// The headers that go along: those of the caller, and the trace.
-    headers: Headers,
+    /// The headers that go along: those of the caller, the key of an object, and the trace.
+    pub(crate) headers: Headers,
 }
 
 impl AdmittedRequest {
@@ -172,10 +178,7 @@ impl RequestReader {
         if let Some(key) =
             parts.headers.get(KEY_HEADER).filter(|_| headers.get(KEY_HEADER).is_none())
         {
-            let key = str::from_utf8(key.as_bytes()).ok().filter(|key| key.len() <= MAX_KEY_BYTES);
-            key.and_then(|key| headers.insert(KEY_HEADER, key).ok()).ok_or_else(|| {
-                Status::new("invalid_key", 400, "A key has 1 to 256 bytes of UTF-8")
-            })?;
+            insert_key(&mut headers, str::from_utf8(key.as_bytes()).ok())?;
         }
         let body = self.body(&parts.headers, body, is_packed).await?;
         let trace = parts.headers.get(TRACE).and_then(|trace| trace.to_str().ok());

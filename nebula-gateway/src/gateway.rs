@@ -196,7 +196,14 @@ impl Gateway {
             let server = McpServer::new(&title, tools, reader, origins.clone());
             router = router.route("/mcp", post(mcp::handle).with_state(Arc::new(server)));
         }
-        let document = Arc::new(OpenApiDocument::new(&node, title, methods, events, descriptions));
+        let document = Arc::new(OpenApiDocument::new(
+            &node,
+            title,
+            methods,
+            events,
+            descriptions,
+            caller.is_some(),
+        ));
         let router = router
             .route("/openapi.json", get(openapi::handle).with_state(document))
             .method_not_allowed_fallback(refuse_method)

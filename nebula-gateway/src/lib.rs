@@ -35,6 +35,7 @@ mod call;
 mod events;
 mod gateway;
 mod gzip;
+mod keyed;
 mod mcp;
 mod openapi;
 mod probes;

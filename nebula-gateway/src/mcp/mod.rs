@@ -119,7 +119,7 @@ impl McpServer {
                     json!({ "supportedVersions": versions(), "capabilities": capabilities });
                 cached(found, true).into()
             }
-            ("tools/list", _) => self.list(message, era).await?.into(),
+            ("tools/list", _) => self.list(message, era, &request).await?.into(),
             ("tools/call", _) => self.call(message, request).await?,
             _ => return Err(RpcError::unknown_method(era)),
         };
@@ -130,7 +130,12 @@ impl McpServer {
         Ok(result)
     }
 
-    async fn list(&self, message: &Message<'_>, era: Era) -> Result<Value, RpcError> {
+    async fn list(
+        &self,
+        message: &Message<'_>,
+        era: Era,
+        request: &AdmittedRequest,
+    ) -> Result<Value, RpcError> {
         if message.params.get("cursor").is_some() {
             return Err(RpcError::invalid_params("The list of tools has one page, and no cursor"));
         }
@@ -147,7 +152,7 @@ impl McpServer {
             let description = service.zip(tool.find(service));
             is_complete &= description.is_some();
             if !description.is_some_and(|(_, method)| method.takes_stream) {
-                tools.push(tool::definition(name, tool, description));
+                tools.push(tool::definition(name, tool, description, request));
             }
         }
         let list = json!({ "tools": tools });
@@ -168,7 +173,7 @@ impl McpServer {
             request.continue_trace(&parent, &message.meta.text(TRACE_STATE).unwrap_or_default());
         }
         let (text, structured) =
-            match tool::call(tool, arguments, &request, self.reader.max_body).await {
+            match tool::call(tool, arguments, &mut request, self.reader.max_body).await {
                 Ok(result) => (result.get().to_owned(), Some(result)),
                 // The model reads this, and can mend its arguments or try again.
                 Err(failure) => {

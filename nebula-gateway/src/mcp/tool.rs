@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use crate::call::{AdmittedRequest, ExposedMethod, Returned};
+use crate::keyed::{add_key_argument, take_key_argument};
 use crate::openapi::{arguments_schema, result_schema};
 use crate::response::CallFailure;
 
@@ -38,6 +39,7 @@ pub(super) fn definition(
     name: &str,
     tool: &ExposedMethod,
     description: Option<(&ServiceDescription, &MethodDescription)>,
+    request: &AdmittedRequest,
 ) -> Value {
     let title = format!("{}.{}", tool.service, tool.method);
     let Some((service, method)) = description else {
@@ -59,11 +61,15 @@ pub(super) fn definition(
     if let Some(definitions) = definitions {
         output["$defs"] = definitions;
     }
+    let mut input = arguments_schema(service, method);
+    if service.keyed {
+        add_key_argument(&mut input, &request.headers);
+    }
     json!({
         "name": name,
         "title": title,
         "description": if method.docs.is_empty() { &title } else { &method.docs },
-        "inputSchema": arguments_schema(service, method),
+        "inputSchema": input,
         "outputSchema": output,
         "annotations": { "idempotentHint": method.idempotent },
     })
@@ -73,10 +79,12 @@ pub(super) fn definition(
 pub(super) async fn call(
     tool: &ExposedMethod,
     arguments: Box<RawValue>,
-    request: &AdmittedRequest,
+    request: &mut AdmittedRequest,
     max_bytes: usize,
 ) -> Result<Box<RawValue>, CallFailure> {
     let began = Instant::now();
+    let service = tool.descriptions.get(&tool.service).await;
+    let arguments = take_key_argument(arguments, service.as_deref(), &mut request.headers)?;
     let result = match tool.call(arguments, request).await? {
         Returned::Value(value) => Box::<str>::from(value).into(),
         Returned::Items(items, time) => {

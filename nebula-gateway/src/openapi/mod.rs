@@ -17,6 +17,7 @@ use serde_json::{Map, Value, json};
 use self::event_schemas::EventSchemas;
 pub(crate) use self::operation::{arguments_schema, result_schema};
 use crate::call::DescriptionCache;
+use crate::keyed::key_parameter;
 use crate::response::json_response;
 
 /// How references to definitions begin: in the descriptions of services, and in the document.
@@ -30,6 +31,8 @@ pub(crate) struct OpenApiDocument {
     events: BTreeSet<String>,
     descriptions: Arc<DescriptionCache>,
     event_schemas: EventSchemas,
+    /// The gateway has a `caller`, which may return the key of an object.
+    may_choose_key: bool,
 }
 
 pub(crate) async fn handle(
@@ -57,8 +60,16 @@ impl OpenApiDocument {
         methods: BTreeMap<String, BTreeSet<String>>,
         events: BTreeSet<String>,
         descriptions: Arc<DescriptionCache>,
+        may_choose_key: bool,
     ) -> Self {
-        Self { title, methods, events, descriptions, event_schemas: EventSchemas::new(node) }
+        Self {
+            title,
+            methods,
+            events,
+            descriptions,
+            event_schemas: EventSchemas::new(node),
+            may_choose_key,
+        }
     }
 
     /// `services` and `events` are what is known of those that are exposed, in their order.
@@ -74,7 +85,7 @@ impl OpenApiDocument {
         for ((name, methods), service) in self.methods.iter().zip(services) {
             let docs = service.as_ref().map_or("", |service| &service.docs);
             tags.push(json!({ "name": name, "description": docs }));
-            let mut own = operations(name, methods, service.as_deref());
+            let mut own = operations(name, methods, service.as_deref(), self.may_choose_key);
             if let Some(service) = service {
                 // Types that only other methods have stay unknown.
                 own = definitions.add(service.definitions.standalone(&own));
@@ -106,6 +117,7 @@ fn operations(
     name: &str,
     exposed: &BTreeSet<String>,
     service: Option<&ServiceDescription>,
+    may_choose_key: bool,
 ) -> Value {
     let mut paths = Map::new();
     for exposed in exposed {
@@ -114,12 +126,7 @@ fn operations(
         if !method.is_some_and(|method| method.takes_stream) {
             let mut operation = operation::call(name, exposed, method);
             if service.is_some_and(|service| service.keyed) {
-                operation["parameters"] = json!([{
-                    "name": nebula::call::KEY_HEADER,
-                    "in": "header",
-                    "description": "The key of the object, unless the gateway chooses it",
-                    "schema": { "type": "string" },
-                }]);
+                operation["parameters"] = json!([key_parameter(may_choose_key)]);
             }
             paths.insert(path(name, exposed), Value::from_iter([("post", operation)]));
         }

@@ -1,0 +1,83 @@
+//! The key of an object: a header over HTTP, and an argument of a tool, since a model cannot set headers.
+
+use std::collections::BTreeMap;
+
+use nebula::call::{KEY_HEADER, MAX_KEY_BYTES};
+use nebula::nodes::ServiceDescription;
+use nebula::{Headers, Status};
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
+
+/// Adds the key of a client to the headers of its call. `None` is a key that is no text.
+pub(crate) fn insert_key(headers: &mut Headers, key: Option<&str>) -> Result<(), Status> {
+    let key = key.filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len()));
+    let inserted = key.and_then(|key| headers.insert(KEY_HEADER, key).ok());
+    inserted.ok_or_else(|| {
+        Status::new("invalid_key", 400, "A key is a text of 1 to 256 bytes of UTF-8")
+    })
+}
+
+fn key_schema() -> Value {
+    json!({ "type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES })
+}
+
+/// The header as a parameter of OpenAPI. It is optional if the gateway may choose the key.
+pub(crate) fn key_parameter(may_choose_key: bool) -> Value {
+    let description = match may_choose_key {
+        true => "The key of the object, unless the gateway chooses it",
+        false => "The key of the object",
+    };
+    json!({
+        "name": KEY_HEADER,
+        "in": "header",
+        "required": !may_choose_key,
+        "description": description,
+        "schema": key_schema(),
+    })
+}
+
+/// Adds the key to the input schema of a tool, unless the headers of the request have one.
+pub(crate) fn add_key_argument(input: &mut Value, headers: &Headers) {
+    // The schema comes from another node, and may have any form.
+    let Some(input) = input.as_object_mut().filter(|_| headers.get(KEY_HEADER).is_none()) else {
+        return;
+    };
+    if let Value::Object(properties) = input.entry("properties").or_insert(json!({})) {
+        let mut schema = key_schema();
+        schema["description"] = "The key of the object to call, such as its name or id".into();
+        properties.insert(KEY_HEADER.to_owned(), schema);
+    }
+    if let Value::Array(required) = input.entry("required").or_insert(json!([])) {
+        required.push(KEY_HEADER.into());
+    }
+}
+
+/// Moves the key from the arguments of a tool to the headers of its call, and returns the other arguments.
+pub(crate) fn take_key_argument(
+    arguments: Box<RawValue>,
+    service: Option<&ServiceDescription>,
+    headers: &mut Headers,
+) -> Result<Box<RawValue>, Status> {
+    if service.is_some_and(|service| !service.keyed) {
+        return Ok(arguments);
+    }
+    let mut fields: BTreeMap<String, &RawValue> =
+        serde_json::from_str(arguments.get()).unwrap_or_default();
+    let Some(key) = fields.remove(KEY_HEADER) else {
+        if service.is_some() && headers.get(KEY_HEADER).is_none() {
+            let text =
+                "This tool calls one of many objects: name it with the argument `nebula-key`";
+            return Err(Status::new("key_required", 400, text));
+        }
+        return Ok(arguments);
+    };
+    let key = serde_json::from_str::<String>(key.get()).ok();
+    match headers.get(KEY_HEADER) {
+        None => insert_key(headers, key.as_deref())?,
+        Some(chosen) if key.as_deref() == Some(chosen) => {}
+        Some(_) => {
+            return Err(Status::forbidden("The object is chosen already: leave out `nebula-key`"));
+        }
+    }
+    to_raw_value(&fields).map_err(|error| Status::internal_error(error.to_string()))
+}
