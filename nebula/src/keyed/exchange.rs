@@ -22,21 +22,21 @@ use super::objects::{Objects, place};
 use super::upkeep::Site;
 
 pub(super) const PREFIX: &str = "nebula.keys.";
-/// In place of the hash of a signature.
+/// The version of the messages. It is sent where other calls have the hash of their signature.
 const VERSION: [u8; 8] = *b"keys\0\0\0\x01";
 /// A message without an answer is sent again after this time.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The messages that are answered at once, and those that wait. An answer never waits.
+/// The most messages that are handled at the same time. As many more may be queued.
 const AT_ONCE: usize = 1024;
-/// The size of the largest notice of strays.
+/// The size of the largest message, which is a full [`Message::Strays`].
 const MAX_BYTES: usize = 300 * MAX_STRAYS;
 
-/// A request is whether the service of the sender is exclusive, and this, in postcard.
+/// A request is a pair in postcard: whether the service of the sender is exclusive, and one of these messages.
 #[derive(Deserialize, Serialize)]
 pub(crate) enum Message<'m> {
     /// Whether this key is free. The reply is an `Answer`.
     Claim(&'m str, Question),
-    /// The sender has objects of these keys. The reply is whether the receiver serves.
+    /// The sender has objects of these keys, though the receiver comes first for them. The reply is whether the receiver serves.
     Strays(#[serde(borrow)] Vec<&'m str>),
 }
 

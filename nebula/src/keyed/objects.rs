@@ -169,6 +169,7 @@ pub(super) fn place(key: &str, settings: Settings) -> StickyKey {
     if settings.is_exclusive { hash.of_part() } else { hash }
 }
 
+/// The refusal after which the caller asks the next node.
 #[inline]
 pub(super) fn elsewhere() -> Refusal {
     Refusal::Unavailable("does not have the object of this key".into())

@@ -72,7 +72,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.peers.set_listed(listed);
     }
 
-    /// Lets claims go on. Before this, the node must have been announced, and have read the directory anew.
+    /// Allows claims, which wait until then. Before this, the node must have been announced, and have read the directory anew.
     pub(crate) fn peers_are_known(&mut self) {
         self.knows_peers = true;
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// How long a node is still asked after it was last listed or heard of.
 const REMEMBERED: Duration = Duration::from_secs(10);
-/// How long it may take until a node that others know is a known member of the cluster here.
+/// How long a claim waits for a node that others have named, and that is not yet a known member of the cluster.
 const NEWS_TIME: Duration = Duration::from_secs(2);
 /// The most nodes that are remembered on the word of others.
 const MAX_PEERS: usize = 4096;

@@ -137,7 +137,7 @@ pub(crate) struct Table<N: Member, O, W> {
     pub(super) serves: bool,
     /// Whether the other nodes that were there at the start are known.
     pub(super) knows_peers: bool,
-    /// Rises when what other nodes have ceded no longer holds.
+    /// Rises when other nodes may have taken keys of this one. Answers to questions of an earlier epoch cede nothing.
     pub(super) epoch: u64,
     pub(super) peers: Peers<N>,
     ids: KeyIndex,
@@ -284,7 +284,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         }
     }
 
-    /// Ends an object before all that no other node waits for.
+    /// Ends an object for which another node waits, ahead of the other objects that are to be ended.
     pub(super) fn end_first(&mut self, id: u32) {
         self.end(id, LeaveReason::Moved);
         if self.entry(id).is_some_and(|entry| !std::mem::replace(&mut entry.is_wanted, true)) {
