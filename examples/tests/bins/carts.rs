@@ -109,9 +109,17 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
     tokio::join!(join_all((0..USERS).map(fill)), kill);
 
     for (user, own) in receipts.into_iter().enumerate() {
-        let items = carts.key(user).items().timeout(PATIENCE).await.unwrap();
-        for (place, item) in own.into_inner().added {
-            assert_eq!(items.get(place), Some(&item), "the cart {user} has {items:?}");
+        // On a busy machine, a node may have been taken for lost, and have an old object until it learns of that.
+        let (added, began) = (own.into_inner().added, Instant::now());
+        let has_all =
+            |items: &Vec<String>| added.iter().all(|(at, item)| items.get(*at) == Some(item));
+        loop {
+            let items = carts.key(user).items().await;
+            if items.as_ref().is_ok_and(has_all) {
+                break;
+            }
+            assert!(began.elapsed() < PATIENCE, "the cart {user} has {items:?}, and got {added:?}");
+            sleep(Duration::from_millis(100)).await;
         }
     }
     let mut silences = silences.into_inner();

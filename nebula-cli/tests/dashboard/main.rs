@@ -29,7 +29,9 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
     users.find(1).await.unwrap();
     users.hang().await.unwrap_err();
     cluster.node.serve(common::visits()).await.unwrap();
-    common::VisitsClient::new(&other).key(MARKUP).count().await.unwrap();
+    let patience = std::time::Duration::from_secs(120);
+    other.wait_for_services(["Visits"], patience).await.unwrap();
+    common::VisitsClient::new(&other).key(MARKUP).count().timeout(patience).await.unwrap();
     let message = Message { room: "kitchen".into(), text: MARKUP.into() };
     cluster.node.publish(message.clone()).await.unwrap();
 
