@@ -9,5 +9,7 @@ mod depth;
 mod kinds;
 #[path = "values/schemas/edges.rs"]
 mod schema_edges;
+#[path = "values/schemas/mixed.rs"]
+mod schema_mixed;
 #[path = "values/schemas.rs"]
 mod schemas;

@@ -35,6 +35,13 @@ enum FindError {
     #[error("the disk is full")]
     #[status(code = 507, name = "disk_full")]
     Disk,
+    #[error("the key is wrong")]
+    #[status(code = 500, name = "wrong_key")]
+    Key {
+        /// A gap, which the document must not name.
+        #[serde(rename(serialize = "out", deserialize = "in"))]
+        key: u8,
+    },
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]

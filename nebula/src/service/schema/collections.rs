@@ -5,6 +5,7 @@ use serde_json::{Map, Value, json};
 use super::definitions::{gap, with_gap};
 use super::explorer::{Explorer, Found, MAX_SAMPLES};
 use super::notes::Note;
+use super::objects::kinds;
 use super::place::{Place, Step};
 use super::sample::{Sample, UNKNOWN};
 use super::wanted::{Kind, Wanted, pascal_case};
@@ -133,7 +134,7 @@ impl Explorer<'_, '_> {
             return Found::new(with_gap(schema, "the variants of an enum with `other`"), least);
         }
         // A buffer does not pass on the name of an enum.
-        let has_content = !variants.iter().all(|name| self.accepts(place, &Sample::text(name)));
+        let has_content = !variants.iter().all(|name| self.is_unit(place, name));
         let mut wanted = Wanted::plain(Kind::Enum(None));
         if has_content {
             wanted.name =
@@ -145,9 +146,20 @@ impl Explorer<'_, '_> {
         })
     }
 
+    /// Whether a variant has no content.
+    fn is_unit(&mut self, place: &Place, name: &str) -> bool {
+        let is_accepted = self.accepts(place, &Sample::text(name));
+        if !is_accepted || !self.accepts(place, &Sample::text(UNKNOWN)) {
+            return is_accepted;
+        }
+        // An `untagged` variant that takes any text may have taken the name.
+        let (_, content) = self.probe(place.child(Step::Value(Vec::new(), Sample::text(name)), ""));
+        kinds(&content).contains(&Kind::Null)
+    }
+
     fn enum_with(&mut self, place: &Place, variants: &[&str], takes_others: bool) -> Found {
         let (units, others): (Vec<&str>, Vec<&str>) =
-            variants.iter().partition(|name| self.accepts(place, &Sample::text(name)));
+            variants.iter().partition(|name| self.is_unit(place, name));
         let mut all = Vec::new();
         if !units.is_empty() {
             let keyword = if takes_others { "examples" } else { "enum" };

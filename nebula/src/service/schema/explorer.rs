@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::definitions::{any_of, gap, reference};
+use super::definitions::{any_of, gap, reference, with_gap};
 use super::notes::{Note, Watch};
 use super::place::{Place, ReadValue, Step};
 use super::sample::Sample;
@@ -14,6 +14,8 @@ use super::wanted::{ADJACENT, Kind, Wanted, pascal_case};
 const MAX_STEPS: usize = 1_000_000;
 /// The most levels of a type that are described.
 const MAX_LEVELS: usize = 48;
+/// The number of fields by whose types two structs of one name are told apart.
+const MAX_COMPARED: i64 = 64;
 /// The most samples that are kept of a type.
 pub(super) const MAX_SAMPLES: usize = 256;
 
@@ -162,7 +164,12 @@ impl<'e, 'r> Explorer<'e, 'r> {
     }
 
     fn wanted(&mut self, place: &Place, wanted: &Wanted) -> Found {
-        self.once(place, wanted, &mut |explorer, place| match wanted.kind {
+        let mut wanted = wanted.clone();
+        // Inside an `untagged` enum, the fields of its other variants would answer too.
+        if wanted.identity.starts_with("struct ") && place.untagged.is_empty() {
+            wanted.identity += &self.field_types(place).join(", ");
+        }
+        self.once(place, &wanted, &mut |explorer, place| match wanted.kind {
             Kind::Option => explorer.part(place, Step::Some, "").or_null(),
             Kind::List => explorer.list(place),
             Kind::Tuple(length) => explorer.tuple(place, length),
@@ -171,6 +178,27 @@ impl<'e, 'r> Explorer<'e, 'r> {
             Kind::Enum(variants) => explorer.enumeration(place, variants),
             scalar => explorer.scalar(place, scalar),
         })
+    }
+
+    /// What the fields of a struct in a buffer expect, and their items. Only this tells `Page<A>` from
+    /// `Page<B>` there.
+    fn field_types(&mut self, place: &Place) -> Vec<String> {
+        let mut types = Vec::new();
+        for index in 0..MAX_COMPARED {
+            let field = place.child(Step::Field(Vec::new(), Sample::Integer(index)), "");
+            let before = types.len();
+            for sample in [Sample::Probe, Sample::list([Sample::Probe])] {
+                for note in self.offer(&field, sample).notes {
+                    if let Note::Expected(text) = note {
+                        types.push(text);
+                    }
+                }
+            }
+            if types.len() == before {
+                break;
+            }
+        }
+        types
     }
 
     /// Explores a type that has not said what it wants: it reads any value, or from a buffer.
@@ -221,6 +249,16 @@ impl<'e, 'r> Explorer<'e, 'r> {
             distinct.retain(|wanted| !is_object(wanted));
         }
         let mut found: Vec<_> = distinct.iter().map(|wanted| self.wanted(place, wanted)).collect();
+        // Errors do not say which of the types that read a list an item belongs to.
+        let reads_list =
+            |it: &&Wanted| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
+        if all.iter().filter(reads_list).count() > 1 {
+            let tuples = found.iter_mut().zip(&distinct);
+            for (tuple, _) in tuples.filter(|(_, it)| matches!(it.kind, Kind::Tuple(_))) {
+                tuple.schema =
+                    with_gap(json!({ "type": "array" }), "a tuple in an `untagged` enum");
+            }
+        }
         if objects > 1 {
             found.push(self.object(place, None, objects));
         }

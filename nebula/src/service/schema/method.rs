@@ -33,6 +33,7 @@ pub struct MethodSchemas {
     /// codes and the codes that samples of the error had. Others are possible.
     pub statuses: Option<BTreeSet<(u16, String)>>,
     /// The parts whose form was not found, each with the reason. They accept more than the method does.
+    /// Those of an error that has `statuses` are not listed.
     pub gaps: Vec<String>,
 }
 
@@ -102,7 +103,9 @@ impl MethodSchemas {
         let (errors, statuses): (Vec<_>, Vec<_>) = errors.into_iter().unzip();
         let statuses = statuses.into_iter().flatten().reduce(|all, more| &all | &more);
         let error = (!errors.is_empty()).then(|| any_of("anyOf", errors.into_iter()));
-        gaps.extend(error.iter().flat_map(|error| definitions.gaps("the error", error)));
+        // Clients of a gateway see nothing of an error that has a status, not even the names of its types.
+        let shown = error.iter().filter(|_| statuses.is_none());
+        gaps.extend(shown.flat_map(|error| definitions.gaps("the error", error)));
         let mut seen = BTreeSet::new();
         gaps.retain(|gap| seen.insert(gap.clone()));
         Self { arguments, returns, error, statuses, gaps }

@@ -35,7 +35,8 @@ struct Form {
     required: usize,
     /// Values of the required fields.
     given: Vec<(Sample, Sample)>,
-    is_tagged: bool,
+    /// The values of its tags. Its name may lack them: it has only letters and digits of ASCII.
+    tags: Vec<&'static str>,
     least: Option<Sample>,
     gap: Option<String>,
 }
@@ -64,7 +65,7 @@ impl Form {
 }
 
 /// What the types that have got the probe want.
-fn kinds(probed: &Watch) -> Vec<Kind> {
+pub(super) fn kinds(probed: &Watch) -> Vec<Kind> {
     let kind = |note: &Note| match note {
         Note::Asked(wanted) => Some(wanted.kind),
         Note::Expected(text) => Some(Wanted::expected(text).kind),
@@ -91,14 +92,14 @@ impl Explorer<'_, '_> {
         self.has_unlisted |= listed.is_none();
         let is_union = variants > 1;
         let (forms, is_complete) = self.forms(place, listed, is_union);
-        let names: BTreeSet<_> = forms.iter().map(|form| &form.name).collect();
-        let is_exclusive = !is_union && names.len() == forms.len();
+        let tags: BTreeSet<_> = forms.iter().map(|form| &form.tags).collect();
+        let is_exclusive = !is_union && tags.len() == forms.len();
         // Errors do not say which variant they are about.
         let taken = forms.iter().filter(|_| !is_exclusive).flat_map(Form::names).collect();
         let (has_names, count) = (forms.len() > 1, forms.len());
         let mut all = Vec::new();
         for mut form in forms {
-            if has_names && !form.is_tagged {
+            if has_names && form.tags.is_empty() {
                 let last = form.fields.last().map_or("", |(name, _)| name);
                 form.name = pascal_case(&format!("{} {last}", form.name));
             }
@@ -130,7 +131,7 @@ impl Explorer<'_, '_> {
             let watch = self.offer(place, sample.clone());
             let missed = missing(&watch);
             let state =
-                |form: &Form| (form.name.clone(), form.names(), missed.clone(), watch.is_accepted);
+                |form: &Form| (form.tags.clone(), form.names(), missed.clone(), watch.is_accepted);
             if listed.is_none() && !seen.insert(state(&form)) {
                 continue;
             }
@@ -166,7 +167,7 @@ impl Explorer<'_, '_> {
             for form in is_form.then_some(form).into_iter().chain(stuck) {
                 if !forms
                     .iter()
-                    .any(|known| known.name == form.name && known.names() == form.names())
+                    .any(|known| known.tags == form.tags && known.names() == form.names())
                 {
                     forms.push(form);
                 }
@@ -195,14 +196,14 @@ impl Explorer<'_, '_> {
         }
         if listed.is_none() && self.is_tag(place, (&field, &probed), form, name) {
             let variants = self.variants(&field);
-            let with_tag = |variant: &&str| {
+            let with_tag = |variant: &&'static str| {
                 let (value, schema) =
                     (Sample::text(variant), json!({ "type": "string", "const": variant }));
                 let tag = Rc::new(Found::new(schema, Some(value.clone())));
                 let tagged = form.with_required(name, &tag, Some(&value));
                 Form {
                     name: pascal_case(&format!("{} {variant}", form.name)),
-                    is_tagged: true,
+                    tags: [&form.tags[..], &[*variant]].concat(),
                     ..tagged
                 }
             };
@@ -320,7 +321,8 @@ impl Explorer<'_, '_> {
                 // A flattened map reads each name, and does not mind getting it twice. A variant
                 // without content takes `null` for it.
                 (None, least) => {
-                    let is_content = form.is_tagged && found.schema == json!({ "type": "null" });
+                    let is_content =
+                        !form.tags.is_empty() && found.schema == json!({ "type": "null" });
                     !is_content && (least.is_some() || self.rest(place, form).is_none())
                 }
             };
