@@ -81,7 +81,7 @@ impl ExposedMethod {
             answered => return answered,
         };
         // The method has appeared since the last description, and may have refused because it returns a stream.
-        let service = self.descriptions.update(&self.service).await;
+        let service = self.descriptions.update(&self.service, SCHEMAS_TIMEOUT).await;
         match self.find(service.as_deref()) {
             Some(method) if method.returns_stream => {
                 self.send(arguments, Some(method), request).await
@@ -308,8 +308,10 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
 pub(crate) const MAX_AGE: Duration = Duration::from_secs(30);
 /// The pause after a service that nobody has described.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a request waits for a description.
-const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a call waits for a description before it is made without one.
+pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a request waits that cannot do without it. A node finds its schemas when it is first asked.
+pub(crate) const SCHEMAS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The last known descriptions.
 pub(crate) struct DescriptionCache {
@@ -340,16 +342,29 @@ impl DescriptionCache {
                 // Others do not ask meanwhile.
                 self.store(service, Some(Arc::clone(&old)), now + DESCRIBE_TIMEOUT);
                 let (descriptions, service) = (Arc::clone(self), service.to_owned());
-                tokio::spawn(async move { descriptions.update(&service).await });
+                tokio::spawn(async move { descriptions.update(&service, DESCRIBE_TIMEOUT).await });
                 Some(old)
             }
-            _ => self.update(service).await,
+            _ => self.update(service, DESCRIBE_TIMEOUT).await,
+        }
+    }
+
+    /// Like [`get`](Self::get), but waits longer for the first description of a service that runs.
+    pub(crate) async fn get_schemas(
+        self: &Arc<Self>,
+        service: &str,
+    ) -> Option<Arc<ServiceDescription>> {
+        match self.get(service).await {
+            None if !self.node.cluster().instances(service).is_empty() => {
+                self.update(service, SCHEMAS_TIMEOUT).await
+            }
+            known => known,
         }
     }
 
     /// Asks for the description now.
-    pub(crate) async fn update(&self, service: &str) -> Option<Arc<ServiceDescription>> {
-        let described = timeout(DESCRIBE_TIMEOUT, self.node.cluster().describe(service)).await;
+    async fn update(&self, service: &str, limit: Duration) -> Option<Arc<ServiceDescription>> {
+        let described = timeout(limit, self.node.cluster().describe(service)).await;
         let new = described.ok().and_then(Result::ok).map(Arc::new);
         let age = if new.is_some() { MAX_AGE } else { PAUSE };
         // The service may just be restarting.

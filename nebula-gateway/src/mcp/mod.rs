@@ -138,7 +138,7 @@ impl McpServer {
         let services: BTreeMap<_, _> =
             self.tools.values().map(|tool| (&*tool.service, &tool.descriptions)).collect();
         let asked = services.into_iter().map(|(service, descriptions)| async move {
-            (service, descriptions.get(service).await)
+            (service, descriptions.get_schemas(service).await)
         });
         let services = BTreeMap::from_iter(join_all(asked).await);
         let (mut tools, mut is_complete) = (Vec::new(), true);

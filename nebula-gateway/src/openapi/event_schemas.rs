@@ -8,12 +8,12 @@ use nebula::Node;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
+use crate::call::{DESCRIBE_TIMEOUT, SCHEMAS_TIMEOUT};
+
 /// A schema is asked for again after this time, since the publishers may have been replaced.
 const MAX_AGE: Duration = Duration::from_secs(30);
 /// The pause after a type that no node knows.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a request waits for a schema.
-const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct EventSchemas {
     node: Node,
@@ -31,7 +31,8 @@ impl EventSchemas {
             Some((schema, stale)) if Instant::now() < stale => return schema,
             old => old.and_then(|(schema, _)| schema),
         };
-        let new = timeout(TIMEOUT, self.node.cluster().describe_event(name)).await.ok().flatten();
+        let limit = if old.is_some() { DESCRIBE_TIMEOUT } else { SCHEMAS_TIMEOUT };
+        let new = timeout(limit, self.node.cluster().describe_event(name)).await.ok().flatten();
         let stale = Instant::now() + if new.is_some() { MAX_AGE } else { PAUSE };
         // The publishers may just be restarting.
         let schema = new.or(old);

@@ -36,7 +36,8 @@ pub(crate) async fn handle(
     State(document): State<Arc<OpenApiDocument>>,
     OriginalUri(uri): OriginalUri,
 ) -> Response {
-    let services = join_all(document.methods.keys().map(|name| document.descriptions.get(name)));
+    let services =
+        join_all(document.methods.keys().map(|name| document.descriptions.get_schemas(name)));
     let events = join_all(document.events.iter().map(|name| document.event_schemas.get(name)));
     let (services, events) = join(services, events).await;
     let written = tokio::task::spawn_blocking(move || {

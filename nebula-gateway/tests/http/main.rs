@@ -9,6 +9,7 @@ mod nginx;
 mod proxy;
 mod requests;
 mod server;
+mod slow_schemas;
 mod streams;
 
 use std::net::SocketAddr;
