@@ -147,6 +147,11 @@ impl Mesh {
         self.0.is_hidden
     }
 
+    /// Whether another node of this process has the same realm name or the same cookie.
+    pub fn shares_realm_or_cookie(&self, other: &Self) -> bool {
+        self.0.realm.shares_name_or_cookie(&other.0.realm)
+    }
+
     /// Returns the address at which other nodes reach this node.
     pub fn addr(&self) -> SocketAddr {
         self.0.me().addr

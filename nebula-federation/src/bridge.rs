@@ -46,6 +46,10 @@ pub enum BridgeError {
         Safe(.0)
     )]
     Import(String),
+    /// Both nodes have the same realm or the same cookie. Without a cookie of its own, the outer node takes the one
+    /// in `MACULA_COOKIE`.
+    #[error("the outer realm needs a name and a cookie of its own: other clusters get both")]
+    SameRealm,
     /// One of its nodes has failed, for this reason.
     #[error("{0}")]
     Node(String),
@@ -188,7 +192,7 @@ impl BridgeBuilder {
     ///
     /// # Errors
     ///
-    /// A name is invalid, or a node does not start. Nothing runs then.
+    /// A name is invalid, both nodes have the same realm or cookie, or a node does not start. Nothing runs then.
     pub async fn start(self) -> Result<Bridge, BridgeError> {
         self.start_boxed().await
     }
@@ -210,6 +214,10 @@ impl BridgeBuilder {
                     return Err(error);
                 }
             };
+            if inner.mesh().shares_realm_or_cookie(outer.mesh()) {
+                let _ = tokio::join!(inner.shutdown(), outer.shutdown());
+                return Err(BridgeError::SameRealm);
+            }
             let (usages, stopping) = (Usages::new(quota), CancellationToken::new());
             let state = Arc::new(BridgeState { cluster, inner, outer, usages, stopping });
             let exported = events::export(&state, &events).await;

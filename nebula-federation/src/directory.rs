@@ -89,7 +89,7 @@ impl Follower {
         let (mut inner_views, mut outer_views) = (inner.watch_view(), outer.watch_view());
         let mut ticks = interval(PING_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // A node that is shut down by itself leaves the other one nothing to pass calls to.
+        // If the program shuts down only one of the nodes, no call can cross any more.
         while !inner.is_draining() && !outer.is_draining() {
             tokio::select! {
                 biased;
@@ -100,7 +100,7 @@ impl Follower {
             }
         }
         self.event_imports.update(&bridge, &self.events, &[]);
-        // Their handlers would also keep both nodes in memory.
+        // The handlers of the offers refer to both nodes, which would otherwise never be freed.
         self.exports.set(&bridge, Direction::Export, BTreeMap::new());
         self.imports.set(&bridge, Direction::Import, BTreeMap::new());
     }
@@ -122,8 +122,14 @@ impl Follower {
         {
             sources.retain(|source| !mesh.peer(&source.node).suspect);
         }
-        self.exports.set(&bridge, Direction::Export, offers::offers(&exported, false));
-        self.imports.set(&bridge, Direction::Import, offers::offers(&imported, true));
+        // A drain of the outer node does not count, since each other cluster could ask for it.
+        let (exports, mut imports) = match bridge.inner.is_drained() {
+            true => Default::default(),
+            false => (offers::offers(&exported, false), offers::offers(&imported, true)),
+        };
+        offers::remove_taken_ids(&mut imports, &near);
+        self.exports.set(&bridge, Direction::Export, exports);
+        self.imports.set(&bridge, Direction::Import, imports);
         self.event_imports.update(&bridge, &self.events, &feeds);
         if is_tick {
             bridge.usages.forget_idle(Instant::now());

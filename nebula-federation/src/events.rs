@@ -25,8 +25,7 @@ const FEED: &str = "nebula.events.";
 const READER: &str = "nebula.imports.";
 /// The most events that wait for one foreign bridge.
 const BUFFER: usize = 65_536;
-/// The most publishers of one event and cluster, and the most pairs of these without a bridge in reach, whose
-/// numbers are remembered.
+/// The most publishers whose numbers a reader remembers, and the most readers that are kept for clusters out of reach.
 const REMEMBERED: usize = 4096;
 /// The pause before a stream that has ended is opened again, and the time to learn of other readers.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -118,19 +117,20 @@ impl EventImports {
         for entry in self.readable.difference(&readable) {
             mesh.remove_service(&format!("{READER}{entry}"));
         }
-        for entry in readable.difference(&self.readable) {
-            if let Err(error) = mesh.serve(listed_only(format!("{READER}{entry}"), [])) {
-                tracing::warn!(import = entry, %error, "events cannot be imported");
-            }
-        }
-        self.readable = readable;
+        // An entry for which the record has no room is tried again at the next update.
+        let is_listed = |entry: &String| {
+            let list = || mesh.serve(listed_only(format!("{READER}{entry}"), []));
+            let note = |error: &_| bridge.note_missing(entry, &format!("{error}"));
+            self.readable.contains(entry) || list().inspect_err(note).is_ok()
+        };
+        self.readable = readable.into_iter().filter(is_listed).collect();
 
         let reading = self.readable.iter().map(|entry| (&**entry, reader_of(bridge, entry)));
         let reading = BTreeMap::from_iter(reading);
         let mut wanted = BTreeMap::<_, (&str, Vec<NodeId>)>::new();
         for source in sources {
             let key = (source.name.to_owned(), source.cluster.to_owned());
-            match entry(source).filter(|entry| reading[entry] == Some(mesh.id())) {
+            match entry(source).filter(|entry| reading.get(entry) == Some(&Some(mesh.id()))) {
                 Some(entry) => wanted.entry(key).or_insert((entry, Vec::new())).1.push(source.node),
                 // What the other bridge reads is not missed.
                 None => drop(self.readers.remove(&key)),

@@ -10,12 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::Mesh;
+use macula::directory::View;
 use macula::rpc::admission::Gate;
 use macula::rpc::{
     Answer, CallControl, DeadlineExtension, Executed, Handled, Handler, HandlerError,
     HandlerFuture, Headers, Incoming, Method, Request, RpcError, Service, StopReason,
 };
-use nebula::bridging::{CLUSTERS_METADATA, CallHints, HINTS_HEADER, VIA_HEADER, method_id};
+use nebula::bridging::{
+    CLUSTERS_METADATA, CallHints, DrainGuard, HINTS_HEADER, VIA_HEADER, method_id,
+};
 use nebula::{NodeId, Status};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
@@ -53,6 +56,7 @@ pub(crate) fn service(
         clusters,
         ids: offer.methods.keys().map(ids).collect(),
         turn: AtomicUsize::new(0),
+        _drain: DrainGuard::new(&bridge.inner),
     };
     let service = Service::new(name, methods, Arc::new(Forwarder(Arc::new(route))));
     service.version(&offer.version).metadata(CLUSTERS_METADATA, offer.clusters())
@@ -67,13 +71,15 @@ pub(crate) struct Route {
     ids: Vec<Vec<u64>>,
     /// Spreads calls over nodes with equal load.
     turn: AtomicUsize,
+    /// A route is dropped when its offer is withdrawn and its last call has ended.
+    _drain: DrainGuard,
 }
 
-/// A node that may be asked. The order is that of the fields.
+/// A node that may be asked. The least one is the best.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Target {
     is_silent: bool,
-    /// The shortest one to a node of its cluster.
+    /// The shortest round trip to a node of its cluster.
     round_trip: Duration,
     load: usize,
     place: usize,
@@ -88,43 +94,40 @@ impl Route {
         self.bridge.source_of(self.direction).mesh()
     }
 
-    /// The nodes to ask, the best one first.
-    fn targets(&self, method: usize, key: [u8; 8], via: Via<'_>) -> Vec<Target> {
-        let (mesh, mut targets) = (self.mesh(), Vec::new());
-        let (view, turn) = (mesh.view(), self.turn.fetch_add(1, Ordering::Relaxed));
-        let ids = self.ids.get(method).map_or(&[][..], Vec::as_slice);
-        // Any other key is one of types, which only the node that has them can compare.
-        let is_signature = ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == key);
-        for (cluster, (name, &id)) in self.clusters.iter().zip(ids).enumerate() {
-            let (providers, first) = (view.providers(id), targets.len());
+    /// The best node for a call that was not `asked` yet, and whether another one answers too.
+    fn choose(&self, view: &View, call: &PassedCall, asked: &[NodeId]) -> Option<(Target, bool)> {
+        let (mesh, ids) = (self.mesh(), self.ids.get(call.method)?);
+        let via = Via::read(call.headers.get(VIA_HEADER));
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        // A key that is no signature stands for the caller's types. Only a node that has the types can compare it.
+        let is_signature =
+            ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == call.key);
+        let (mut best, mut answering, mut has_other) = (None::<Target>, None, false);
+        let clusters = self.clusters.iter().zip(ids).enumerate();
+        for (cluster, (_, &method)) in clusters.filter(|(_, (name, _))| !via.contains(name)) {
+            let providers = view.providers(method);
+            let is_only_one = ids.len() == 1 && providers.len() == 1;
             let (before, after) = providers.split_at(turn % providers.len().max(1));
+            let fitting =
+                after.iter().chain(before).filter(|it| !is_signature || it.key == call.key);
+            // A node is listed once for each of its signatures.
+            let mut last = None;
+            let nodes = fitting.map(|it| it.node).filter(|node| last.replace(*node) != Some(*node));
+            let nodes = nodes.filter(|node| *node != mesh.id() && !asked.contains(node));
             let mut round_trip = Duration::MAX;
-            for provider in after.iter().chain(before).filter(|_| !via.contains(name)) {
-                let (node, known): (_, &[Target]) = (provider.node, &targets[first..]);
-                if known.len() == COMPARED {
-                    break;
-                }
-                let is_known = known.iter().any(|target| target.node == node);
-                if is_known || node == mesh.id() || (is_signature && provider.key != key) {
-                    continue;
-                }
-                let peer = mesh.peer(&node);
+            let targets = nodes.take(COMPARED).enumerate().map(|(place, node)| {
+                // Reading the state of a peer takes locks.
+                let peer = if is_only_one { Default::default() } else { mesh.peer(&node) };
                 round_trip = round_trip.min(peer.round_trip.unwrap_or(Duration::MAX));
-                targets.push(Target {
-                    is_silent: peer.suspect,
-                    round_trip,
-                    load: peer.in_flight + usize::from(peer.foreign_load),
-                    place: targets.len(),
-                    node,
-                    cluster,
-                    method: id,
-                });
-            }
-            targets[first..].iter_mut().for_each(|target| target.round_trip = round_trip);
+                has_other |= !peer.suspect && *answering.get_or_insert(node) != node;
+                let (is_silent, load) =
+                    (peer.suspect, peer.in_flight + usize::from(peer.foreign_load));
+                Target { is_silent, round_trip: Duration::MAX, load, place, node, cluster, method }
+            });
+            let least = targets.min();
+            best = best.into_iter().chain(least.map(|it| Target { round_trip, ..it })).min();
         }
-        targets.sort_unstable();
-        targets.truncate(MAX_ATTEMPTS);
-        targets
+        best.map(|best| (best, has_other))
     }
 
     /// Checks that the call may cross, and prepares it.
@@ -132,7 +135,7 @@ impl Route {
         let Incoming { method, body, mut headers, caller, lease: control } = call;
         let (own, hints) = (&self.bridge.cluster, CallHints::read(headers.get(HINTS_HEADER)));
         let via = Via::read(headers.get(VIA_HEADER));
-        let (targets, mut usage) = (self.targets(method, key, via), None);
+        let mut usage = None;
         match self.direction {
             Direction::Import => {
                 if let Some(left) = self.clusters.first()
@@ -159,7 +162,7 @@ impl Route {
             }
         }
         let (route, has_items) = (Arc::clone(self), AtomicBool::new(false));
-        Ok(PassedCall { route, targets, key, body, headers, hints, control, usage, has_items })
+        Ok(PassedCall { route, method, key, body, headers, hints, control, usage, has_items })
     }
 }
 
@@ -170,13 +173,14 @@ fn denied(reason: String) -> HandlerError {
 /// A call on its way through the bridge.
 pub(crate) struct PassedCall {
     pub(crate) route: Arc<Route>,
-    targets: Vec<Target>,
+    /// Its position among the methods of the offer.
+    method: usize,
     key: [u8; 8],
     body: Bytes,
     headers: Headers,
     hints: CallHints,
     pub(crate) control: CallControl,
-    /// That of the foreign cluster from which it comes, if it does.
+    /// The quota that it uses, if it comes from another cluster.
     pub(crate) usage: Option<(Arc<Usage>, OwnedSemaphorePermit)>,
     /// Items have begun to flow, so that no other node can take the call.
     pub(crate) has_items: AtomicBool,
@@ -193,20 +197,28 @@ impl PassedCall {
 
     /// Asks one node after the other.
     async fn ask(&self) -> Result<Answer, RpcError> {
-        let (mut refusal, mut lost) = (RpcError::Draining, None);
-        for (at, target) in self.targets.iter().enumerate() {
-            let has_other = self.targets.get(at + 1).is_some_and(|next| !next.is_silent);
-            let may_repeat = self.hints.is_idempotent && lost.is_none() && has_other;
-            let error = match self.attempt(target, may_repeat).await {
+        let (mut refusal, mut lost, mut asked) = (RpcError::Draining, None, Vec::new());
+        while asked.len() < MAX_ATTEMPTS {
+            let chosen = self.route.mesh().with_view(|view| self.route.choose(view, self, &asked));
+            let Some((target, has_other)) = chosen else { break };
+            let is_last = !has_other || asked.len() + 1 == MAX_ATTEMPTS;
+            let may_repeat = self.hints.is_idempotent && lost.is_none() && !is_last;
+            let error = match self.attempt(&target, may_repeat).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
+            asked.push(target.node);
+            let has_items = self.has_items.load(Ordering::Relaxed);
             match error {
                 RpcError::Disconnected | RpcError::Silent => {
-                    lost = Some(self.unknown_outcome(target, &error));
-                    if !may_repeat || self.has_items.load(Ordering::Relaxed) {
+                    lost = Some(self.unknown_outcome(&target, &error));
+                    if !may_repeat || has_items {
                         break;
                     }
+                }
+                // Items prove that the method has begun, whatever the node says afterwards.
+                error if has_items && error.executed() == Executed::No => {
+                    return Err(RpcError::Aborted);
                 }
                 RpcError::Unreachable(_)
                 | RpcError::Parted { .. }

@@ -3,6 +3,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use macula::directory::NodeRecord;
@@ -98,13 +99,13 @@ impl<'h> Via<'h> {
     }
 
     /// The header of a call that leaves this cluster too, or the reason why it may not.
-    pub(crate) fn leave(self, cluster: &str) -> Result<String, String> {
+    pub(crate) fn leave(self, cluster: &str) -> Result<Cow<'_, str>, String> {
         match self.clusters().count() {
-            0 => Ok(cluster.to_owned()),
+            0 => Ok(cluster.into()),
             MAX_VIA.. => {
                 Err(format!("the call has left {MAX_VIA} clusters, and may leave no more"))
             }
-            _ => Ok(format!("{},{cluster}", self.0)),
+            _ => Ok(format!("{},{cluster}", self.0).into()),
         }
     }
 
@@ -158,8 +159,8 @@ mod tests {
     #[test]
     fn call_is_refused_when_it_returns_goes_too_far_or_hides_its_origin() {
         let via = |text| Via::read(Some(text));
-        assert_eq!(Via::read(None).leave("a").as_deref(), Ok("a"));
-        assert_eq!(via("a,b,c").leave("d").as_deref(), Ok("a,b,c,d"));
+        assert_eq!(Via::read(None).leave("a").unwrap(), "a");
+        assert_eq!(via("a,b,c").leave("d").unwrap(), "a,b,c,d");
         assert!(via("a,b,c,d").leave("e").is_err());
         assert!(via("a,b,c,d").enter("d", "e").is_ok());
         for text in ["e,d", "", "d,a", "a,b,c,f,d", "a b,d"] {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use macula::directory::{MAX_METADATA_VALUE_BYTES, NodeRecord, NodeStatus, ServiceRecord, View};
 use nebula::NodeId;
-use nebula::bridging::{any_cluster, in_cluster};
+use nebula::bridging::{any_cluster, in_cluster, method_id};
 
 use crate::names::{AllowList, cluster_of};
 
@@ -125,6 +125,20 @@ pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap
         }
     }
     offers
+}
+
+/// Removes each method whose wire id belongs to another service in this view. Other clusters name the methods of
+/// imports, and callers of older releases would take the bridge for a node of that service.
+pub(crate) fn remove_taken_ids(offers: &mut BTreeMap<String, Offer>, view: &View) {
+    for (name, offer) in offers {
+        offer.methods.retain(|method, _| {
+            let id = method_id(name, method);
+            let records =
+                view.providers(id).iter().filter_map(|it| view.node(&it.node)?.record.as_ref());
+            let mut others = records.flat_map(|it| &it.services).filter(|it| it.name != *name);
+            !others.any(|service| service.methods.iter().any(|it| it.id == id))
+        });
+    }
 }
 
 /// The nodes to ping: for each service of each cluster, a few that answer and a few that do not.

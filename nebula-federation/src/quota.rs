@@ -41,7 +41,7 @@ impl Default for Quota {
 pub(crate) struct Usage {
     calls: Arc<Semaphore>,
     bytes_per_second: f64,
-    /// The time until which the bytes so far have used up the quota, plus [`BURST`].
+    /// When all bytes so far would have passed at the allowed rate. It may be [`BURST`] ahead without a wait.
     used_until: Mutex<Instant>,
 }
 
@@ -58,20 +58,25 @@ impl Usage {
         bytes: usize,
         now: Instant,
     ) -> Result<OwnedSemaphorePermit, Duration> {
-        let wait = self.count(0, now);
+        let mut until = self.used_until.lock();
+        let wait = until.saturating_duration_since(now + BURST);
         if !wait.is_zero() {
             return Err(wait);
         }
         let permit = Arc::clone(&self.calls).try_acquire_owned().map_err(|_| RETRY_AFTER)?;
-        self.count(bytes, now);
+        *until = (*until).max(now) + self.time_for(bytes);
         Ok(permit)
     }
 
     /// Counts bytes, and returns the time until more may follow.
     pub(crate) fn count(&self, bytes: usize, now: Instant) -> Duration {
         let mut until = self.used_until.lock();
-        *until = (*until).max(now) + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second);
+        *until = (*until).max(now) + self.time_for(bytes);
         until.saturating_duration_since(now + BURST)
+    }
+
+    fn time_for(&self, bytes: usize) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.bytes_per_second)
     }
 
     /// Counts bytes, and waits until more may follow.

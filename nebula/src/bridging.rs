@@ -12,6 +12,9 @@
 //! assert_eq!(any_cluster("Stock"), "nebula.bridged.Stock");
 //! ```
 
+use std::sync::Arc;
+
+use crate::Node;
 use crate::util::fnv;
 
 /// The service and the method that each node of a bridge lists. Nobody calls it.
@@ -50,6 +53,36 @@ pub(crate) fn bridged_method_id(service: &str, method: &str) -> u64 {
     let prefix = if service.contains('@') { "" } else { ANY_CLUSTER };
     let parts = [prefix, service, "/", method];
     parts.iter().fold(fnv::FNV_OFFSET, |hash, part| fnv::fnv1a(hash, part.as_bytes()))
+}
+
+/// Whether bridges offer `service` under the name `offered`.
+pub(crate) fn is_bridged_name(offered: &str, service: &str) -> bool {
+    match service.contains('@') {
+        true => offered == service,
+        false => offered.strip_prefix(ANY_CLUSTER) == Some(service),
+    }
+}
+
+/// Work of a bridge for which a [drain](crate::ClusterHandle::drain) of its node waits, until this is dropped.
+///
+/// ```
+/// # fn example(node: &nebula::Node) {
+/// let work = nebula::bridging::DrainGuard::new(node);
+/// if node.is_drained() {
+///     drop(work);
+/// }
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct DrainGuard {
+    _counted: Arc<()>,
+}
+
+impl DrainGuard {
+    /// Begins such work on this node.
+    pub fn new(node: &Node) -> Self {
+        Self { _counted: Arc::clone(&node.history().drain_guards) }
+    }
 }
 
 /// What a bridge has to know of a call, since it does not know the contract.

@@ -66,6 +66,10 @@ impl Realm {
         &self.name
     }
 
+    pub(crate) fn shares_name_or_cookie(&self, other: &Self) -> bool {
+        self.name == other.name || self.cookie.as_bytes() == other.cookie.as_bytes()
+    }
+
     /// Returns eight bytes that identify the name of the realm to peers that are not admitted. They
     /// are neither a secret nor a proof.
     pub(crate) fn tag(&self) -> [u8; 8] {

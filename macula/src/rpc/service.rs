@@ -229,7 +229,8 @@ pub trait Handler: Send + Sync + 'static {
     }
 
     /// Whether the handler passes its calls on to other nodes, which compare the keys. It then gets calls
-    /// with any key. It must not wait or panic.
+    /// with any key, and must end each at its deadline, as a request with the same deadline does. This method must
+    /// not wait or panic.
     fn passes_calls_on(&self) -> bool {
         false
     }

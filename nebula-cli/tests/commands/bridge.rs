@@ -191,9 +191,9 @@ async fn till() {
     let count = |service| node.cluster().instances(service).len();
     until("all is offered", || count("Stock") == 1 && count("Stock@hq") == 2).await;
     let stock = StockClient::new(&node).with(|options| options.wait_for_provider());
-    assert_eq!(stock.left().await.unwrap(), "shop");
-
-    let way = RingClient::new(&node).pass().await.unwrap();
+    // On a loaded machine the near server may seem silent, and these calls would then rightly go far.
+    assert_eq!(stock.left().near_only().await.unwrap(), "shop");
+    let way = RingClient::new(&node).pass().near_only().wait_for_provider().await.unwrap();
     assert!(way.starts_with("shop hq us ") && way.contains("would go there in a loop"), "{way}");
     let listed = all.expect("world", "services", &["Stock@hq", "Ring@us"]).await;
     assert!(!listed.contains("Payroll"), "{listed}");

@@ -44,6 +44,30 @@ async fn call_goes_far_within_its_deadline_when_the_near_nodes_fall_silent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn call_stays_near_when_the_next_node_is_silent_and_a_later_one_answers() {
+    // One of the two nodes that were not asked is the next one.
+    for silent in 0..2 {
+        let mut shop = Shop::start(1).await;
+        let mut near = Vec::new();
+        for name in ["near-1", "near-2", "near-3"] {
+            near.push(shop.add_near(name).await);
+        }
+        let kill = async {
+            until(|| near.iter().any(|(_, shelf)| shelf.runs() == 1)).await;
+            let (asked, others): (Vec<_>, Vec<_>) = near.iter().partition(|it| it.1.runs() == 1);
+            let (mesh, silent) = (shop.till.mesh(), &others[silent].0);
+            mesh.probe(silent.id()).await;
+            shop.world.kill(silent);
+            mesh.probe(silent.id()).await;
+            until(|| mesh.peer(&silent.id()).suspect).await;
+            shop.world.kill(&asked[0].0);
+        };
+        let (result, ()) = tokio::join!(shop.stock.left(20_000).timeout(90 * SECOND), kill);
+        assert!(result.unwrap().starts_with("near"), "{silent}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn call_stays_near_when_it_may_have_run_there() {
     let mut shop = Shop::start(1).await;
     let (node, near) = shop.add_near("near").await;

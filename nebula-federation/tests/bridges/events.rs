@@ -108,6 +108,17 @@ async fn other_bridge_goes_on_with_the_events_when_the_reading_one_stops() {
     assert_eq!(received(&mut prices).await, [Ok(2)]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn event_crosses_when_its_publisher_has_just_started_and_stops_at_once() {
+    let mut world = World::new();
+    let ([_, till], _) = start(&mut world).await;
+    let mut prices = till.subscribe::<Price>().await.unwrap();
+    let script = world.start("hq", "script").await;
+    publish(&script, "tea", [1]).await;
+    script.shutdown().await.unwrap();
+    assert_eq!(received(&mut prices).await, [Ok(1)]);
+}
+
 #[event(key = tank, keep_last)]
 #[derive(Debug, Deserialize, Serialize)]
 struct Level {

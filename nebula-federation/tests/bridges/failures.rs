@@ -123,3 +123,42 @@ async fn far_service_is_withdrawn_within_three_seconds_when_it_is_gone_or_cut_of
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn drain_withdraws_the_offers_of_a_bridge_and_waits_for_its_calls() {
+    for side in ["shop", "hq"] {
+        let shop = Shop::start(1).await;
+        let (operator, bridge) = match side {
+            "shop" => (shop.till.cluster(), shop.shop_bridges[0].inner().id()),
+            _ => (shop.far_node.cluster(), shop.hq_bridges[0].inner().id()),
+        };
+        let drain = async {
+            until(|| shop.far.runs() == 1).await;
+            assert_eq!(operator.drain(bridge, 3 * SECOND).await.unwrap(), ["nebula.bridge"]);
+            assert!(shop.till.cluster().instances("Stock@hq").is_empty(), "{side}");
+            assert!(operator.drain(bridge, 30 * SECOND).await.unwrap().is_empty(), "{side}");
+            assert_eq!(shop.far_node.mesh().serving(), 0, "{side}");
+        };
+        let (result, ()) = tokio::join!(shop.stock.take(10_000, false).timeout(60 * SECOND), drain);
+        assert_eq!(result.unwrap(), "far");
+
+        operator.resume(bridge).await.unwrap();
+        offered(&shop.till, "Stock@hq", 1).await;
+        assert_eq!(shop.stock.left(0).await.unwrap(), "far");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bridge_ends_a_call_at_its_deadline_when_the_caller_is_lost() {
+    let shop = Shop::start(1).await;
+    let bridge = shop.shop_bridges[0].inner().mesh();
+    let lose = async {
+        until(|| shop.far.runs() == 1).await;
+        shop.world.network.unplug(shop.till.local_addr());
+        assert_eq!(bridge.serving(), 1);
+        sleep(SECOND / 2).await;
+        assert_eq!(bridge.serving(), 0);
+    };
+    let (result, ()) = tokio::join!(shop.stock.take(60_000, false).timeout(SECOND / 4), lose);
+    assert_eq!(result.unwrap_err().executed(), Executed::Unknown);
+}

@@ -4,11 +4,14 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
-use macula::rpc::{DeadlineBudget, Headers, Request, RpcError};
-use nebula::bridging::method_id;
+use macula::rpc::admission::Gate;
+use macula::rpc::{
+    self, DeadlineBudget, Handler, HandlerFuture, Headers, Method, Request, RpcError,
+};
+use nebula::bridging::{CLUSTERS_METADATA, method_id};
 use nebula::prelude::*;
-use nebula_federation::{BridgeError, Quota};
-use tokio::time::Instant;
+use nebula_federation::{Bridge, BridgeError, Quota};
+use tokio::time::{Instant, sleep};
 
 use crate::world::{OUTER, SECOND, Shop, StockClient, World, offered, until};
 
@@ -71,6 +74,59 @@ async fn bridge_does_not_start_when_it_would_export_an_import_or_a_part_of_nebul
         let started = World::new().bridge("hq", "hq-1").export([name]).start().await;
         assert_eq!(started.unwrap_err(), BridgeError::Export(name.to_owned()));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bridge_does_not_start_when_the_outer_node_has_the_realm_or_the_cookie_of_the_cluster() {
+    for (realm, cookie) in [("hq", "the secret of others"), (OUTER, "the secret of hq")] {
+        let mut world = World::new();
+        let (inner, outer) = (world.node("hq", "in"), world.node(OUTER, "out"));
+        let started = Bridge::builder("hq", inner, outer.realm(realm).cookie(cookie)).start().await;
+        assert_eq!(started.unwrap_err(), BridgeError::SameRealm);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn bridge_keeps_its_offers_when_another_cluster_drains_its_outer_node() {
+    let shop = Shop::start(1).await;
+    let (asking, asked) = (shop.shop_bridges[0].outer(), shop.hq_bridges[0].outer());
+    asking.cluster().drain(asked.id(), SECOND).await.unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(shop.stock.left(0).await.unwrap(), "far");
+}
+
+/// A service whose only method has the wire id of another one, as if their names had the same hash.
+fn with_id_of(name: &str, other: &str, method: &str) -> rpc::Service {
+    struct NeverAnswers;
+
+    impl Handler for NeverAnswers {
+        fn handle(&self, _: rpc::Incoming) -> HandlerFuture {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    let method = Method::new("same_hash", method_id(other, method), [0; 8], Gate::new(1, 0));
+    rpc::Service::new(name, [method], Arc::new(NeverAnswers))
+}
+
+#[tokio::test(start_paused = true)]
+async fn method_is_not_imported_when_its_id_is_that_of_a_near_service() {
+    let shop = Shop::start(1).await;
+    shop.till.mesh().serve(with_id_of("Near", "Stock@hq", "take")).unwrap();
+    let nodes = || shop.till.mesh().view().providers(method_id("Stock@hq", "take")).len();
+    assert_eq!(nodes(), 2);
+    until(|| nodes() == 1).await;
+    assert_eq!(shop.stock.left(0).await.unwrap(), "far");
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_does_not_cross_when_another_import_has_its_id() {
+    let shop = Shop::start(1).await;
+    let offer = with_id_of("Other@hq", "nebula.bridged.Payroll", "total");
+    shop.shop_bridges[0].inner().mesh().serve(offer.metadata(CLUSTERS_METADATA, "hq")).unwrap();
+    offered(&shop.till, "Other@hq", 1).await;
+    let error = shop.till.call_raw("Payroll", "total", serde_json::json!([])).await.unwrap_err();
+    assert!(matches!(error, CallError::NoProvider(_)), "{error:#}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,5 +1,6 @@
 //! The departures, figures and failed calls that a node keeps, and the history of the cluster from those of several nodes.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -41,6 +42,8 @@ pub(crate) struct NodeHistory {
     pub(super) is_drained: AtomicBool,
     /// The services that take no calls because of that.
     pub(super) drained: Mutex<Vec<DrainedService>>,
+    /// Each [`DrainGuard`](crate::bridging::DrainGuard) has a clone.
+    pub(crate) drain_guards: Arc<()>,
 }
 
 impl NodeHistory {
@@ -51,6 +54,7 @@ impl NodeHistory {
             figures: Mutex::default(),
             is_drained: AtomicBool::new(false),
             drained: Mutex::default(),
+            drain_guards: Arc::default(),
         }
     }
 

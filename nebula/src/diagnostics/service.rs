@@ -9,18 +9,19 @@ use futures_util::{StreamExt as _, stream};
 use macula::IncidentKind;
 use macula::identity::NodeId;
 use nebula::{DesiredState, Node, ServiceHandle, ServiceState, Stream};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::contract::{
     MethodReport, NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
     ServiceReport, TappedEvent, TimedEvent,
 };
 use super::{ClusterHistory, PastFigures, is_internal_service};
+use crate::bridging::BRIDGE_METHOD;
 use crate::lock::FencingToken;
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::shared::storage_error;
 
-/// The interval at which a stream of events looks for new types, and whether the node stops.
+/// The interval at which a stream of events looks for new types and whether the node stops, and a drain for its guards.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest reason for the state of a service, in bytes.
 const MAX_REASON: usize = 256;
@@ -241,7 +242,15 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
         };
         (!has_ended).then_some(name)
     };
-    join_all(drained.into_iter().map(withdraw)).await.into_iter().flatten().collect()
+    let unguarded = async {
+        while Arc::strong_count(&history.drain_guards) > 1 {
+            sleep(LOOK_INTERVAL).await;
+        }
+    };
+    let (busy, unguarded) =
+        tokio::join!(join_all(drained.into_iter().map(withdraw)), timeout(within, unguarded));
+    let bridge = unguarded.is_err().then(|| BRIDGE_METHOD.0.to_owned());
+    busy.into_iter().flatten().chain(bridge).collect()
 }
 
 /// Offers the services again that [`drain`] has withdrawn. Returns what has gone wrong.

@@ -84,8 +84,9 @@ impl IncomingCall {
             Handled::Running(run) => {
                 self.register()?;
                 let counters = Arc::clone(&method.counters);
+                let needs_timer = !service.handler.passes_calls_on();
                 self.spawn(service, position, false, |call| {
-                    call.run_on(run, permit, counters, began)
+                    call.run_on(run, permit, counters, began, needs_timer)
                 });
             }
         }
@@ -157,19 +158,20 @@ impl IncomingCall {
                 count(&method.counters, began.elapsed(), status);
             }
             Handled::Running(run) => {
-                self.run_on(run, permit, Arc::clone(&method.counters), began).await
+                self.run_on(run, permit, Arc::clone(&method.counters), began, true).await
             }
         }
     }
 
     /// Runs until the handler returns or the caller no longer waits. A call that its caller cancels is
-    /// not counted.
+    /// not counted. Without `needs_timer`, the handler ends at the deadline by itself.
     async fn run_on(
         self,
         run: HandlerFuture,
         permit: Permit,
         counters: Arc<CallCounters>,
         began: Instant,
+        needs_timer: bool,
     ) {
         let control = self.control.clone();
         let end = |status| count(&counters, began.elapsed(), status);
@@ -181,7 +183,7 @@ impl IncomingCall {
             }
             // A handler that uses up the task's budget at every poll is stopped all the same.
             () = unconstrained(control.cancelled().cancelled()) => self.dismiss(),
-            () = unconstrained(control.expired()) => {
+            () = unconstrained(control.expired()), if needs_timer => {
                 control.cancel();
                 self.channel.leave_unanswered(control.deadline());
                 self.dismiss();

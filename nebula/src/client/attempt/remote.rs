@@ -271,6 +271,10 @@ impl RemoteAttempt {
             {
                 Failure::Late(Phase::Queue, rpc::Executed::No)
             }
+            // A bridge gives up at the same deadline, and its reply may come before the timer here fires.
+            (RpcError::OutcomeUnknown(_), _) if Instant::now() >= self.request.term.deadline() => {
+                Failure::Rpc(RpcError::Deadline { phase: Phase::Run })
+            }
             (RpcError::Malformed(why), NegotiatedEncoding::Names(theirs)) => {
                 Failure::OtherArguments { theirs: theirs.unwrap_or(NO_KEY), why }
             }

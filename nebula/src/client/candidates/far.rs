@@ -11,7 +11,9 @@ use macula::directory::{NodeRecord, NodeStatus, Provider, ServiceRecord, View};
 
 use super::Candidates;
 use super::query::{ProviderQuery, wrong_shape};
-use crate::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, bridged_method_id, method_id};
+use crate::bridging::{
+    BRIDGE_METHOD, CLUSTERS_METADATA, bridged_method_id, is_bridged_name, method_id,
+};
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
@@ -19,7 +21,7 @@ use crate::client::reply::NodeRef;
 const BRIDGE_METHOD_ID: u64 = method_id(BRIDGE_METHOD.0, BRIDGE_METHOD.1);
 
 #[inline]
-fn has_bridges(view: &View) -> bool {
+pub(crate) fn has_bridges(view: &View) -> bool {
     view.provider_list(BRIDGE_METHOD_ID).is_some()
 }
 
@@ -109,7 +111,9 @@ impl ProviderQuery<'_> {
         let Self { own_node, plan } = self;
         let (name, method) = plan.method.names();
         let id = bridged_method_id(name, method);
-        let (service, clusters) = bridged_service(record, id)?;
+        // Another cluster names the methods of an offer, and could give one the id of another service.
+        let (service, clusters) =
+            bridged_service(record, id).filter(|(it, _)| is_bridged_name(&it.name, name))?;
         let names_nodes = !matches!(plan.targets, TargetFilter::AnyNode) && !name.contains('@');
         let picks = matches!(plan.targets, TargetFilter::PickPending | TargetFilter::Picked(_));
         let obstacle = if plan.is_near_only || names_nodes || picks || !plan.method.is_global() {

@@ -4,7 +4,7 @@
 //! while there is no candidate, and [`order`] sorts the candidates. [`far`] finds bridges to other
 //! clusters.
 
-mod far;
+pub(crate) mod far;
 pub(crate) mod order;
 pub(crate) mod query;
 mod waiting;

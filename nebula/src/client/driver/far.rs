@@ -2,6 +2,7 @@
 
 use super::CallDriver;
 use crate::client::candidates::Candidates;
+use crate::client::candidates::far::has_bridges;
 use crate::client::strategy::retry::RetryFacts;
 
 impl CallDriver {
@@ -9,17 +10,30 @@ impl CallDriver {
     /// and the others are silent or were asked. A denial is an answer of the service, so it stays in the cluster.
     /// The rule for retries decides afterwards whether the call goes on at all.
     pub(super) fn go_far_after(&mut self, failed: RetryFacts) {
-        let (Some(own_node), Some(order)) = (&self.own_node, &self.order) else { return };
-        let next = order.peek().and_then(|at| self.candidates.nodes.get(at));
-        let is_none_left =
-            order.len() == 0 || next.is_some_and(|next| own_node.mesh.peer(&next.id).suspect);
-        if is_none_left
-            && (failed.again || failed.refused || failed.busy.is_some())
+        if (failed.again || failed.refused || failed.busy.is_some())
+            && self.is_no_near_node_left()
             && let Some(bridges) = self.go_far()
         {
             // The attempt that has failed is the first of this round.
             self.failover.recount(bridges + 1);
         }
+    }
+
+    /// Whether the cluster has bridges, and each node that was not asked is silent. If only some are, they are put last.
+    fn is_no_near_node_left(&mut self) -> bool {
+        let Self { own_node: Some(own_node), order: Some(order), candidates, .. } = self else {
+            return false;
+        };
+        let is_silent = |at: &usize| {
+            candidates.nodes.get(*at).is_some_and(|node| own_node.mesh.peer(&node.id).suspect)
+        };
+        if !has_bridges(&own_node.mesh.view()) || order.peek().is_some_and(|at| !is_silent(&at)) {
+            return false;
+        }
+        let (silent, answering): (Vec<_>, Vec<_>) = order.by_ref().partition(is_silent);
+        let is_none_left = answering.is_empty();
+        *order = [answering, silent].concat().into();
+        is_none_left
     }
 
     /// Replaces the candidates of this cluster by bridges, if there are any, and returns their number.
