@@ -7,7 +7,7 @@ use nebula_federation::Bridge;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::world::{SECOND, World, offered, until};
+use crate::world::{SECOND, World, offered, until, with_id_of};
 
 #[event(key = item)]
 #[derive(Debug, Deserialize, Serialize)]
@@ -117,6 +117,21 @@ async fn event_crosses_when_its_publisher_has_just_started_and_stops_at_once() {
     publish(&script, "tea", [1]).await;
     script.shutdown().await.unwrap();
     assert_eq!(received(&mut prices).await, [Ok(1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn import_is_reported_and_begins_later_when_the_record_of_the_bridge_is_full() {
+    let mut world = World::new();
+    let shop = world.bridge("shop", "shop-1").import_events(["Price@hq"]).start().await.unwrap();
+    let mesh = shop.inner().mesh();
+    let held = mesh.hold_services();
+    let filler = |number| with_id_of(&format!("Filler{number}"), "Filler", &format!("m{number}"));
+    assert!((0..1000).any(|number| mesh.serve(filler(number)).is_err()));
+    drop(held);
+    let hq = world.bridge("hq", "hq-1").export_events(["Price"]).start().await.unwrap();
+    until(|| mesh.incidents().iter().any(|it| it.subject == "Price@hq")).await;
+    mesh.remove_service("Filler0");
+    flowing(&[hq]).await;
 }
 
 #[event(key = tank, keep_last)]

@@ -1,11 +1,17 @@
 //! Streams that cross a bridge.
 
+use std::future::poll_fn;
+use std::sync::Arc;
+
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use macula::rpc::admission::Gate;
+use macula::rpc::{self, Handler, HandlerError, HandlerFuture, Method};
+use nebula::bridging::method_id;
 use nebula::prelude::*;
 use nebula::stream;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{SECOND, Shop, until};
+use crate::world::{SECOND, Shop, offered, until};
 
 #[tokio::test(start_paused = true)]
 async fn items_arrive_in_order_in_both_directions() {
@@ -63,4 +69,44 @@ async fn stream_ends_with_an_error_when_a_bridge_stops_or_is_lost() {
         }
         assert_eq!(pieces.next().await.unwrap().unwrap_err().executed(), Executed::Yes);
     }
+}
+
+/// Reads one item, and then says that the method has not run.
+struct RefusesLate;
+
+impl Handler for RefusesLate {
+    fn handle(&self, call: rpc::Incoming) -> HandlerFuture {
+        Box::pin(async move {
+            let mut items = call.lease.input_items().unwrap();
+            poll_fn(|task| items.poll_next(task)).await.unwrap();
+            Err(HandlerError::Draining)
+        })
+    }
+
+    fn passes_calls_on(&self) -> bool {
+        true
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_goes_to_no_other_node_when_one_refuses_it_after_reading_its_input() {
+    let mut shop = Shop::start(1).await;
+    let (id, node) = (method_id("Stock", "sum"), shop.world.start("hq", "late").await);
+    let key = shop.far_node.mesh().view().providers(id)[0].key;
+    let method = Method::new("sum", id, key, Gate::new(1, 0));
+    node.mesh().serve(rpc::Service::new("Stock", [method], Arc::new(RefusesLate))).unwrap();
+    offered(shop.hq_bridges[0].inner(), "Stock", 2).await;
+    sleep(SECOND).await;
+    // The bridge takes the two nodes in turn.
+    let mut refused = 0;
+    for _ in 0..4 {
+        if let Err(error) = shop.stock.sum(9, stream::iter([1, 2])).await {
+            assert!(
+                error.attempts()[0].to_string().contains("stopped before it returned"),
+                "{error:#}"
+            );
+            refused += 1;
+        }
+    }
+    assert_eq!((refused, shop.far.runs()), (2, 2));
 }

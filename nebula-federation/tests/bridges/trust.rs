@@ -4,16 +4,13 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
-use macula::rpc::admission::Gate;
-use macula::rpc::{
-    self, DeadlineBudget, Handler, HandlerFuture, Headers, Method, Request, RpcError,
-};
+use macula::rpc::{DeadlineBudget, Headers, Request, RpcError};
 use nebula::bridging::{CLUSTERS_METADATA, method_id};
 use nebula::prelude::*;
 use nebula_federation::{Bridge, BridgeError, Quota};
 use tokio::time::{Instant, sleep};
 
-use crate::world::{OUTER, SECOND, Shop, StockClient, World, offered, until};
+use crate::world::{OUTER, SECOND, Shop, StockClient, World, offered, until, with_id_of};
 
 #[service(global)]
 trait Payroll {
@@ -93,20 +90,6 @@ async fn bridge_keeps_its_offers_when_another_cluster_drains_its_outer_node() {
     asking.cluster().drain(asked.id(), SECOND).await.unwrap();
     sleep(5 * SECOND).await;
     assert_eq!(shop.stock.left(0).await.unwrap(), "far");
-}
-
-/// A service whose only method has the wire id of another one, as if their names had the same hash.
-fn with_id_of(name: &str, other: &str, method: &str) -> rpc::Service {
-    struct NeverAnswers;
-
-    impl Handler for NeverAnswers {
-        fn handle(&self, _: rpc::Incoming) -> HandlerFuture {
-            Box::pin(std::future::pending())
-        }
-    }
-
-    let method = Method::new("same_hash", method_id(other, method), [0; 8], Gate::new(1, 0));
-    rpc::Service::new(name, [method], Arc::new(NeverAnswers))
 }
 
 #[tokio::test(start_paused = true)]

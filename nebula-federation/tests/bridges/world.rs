@@ -7,7 +7,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use macula::MemoryNetwork;
+use macula::rpc::admission::Gate;
+use macula::rpc::{self, Handler, HandlerFuture, Method};
 use nebula::NodeBuilder;
+use nebula::bridging::method_id;
 use nebula::prelude::*;
 use nebula::stream::{self, StreamExt as _};
 use nebula_federation::{Bridge, BridgeBuilder};
@@ -198,4 +201,18 @@ pub(crate) fn until(is_so: impl Fn() -> bool) -> impl Future<Output = ()> {
 #[track_caller]
 pub(crate) fn offered(node: &Node, service: &str, count: usize) -> impl Future<Output = ()> {
     until(move || node.cluster().instances(service).len() == count)
+}
+
+/// A service whose only method has the wire id of another one, as if their names had the same hash.
+pub(crate) fn with_id_of(name: &str, other: &str, method: &str) -> rpc::Service {
+    struct NeverAnswers;
+
+    impl Handler for NeverAnswers {
+        fn handle(&self, _: rpc::Incoming) -> HandlerFuture {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    let method = Method::new("same_hash", method_id(other, method), [0; 8], Gate::new(1, 0));
+    rpc::Service::new(name, [method], Arc::new(NeverAnswers))
 }
