@@ -16,6 +16,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use macula::MemoryNetwork;
+use nebula::Reach;
 use nebula::prelude::*;
 use tokio::runtime::{Builder, Runtime};
 
@@ -23,12 +24,12 @@ use crate::Failure;
 use crate::args::Args;
 use crate::local::{Counter, CounterClient, SELECTORS, Up, chained, node, thousand};
 use crate::peers::keyed::Keys;
-use crate::peers::nebula::{Nebula, RenamedEchoerClient};
+use crate::peers::nebula::{EchoerClient, Nebula, Parrot, RenamedEchoerClient};
 use crate::peers::{Peer, Place};
 use crate::views;
 
 /// The operations, and the number of repetitions of each.
-const OPERATIONS: [(&str, u32); 25] = [
+const OPERATIONS: [(&str, u32); 26] = [
     ("direct", 10_000),
     ("local", 10_000),
     ("served-here", 5_000),
@@ -48,6 +49,7 @@ const OPERATIONS: [(&str, u32); 25] = [
     ("remote-64", 500),
     ("remote-waits", 500),
     ("remote-64-names", 500),
+    ("remote-64-relays", 500),
     ("remote-64-by-64", 30),
     ("remote-64k", 30),
     ("remote-sticky-by-64", 30),
@@ -170,6 +172,7 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
         "chain-around-1" => in_task(&runtime, through(0, true, times)),
         "remote-64" => runtime.block_on(remote(times, 1, 64)),
         "remote-64-names" => runtime.block_on(with_names(times)),
+        "remote-64-relays" => runtime.block_on(with_relay_sockets(times)),
         "remote-64-by-64" => runtime.block_on(remote(times, 64, 64)),
         "remote-64k" => runtime.block_on(remote(times, 1, 64 << 10)),
         "remote-sticky-by-64" => runtime.block_on(with_keys::<false>(times)),
@@ -290,6 +293,22 @@ async fn remote(times: u32, callers: usize, bytes: usize) -> Result<(), Failure>
         for reply in join_all((0..callers).map(|_| client.echo(payload.clone()))).await {
             reply?;
         }
+    }
+    Ok(())
+}
+
+/// Direct calls between nodes that could use relays and TCP, as all do that listen for other machines.
+async fn with_relay_sockets(times: u32) -> Result<(), Failure> {
+    let network = MemoryNetwork::new(1);
+    let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));
+    let node = |name, n| {
+        Node::builder(name).memory(network.clone(), addr(n)).cookie("micro").reach(Reach::Auto)
+    };
+    let _server = node("server", 1).serve(Parrot).start().await?;
+    let caller = node("caller", 2).seed(addr(1).to_string()).start().await?;
+    let (echoer, payload) = (EchoerClient::new(&caller), Bytes::from(vec![7; 64]));
+    for _ in 0..times + 20 {
+        echoer.echo(payload.clone()).await?;
     }
     Ok(())
 }
