@@ -163,7 +163,16 @@ pub(crate) async fn why(node: &Node, method: &MethodName, output: Output) -> Com
         tokio::join!(timeout(REPORTS_TIMEOUT, ask_all(node)), node.cluster().history());
     let answers = answers.unwrap_or_default();
     let (mut asked, mut overloaded, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    let stays_here = is_keyed_and_imported(node, &method.service).await;
     for (other, reason) in node.why(&method.service, &method.method).nodes() {
+        // A bridge is listed as `bridge-1 → hq`.
+        if let Some((_, clusters)) = other.split_once(" → ").filter(|_| stays_here) {
+            let cluster = clusters.split(',').next().unwrap_or(clusters);
+            let far = format!("{}@{cluster}", method.service);
+            let reason = format!("a call with a key stays in its cluster, unless it names `{far}`");
+            rest.push((other.to_owned(), reason));
+            continue;
+        }
         let answer = answers.binary_search_by_key(&other, |answer| &answer.name).ok();
         let answer = answer.map(|at| &answers[at]);
         if reason != CAN_BE_ASKED {
@@ -196,6 +205,14 @@ pub(crate) async fn why(node: &Node, method: &MethodName, output: Output) -> Com
         output::table(&["NODE", "REASON"], &[], rows)?;
     }
     unknown.map_or(Ok(()), Err)
+}
+
+async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {
+    if node.cluster().instances(&nebula::bridging::any_cluster(service)).is_empty() {
+        return false;
+    }
+    let described = timeout(REPORTS_TIMEOUT, node.cluster().describe(service)).await;
+    matches!(described, Ok(Ok(described)) if described.keyed)
 }
 
 fn is_overloaded(answer: &ReportResponse, method: &str) -> bool {

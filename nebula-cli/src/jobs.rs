@@ -1,5 +1,6 @@
 //! Shows and changes stored jobs. It asks their runners, so it needs no access to the database.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
@@ -14,6 +15,9 @@ use serde_json::json;
 
 use crate::output::{self, Output, age, count_of, some_of};
 use crate::{CommandError, CommandResult};
+
+/// The number of keys for which `repeat` looks what blocks them.
+const MAX_BLOCKED_KEYS: usize = 10;
 
 #[derive(Args, Debug)]
 pub(crate) struct JobsCommand {
@@ -44,6 +48,7 @@ enum Action {
         id: JobId,
     },
     /// Makes jobs due now, also those that have failed or are held
+    #[command(alias = "retry")]
     Repeat(Selection),
     /// Lets no further attempt of jobs begin until they are repeated
     Hold(Selection),
@@ -57,7 +62,7 @@ struct Filter {
     #[arg(long)]
     state: Option<JobState>,
     /// Those of this method, such as `Mail.send`
-    #[arg(long, value_name = "SERVICE.METHOD")]
+    #[arg(long, value_name = "SERVICE.METHOD", value_parser = full_method)]
     method: Option<String>,
     /// Those with this key
     #[arg(long)]
@@ -71,6 +76,13 @@ struct Selection {
     ids: Vec<JobId>,
     #[command(flatten)]
     filter: Filter,
+}
+
+fn full_method(text: &str) -> Result<String, &'static str> {
+    match text.contains('.') {
+        true => Ok(text.to_owned()),
+        false => Err("write the service and the method, such as `Mail.send`"),
+    }
 }
 
 impl Filter {
@@ -104,7 +116,10 @@ pub(crate) async fn jobs(node: &Node, command: &JobsCommand, output: Output) -> 
             list(&jobs, *limit, output)
         }
         Action::Show { id } => match runners.show(*id).await.map_err(unanswered)? {
-            Some(details) => show(&details, output),
+            Some(details) => {
+                let blocker = blocker_of(&runners, &details.job).await;
+                show(&details, blocker.as_ref(), output)
+            }
             None => {
                 Err(CommandError::Own(format!("there is no job {id}: one that is done is deleted")))
             }
@@ -123,7 +138,8 @@ fn chosen_queues(node: &Node, name: Option<&str>) -> Result<Vec<KnownQueue>, Com
         (false, _) => Ok(chosen),
         (true, true) => Err(CommandError::NotRun("no node runs stored jobs".to_owned())),
         (true, false) => Err(CommandError::NotRun(format!(
-            "no node runs the jobs of this queue, but those of {}",
+            "the queue `{}` has no runner. These queues have one: {}",
+            name.unwrap_or_default(),
             names(&others)
         ))),
     }
@@ -213,9 +229,38 @@ fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
     }
 }
 
-fn show(details: &JobDetails, output: Output) -> CommandResult {
+/// The job whose turn it is in the key of a blocked one. `None` also if no runner tells it.
+async fn blocker_of(runners: &JobAdminClient, job: &Job) -> Option<Job> {
+    let key = job.key.clone().filter(|_| job.state == JobState::Blocked)?;
+    let jobs = runners.list(JobFilter { key: Some(key), ..JobFilter::default() }).await.ok()?;
+    jobs.into_iter().find(|other| other.state != JobState::Blocked && other.id != job.id)
+}
+
+/// Fails if one of these jobs, whose ids are sorted, is blocked by one that does not run now.
+async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandResult {
+    let Some(first) = ids.first() else { return Ok(()) };
+    let blocked = Filter { state: Some(JobState::Blocked), method: None, key: None };
+    // The change is made, also if this question gets no answer.
+    let blocked = runners.list(blocked.page(first.saturating_sub(1), MAX_ROWS)).await;
+    let (mut blocked, mut keys) = (blocked.unwrap_or_default(), BTreeSet::new());
+    blocked.retain(|job| ids.binary_search(&job.id).is_ok() && keys.insert(job.key.clone()));
+    for job in blocked.iter().take(MAX_BLOCKED_KEYS) {
+        let Some(Job { id, state, .. }) = blocker_of(runners, job).await else { continue };
+        if !matches!(state, JobState::Due | JobState::Running) {
+            return Err(CommandError::Own(format!(
+                "job {} stays blocked by job {id} ({state}), which has the same key: repeat or delete that one",
+                job.id
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn show(details: &JobDetails, blocker: Option<&Job>, output: Output) -> CommandResult {
     if output == Output::Json {
-        return output::json(&json!(details), output);
+        let mut value = json!(details);
+        value["blocked_by"] = json!(blocker.map(|job| job.id));
+        return output::json(&value, output);
     }
     let JobDetails { job, arguments, headers, trace, log, .. } = details;
     let period = job.period_ms.map(|period| Duration::from_millis(period.unsigned_abs()));
@@ -224,6 +269,7 @@ fn show(details: &JobDetails, output: Output) -> CommandResult {
         ("method", Some(job.method.clone())),
         ("arguments", Some(arguments.clone())),
         ("state", Some(job.state.to_string())),
+        ("blocked by", blocker.map(|job| format!("job {} ({})", job.id, job.state))),
         ("attempts", Some(format!("{} of {}", job.attempts, job.max_attempts))),
         ("added", Some(relative(job.added_ms))),
         ("due", Some(due(job))),
@@ -269,6 +315,7 @@ async fn change(
     changed.sort_unstable();
     let left = ids.iter().filter(|id| changed.binary_search(id).is_err());
     match &Vec::from_iter(left.map(JobId::to_string))[..] {
+        [] if change == Change::Repeat => check_not_blocked(runners, &changed).await,
         [] => Ok(()),
         left => Err(CommandError::Own(format!(
             "running or gone, and not {done}: {}",

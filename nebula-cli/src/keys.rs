@@ -1,6 +1,7 @@
 //! Lists the objects of a keyed service.
 
 use futures_util::{StreamExt as _, stream};
+use nebula::bridging::{CLUSTERS_METADATA, any_cluster};
 use nebula::{CallError, Node};
 use serde_json::json;
 
@@ -23,6 +24,11 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
             )));
         }
         _ => {}
+    }
+    if let Some(clusters) = far_clusters(node, service) {
+        return Err(CommandError::NotRun(format!(
+            "the objects of `{service}` are behind a bridge: run `nebula keys` in the cluster {clusters}"
+        )));
     }
     let ask = |instance: nebula::ServiceInstance| async move {
         let report = node.cluster().objects(instance.node, service, key.as_deref(), *most).await;
@@ -69,4 +75,13 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     let count = nodes.iter().fold(0, |all: u64, (_, count, _)| all.saturating_add(*count));
     let count = count_of(usize::try_from(count).unwrap_or(usize::MAX), "object");
     output::text(&format!("{count} on {}", count_of(nodes.len(), "node")))
+}
+
+/// The other clusters that have a service, if only bridges offer it in this one.
+fn far_clusters(node: &Node, service: &str) -> Option<String> {
+    let mut instances = node.cluster().instances(service);
+    if instances.is_empty() {
+        instances = node.cluster().instances(&any_cluster(service));
+    }
+    Some(instances.first()?.metadata.get(CLUSTERS_METADATA)?.replace(',', " or "))
 }

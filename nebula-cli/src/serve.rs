@@ -40,8 +40,13 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
             None => builder,
         }
     });
-    let node = node.await?;
-    eprintln!("nebula: relaying at {}", node.local_addr());
+    let node = node.await.map_err(|error| match error {
+        CommandError::Alone(text) => CommandError::Alone(text.replace("`relay_tcp`", "`--tcp`")),
+        error => error,
+    })?;
+    let port = node.mesh().record(&node.id()).and_then(|record| record.tcp_port());
+    let tcp = port.map(|port| format!(", and at TCP port {port}"));
+    eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default());
     node.run_until_signal().await.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 

@@ -117,9 +117,9 @@ impl BridgeState {
         self.outer.mesh().with_view(|view| cluster_of(view.node(&node)?.record.as_ref()?).map(look))
     }
 
-    /// Tells the operators of this cluster why an import is missing.
-    pub(crate) fn note_missing(&self, import: &str, why: &str) {
-        self.inner.mesh().note_incident(IncidentKind::MissingImport, import, why);
+    /// Tells the operators of this cluster why an import or an export is missing.
+    pub(crate) fn note_missing(&self, name: &str, why: &str) {
+        self.inner.mesh().note_incident(IncidentKind::MissingImport, name, why);
     }
 }
 

@@ -19,7 +19,7 @@ use crate::names::{AllowList, cluster_of};
 use crate::offers::{self, Offer, Source};
 
 const PING_PERIOD: Duration = Duration::from_secs(1);
-/// The time after its start in which a bridge does not report missing imports.
+/// The time after its start in which a bridge does not report missing imports and exports.
 const START_TIME: Duration = Duration::from_secs(10);
 
 /// What a bridge offers in one realm.
@@ -71,15 +71,17 @@ pub(crate) struct Follower {
     exports: Offered,
     imports: Offered,
     event_imports: EventImports,
+    /// The exports without a node that the log has named.
+    unserved: BTreeSet<String>,
     started: Instant,
     pings: JoinSet<()>,
 }
 
 impl Follower {
     pub(crate) fn new(bridge: Arc<BridgeState>, services: AllowList, events: AllowList) -> Self {
-        let (exports, imports, event_imports) = Default::default();
+        let (exports, imports, event_imports, unserved) = Default::default();
         let (started, pings) = (Instant::now(), JoinSet::new());
-        Self { bridge, services, events, exports, imports, event_imports, started, pings }
+        Self { bridge, services, events, exports, imports, event_imports, unserved, started, pings }
     }
 
     /// Runs until the bridge stops.
@@ -133,6 +135,7 @@ impl Follower {
         self.event_imports.update(&bridge, &self.events, &feeds);
         if is_tick {
             bridge.usages.forget_idle(Instant::now());
+            self.note_unserved(&exported);
             self.note_missing(&self.services, &imported);
             self.note_missing(&self.events, &feeds);
             self.imports.failed.iter().for_each(|(name, why)| bridge.note_missing(name, why));
@@ -144,6 +147,21 @@ impl Follower {
         for node in offers::to_ping(sources, |node| mesh.peer(node).suspect) {
             let mesh = mesh.clone();
             self.pings.spawn(async move { mesh.probe(node).await }.boxed());
+        }
+    }
+
+    /// Tells operators which exported services have no node, as after a typing error.
+    fn note_unserved(&mut self, sources: &[Source<'_>]) {
+        if self.started.elapsed() < START_TIME {
+            return;
+        }
+        let served = BTreeSet::from_iter(sources.iter().map(|source| source.name));
+        self.unserved.retain(|name| !served.contains(name.as_str()));
+        for name in self.services.exports.iter().filter(|name| !served.contains(name.as_str())) {
+            if self.unserved.insert(name.clone()) {
+                tracing::warn!(service = name, "a bridge exports a service that no node serves");
+            }
+            self.bridge.note_missing(name, "it is exported, and no node of this cluster serves it");
         }
     }
 

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use nebula::Node;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
+use tokio_postgres::config::Host;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::types::{ToSql, Type};
@@ -65,6 +66,8 @@ where
 pub(crate) struct Database {
     node: Node,
     config: Config,
+    /// Its hosts and ports, for errors.
+    place: String,
     transport: Box<dyn Transport>,
 }
 
@@ -74,7 +77,9 @@ impl Database {
         url: &str,
         transport: Box<dyn Transport>,
     ) -> Result<Arc<Self>, JobsError> {
-        Ok(Arc::new(Self { node: node.clone(), config: config_of(url)?, transport }))
+        let config = config_of(url)?;
+        let place = place_of(url, &config);
+        Ok(Arc::new(Self { node: node.clone(), config, place, transport }))
     }
 
     pub(crate) fn connection(self: &Arc<Self>) -> Connection {
@@ -97,9 +102,8 @@ fn config_of(url: &str) -> Result<Config, JobsError> {
         // The driver takes a URL with another scheme for the name of an option, and repeats it with
         // its password.
         let text = Some(with_cause(&error)).filter(|text| !text.contains(['/', '@']));
-        JobsError::Invalid(text.unwrap_or_else(|| {
-            "invalid connection string: write `postgres://user:password@host/database`".to_owned()
-        }))
+        let text = text.as_deref().unwrap_or("invalid connection string");
+        JobsError::Invalid(format!("{text}; write `postgres://user:password@host/database`"))
     })?;
     if config.get_connect_timeout().is_none() {
         config.connect_timeout(HOST_TIME_LIMIT);
@@ -111,6 +115,25 @@ fn config_of(url: &str) -> Result<Config, JobsError> {
         config.application_name("nebula-jobs");
     }
     Ok(config)
+}
+
+/// Such as `db-1:5432, db-2:5432`.
+fn place_of(url: &str, config: &Config) -> String {
+    let name = |host: &Host| match host {
+        Host::Tcp(name) if name.contains(':') => format!("[{name}]"),
+        Host::Tcp(name) => name.clone(),
+        #[cfg(unix)]
+        Host::Unix(folder) => folder.display().to_string(),
+    };
+    let ports = config.get_ports();
+    let places = config.get_hosts().iter().enumerate().map(|(at, host)| {
+        format!("{}:{}", name(host), ports.get(at).or(ports.first()).unwrap_or(&5432))
+    });
+    // The driver takes the rest of a password with an `@` for the host.
+    match config.get_hosts().is_empty() || url.matches('@').count() > 1 {
+        true => "its server".to_owned(),
+        false => Vec::from_iter(places).join(", "),
+    }
 }
 
 struct Session {
@@ -141,15 +164,22 @@ impl Connection {
     }
 
     async fn session(&self) -> Result<Arc<Session>, JobsError> {
+        let place = &self.database.place;
+        let failed = |error: Error| match error.as_db_error() {
+            Some(refusal) => format!("{place} refuses it: {}", refusal.message()),
+            None => format!("{place}: {}", with_cause(&error)),
+        };
         let open = async {
             let mut current = self.session.lock().await;
             if let Some(session) = current.as_ref().filter(|session| !session.client.is_closed()) {
                 return Ok(Arc::clone(session));
             }
-            let session = self.database.open().boxed().await.map_err(|error| with_cause(&error))?;
+            let session = self.database.open().boxed().await.map_err(failed)?;
             Ok(Arc::clone(current.insert(Arc::new(session))))
         };
-        let opened = timeout(TIME_LIMIT, open).await.unwrap_or_else(|_| Err(silence()));
+        let opened = timeout(TIME_LIMIT, open)
+            .await
+            .unwrap_or_else(|_| Err(format!("{place}: {}", silence())));
         opened.map_err(JobsError::Unreachable).inspect_err(|_| self.count_error())
     }
 

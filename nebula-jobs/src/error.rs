@@ -14,8 +14,8 @@ pub enum JobsError {
     /// The call or an option is invalid. Repeating it does not help.
     #[error("{0}")]
     Invalid(String),
-    /// There is no connection to the database. The next operation tries again.
-    #[error("the database cannot be reached: {0}")]
+    /// The database cannot be reached, or has refused the connection. The next operation tries again.
+    #[error("there is no connection to the database: {0}")]
     Unreachable(String),
     /// The database has refused the statement, for example because its disk is full.
     #[error("the database has refused it: {message}")]

@@ -1,6 +1,7 @@
 //! Looks for problems of the cluster, and says how to solve them.
 
 mod bridges;
+mod jobs;
 mod nodes;
 mod setup;
 pub(crate) mod voters;
@@ -54,11 +55,13 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
     match connect(&target, "nebula-cli").await {
         Ok(node) => {
             wait_for_figures(&node).await;
-            let survey = Survey::take(&node, Attempts::Two).await;
+            let (survey, jobs) =
+                tokio::join!(Survey::take(&node, Attempts::Two), jobs::check_jobs(&node));
             findings.push(fine("cluster", describe_cluster(&target, &survey)));
             findings.extend(check_own_seeds(&node));
             findings.extend(shorten(bridges::check_bridges(&node)));
             findings.extend(examine(&survey));
+            findings.extend(shorten(jobs));
             let _ = node.shutdown().await;
         }
         Err(error) => {

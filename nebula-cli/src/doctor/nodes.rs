@@ -73,7 +73,11 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     }
     let living = survey.nodes.iter().filter(|node| node.is_living());
     let hosts = BTreeSet::from_iter(living.clone().map(NodeRow::host));
-    let lost = missed.iter().map(|(host, lost)| lost_on(host, lost, hosts.contains(host)));
+    // A node that ends within its first second has not told the name of its machine.
+    let direct = living.clone().filter(|node| !node.is_relayed());
+    let ips = BTreeSet::from_iter(direct.filter_map(|node| Some(node.address?.ip().to_string())));
+    let has_living_nodes = |host: &String| hosts.contains(host) || ips.contains(host);
+    let lost = missed.iter().map(|(host, lost)| lost_on(host, lost, has_living_nodes(host)));
     let mut findings: Vec<_> = lost.collect();
 
     let is_mentioned = |gone: &&Departure| {
@@ -118,7 +122,8 @@ fn lost_on(host: &str, lost: &[&Departure], has_living_nodes: bool) -> Finding {
     }
     let look = match has_living_nodes {
         true => {
-            "look at the process: restart it if it has ended, and continue or kill it if it stands still"
+            "look at the process: restart it if it has ended, and continue or kill it if it stands still. \
+             A program that ends without `node.shutdown().await`, as after an error at its start, is lost too"
         }
         false => {
             "no node of that machine is left: see whether it is down or cut off, and else restart the process. \

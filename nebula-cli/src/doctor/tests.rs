@@ -91,6 +91,7 @@ fn lost_node_is_a_problem_unless_nobody_misses_it() {
             &[lost, "✗ services: `Orders` has no node: c was lost"],
         ),
         (json!({ "machine": "h3", "was_relay": true }), &["✗ lost…with a relay…down or cut off"]),
+        (json!({ "machine": "" }), &["✗ lost: c on 10.0.0.2…look at the process…shutdown()"]),
         (json!({ "uptime": seconds(1) }), &["! lost: c vanished without a shutdown"]),
         (json!({ "replaced_by": "b" }), &["! lost: c (replaced by b)"]),
         (json!({ "services": ["Orders"], "is_forgotten": true }), &[]),

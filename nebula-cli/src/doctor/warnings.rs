@@ -77,8 +77,8 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "bridges",
             Some(LASTS),
             SHOWN,
-            "check that a bridge of that cluster runs and exports it, and that both bridges have the same outer \
-             realm and cookie",
+            "check the name, and that a node serves it. For an import, check that a bridge of that cluster runs \
+             and exports it, and that both bridges have the same outer realm and cookie",
         ),
         IncidentKind::Other => ("nodes", None, SHOWN, "a later release of this tool says more"),
         _ => return None,

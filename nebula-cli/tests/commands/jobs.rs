@@ -1,5 +1,12 @@
 //! `nebula jobs`.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use nebula_jobs::JobId;
+use nebula_jobs::admin::{Change, Job, JobAdmin, JobCount, JobDetails, JobFilter};
+use serde_json::{from_value, json};
+
 use crate::common::runner::serve_queue;
 use crate::common::{FOR_TERMINALS, TestCluster};
 use crate::{assert_says, run, text};
@@ -28,4 +35,64 @@ async fn jobs_are_shown_and_changed_through_their_runners() {
     serve_queue(&cluster.node, "billing", 0, "").await;
     assert_says(&jobs("repeat 9").await, 2, "billing, shop");
     assert_says(&jobs("repeat --state failed --queue shop --table").await, 0, "1498 jobs repeated");
+}
+
+/// Job 3 has failed, and blocks job 4.
+struct BlockedKey {
+    is_database_down: Arc<AtomicBool>,
+}
+
+impl JobAdmin for BlockedKey {
+    async fn counts(&self) -> Result<Vec<JobCount>, String> {
+        if self.is_database_down.load(Ordering::SeqCst) {
+            return Err("there is no connection to the database".to_owned());
+        }
+        let count =
+            |state| json!({ "method": "Mail.send", "state": state, "jobs": 1, "late_ms": 0 });
+        Ok(from_value(json!([count("failed"), count("blocked")])).unwrap())
+    }
+
+    async fn list(&self, filter: JobFilter) -> Result<Vec<Job>, String> {
+        let jobs = [(3, "failed"), (4, "blocked")].map(|(id, state)| {
+            json!({ "id": id, "method": "Mail.send", "state": state, "priority": "normal", "key": "ada",
+                    "attempts": 0, "max_attempts": 3, "added_ms": 0, "due_ms": 0 })
+        });
+        let mut jobs: Vec<Job> = from_value(json!(jobs)).unwrap();
+        jobs.retain(|job| job.id > filter.after && filter.state.is_none_or(|it| it == job.state));
+        Ok(jobs)
+    }
+
+    async fn show(&self, id: JobId) -> Result<Option<JobDetails>, String> {
+        let job = self.list(JobFilter::default()).await?.into_iter().find(|job| job.id == id);
+        Ok(from_value(json!({ "job": job, "arguments": "{}", "headers": [], "log": [] })).ok())
+    }
+
+    async fn change(&self, _: Change, ids: Vec<JobId>) -> Result<Vec<JobId>, String> {
+        Ok(ids)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tool_names_the_cause_when_jobs_do_not_run() {
+    let cluster = TestCluster::start(&format!("cli-blocked-{}", std::process::id())).await;
+    let is_database_down = Arc::new(AtomicBool::new(false));
+    let runner = BlockedKey { is_database_down: Arc::clone(&is_database_down) };
+    cluster.node.serve(nebula::Service::new(runner).name("nebula.jobs.shop")).await.unwrap();
+    for (args, status, expected) in [
+        ("jobs show 4 --table", 0, "blocked by job 3 (failed)"),
+        ("jobs show 4", 0, r#""blocked_by":3"#),
+        ("jobs repeat 4", 1, "job 4 stays blocked by job 3 (failed)"),
+        ("jobs retry 3", 0, r#"{"repeated":[3]}"#),
+        ("jobs list --method send", 2, "such as `Mail.send`"),
+        ("jobs --queue shoq", 4, "`shoq` has no runner. These queues have one: shop"),
+    ] {
+        assert_says(&run(&cluster, &Vec::from_iter(args.split(' '))).await, status, expected);
+    }
+    for expected in ["are blocked: `ada`", "no connection to the database"] {
+        let doctor = run(&cluster, &["doctor", "--table"]).await;
+        let is_it = |line: &str| line.starts_with("✗ jobs") && line.contains(expected);
+        assert!(text(&doctor.stdout).lines().any(is_it), "{doctor:?}");
+        assert_eq!(doctor.status.code(), Some(1));
+        is_database_down.store(true, Ordering::SeqCst);
+    }
 }

@@ -125,6 +125,19 @@ async fn far_service_is_withdrawn_within_three_seconds_when_it_is_gone_or_cut_of
 }
 
 #[tokio::test(start_paused = true)]
+async fn bridge_reports_an_export_when_no_node_serves_it() {
+    let shop = Shop::start(1).await;
+    let is_reported = || {
+        let incidents = shop.hq_bridges[0].inner().mesh().incidents();
+        incidents.iter().any(|it| it.subject == "Stock" && it.detail.contains("it is exported"))
+    };
+    tokio::time::sleep(15 * SECOND).await;
+    assert!(!is_reported());
+    shop.world.kill(&shop.far_node);
+    until(is_reported).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn drain_withdraws_the_offers_of_a_bridge_and_waits_for_its_calls() {
     for side in ["shop", "hq"] {
         let shop = Shop::start(1).await;

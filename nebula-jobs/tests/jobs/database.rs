@@ -192,3 +192,23 @@ async fn connections_are_encrypted_when_a_connector_is_given() {
                      where client_addr is not null";
     assert_eq!(server.sql("postgres", encrypted), "t");
 }
+
+#[tokio::test]
+async fn error_names_the_server_and_no_password_when_there_is_no_connection() {
+    let Some(server) = Postgres::for_test() else { return };
+    let site = Site::at(server.url("postgres"), |jobs| jobs).await;
+    let error = async |url: &str| Jobs::connect(&site.node, url).await.unwrap_err().to_string();
+    let refused = error(&server.url("shop")).await;
+    assert!(refused.contains("refuses it: database \"shop\" does not exist"), "{refused}");
+    assert!(error("localhost").await.contains("write `postgres://"));
+
+    // These hosts are folders without a socket.
+    #[cfg(unix)]
+    for (url, place) in [
+        ("postgres://shop:secret@%2Fmissing:6543/shop", "/missing:6543"),
+        ("postgres://shop:a@%2Fsecret@db/shop", "its server"),
+    ] {
+        let error = error(url).await;
+        assert!(error.contains(place) && !error.contains("secret"), "{error}");
+    }
+}
