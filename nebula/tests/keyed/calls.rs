@@ -101,6 +101,7 @@ fn call_is_denied_with_advice_when_its_key_is_missing_empty_or_too_long() {
         for key in [String::new(), "x".repeat(257)] {
             let typed = counters.key(&key).get().await.unwrap_err();
             assert_eq!(typed.denial().unwrap().code(), "invalid_key");
+            assert!(typed.to_string().contains("`: the call is refused before it"), "{typed}");
             let raw = shop.call_raw("Counter", "get", json!([])).header(KEY_HEADER, &key).await;
             assert_eq!(raw.unwrap_err().denial().unwrap().code(), "invalid_key");
         }

@@ -125,7 +125,11 @@ impl<E> CallError<E> {
                      it {ran}: build both sides from the same contract"
                 )?,
             },
-            Self::Denied(_) => match self.denial() {
+            Self::Denied(log) => match self.denial() {
+                Some(status) if log.last_name() == Some("") => write!(
+                    f,
+                    "the call is refused before it is sent, and the method {ran}: {status}"
+                )?,
                 Some(status) => {
                     write!(f, "{node} refuses the call, and the method {ran}: {status}")?
                 }
