@@ -107,6 +107,9 @@ async fn serve(cluster: &str) {
     node.serve(nebula::Service::new::<RingClient>(server.clone())).await.unwrap();
     node.serve(nebula::Service::new::<PayrollClient>(server.clone())).await.unwrap();
     node.serve(nebula::Service::new::<StockClient>(server)).await.unwrap();
+    if cluster == "hq" {
+        node.serve(crate::common::visits()).await.unwrap();
+    }
     node.run_until_signal().await.unwrap();
 }
 
@@ -181,8 +184,8 @@ async fn till() {
     let all = Machines(tempfile::tempdir().unwrap());
     let relay = all.command("world").args([NEBULA, "relay", "--listen", RELAY]).spawn().unwrap();
     let [mut near, far, third] = ["shop", "hq", "us"].map(|cluster| all.server(cluster));
-    let mut hq = [1, 2].map(|n| all.bridge("hq", n, "--export=Stock,Ring --import=Ring@*"));
-    let lists = "--export=Ring --import=Stock@hq,Ring@*,Payroll@hq";
+    let mut hq = [1, 2].map(|n| all.bridge("hq", n, "--export=Stock,Ring,Visits --import=Ring@*"));
+    let lists = "--export=Ring --import=Stock@hq,Ring@*,Payroll@hq,Visits@hq";
     let mut shop = [1, 2].map(|number| all.bridge("shop", number, lists));
     let us = all.bridge("us", 1, "--export=Ring --import=Ring@*");
     let node = Node::builder("till").realm("shop").cookie(cookie("shop")).seeds_from_env(false);
@@ -201,6 +204,10 @@ async fn till() {
     all.expect("shop", "routes", &["Stock@hq"]).await;
     all.expect("shop", "why Stock.left", &["bridge-1 → hq", "if no node of this one is left"])
         .await;
+    all.expect("shop", "why Visits.count", &["0 of", "unless it names `Visits@hq`"]).await;
+    for keys in ["keys Visits", "keys Visits@hq"] {
+        all.expect("shop", keys, &["run `nebula keys` in the cluster hq"]).await;
+    }
 
     kill(&mut near);
     assert_eq!(stock.left().await.unwrap(), "hq");
