@@ -155,7 +155,7 @@ impl BenchmarkCommand {
 /// there are no results.
 fn table() -> Option<String> {
     let (mut rows, mut machines) = (String::new(), BTreeSet::new());
-    for one in &BENCHMARKS {
+    for one in BENCHMARKS {
         let Ok(text) = std::fs::read_to_string(one.file()) else { continue };
         machines
             .extend(text.lines().find_map(|line| line.strip_prefix(MACHINE)).map(str::to_owned));

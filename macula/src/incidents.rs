@@ -100,7 +100,7 @@ incident_kinds! {
     VoterStopped = "voter_stopped",
     /// The voter of this node grants no locks, until somebody or something comes.
     VoterWaits = "voter_waits",
-    /// The bridge of this node cannot offer this import, such as `Stock@hq`.
+    /// The bridge of this node cannot offer this import, such as `Stock@hq`, or this export.
     MissingImport = "missing_import",
     /// A kind of a later release.
     Other = "other",
