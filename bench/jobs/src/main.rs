@@ -24,6 +24,9 @@ use self::targets::TargetRow;
 /// An error that ends the program; its message is sufficient.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// With small batches, apalis would take minutes for all jobs.
+const MAX_BATCHES: u64 = 200;
+
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values[values.len() / 2]
@@ -50,7 +53,7 @@ fn delay_row(what: &str, [p50, p99]: [f64; 2], target: Option<f64>) -> TargetRow
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let mut args = Args::new(std::env::args().skip(1));
-    let jobs: u64 = args.number_option("--jobs", 50_000)?.max(100);
+    let jobs: u64 = args.number_option("--jobs", 20_000)?.max(100);
     let turns: usize = args.number_option("--turns", 3)?.max(1);
     args.end()?;
     let mut server = Postgres::create(&[]).ok_or("install Postgres: see `.ci/postgres`")?;
@@ -66,10 +69,12 @@ async fn main() -> Result<(), Failure> {
     };
 
     let (mut own, mut adding, mut one_by_one, mut inserts) = (vec![], vec![], vec![], vec![]);
-    let mut apalis = Setting::ALL.map(|_| Vec::new());
+    let (mut wide, mut apalis) = (Vec::new(), Setting::ALL.map(|_| Vec::new()));
     for _ in 0..turns {
-        own.push(of_nebula::throughput(&fresh(), jobs).await?);
+        own.push(of_nebula::throughput(&fresh(), jobs, 256).await?);
+        wide.push(of_nebula::throughput(&fresh(), jobs, 1024).await?);
         for (setting, rates) in Setting::ALL.iter().zip(&mut apalis) {
+            let jobs = jobs.min(setting.batch as u64 * MAX_BATCHES);
             rates.push(of_apalis::throughput(&fresh(), jobs, *setting).await?);
         }
         adding.push(of_nebula::adding(&fresh(), jobs / 2).await?);
@@ -78,9 +83,18 @@ async fn main() -> Result<(), Failure> {
         one_by_one.push(taken);
     }
     let (own, apalis) = (median(own), apalis.map(median));
-    let best = ("apalis at its best", apalis.into_iter().fold(0.0, f64::max));
+    let best_with = |batch| {
+        let rates = Setting::ALL.iter().zip(apalis).filter(|(setting, _)| setting.batch == batch);
+        ("apalis at its best", rates.map(|(_, rate)| rate).fold(0.0, f64::max))
+    };
     let mut rows = vec![
-        ratio_row("jobs that one runner carries out, beside apalis", own, best, 3.0),
+        ratio_row(
+            "jobs that one runner carries out, both with 1024 at once",
+            median(wide),
+            best_with(1024),
+            3.0,
+        ),
+        ratio_row("the same with 256 at once, the default of nebula", own, best_with(256), 3.0),
         ratio_row(
             "the same, beside a transaction for each job",
             own,
@@ -106,7 +120,7 @@ async fn main() -> Result<(), Failure> {
 
     println!(
         "Postgres {}. Handlers do nothing. A run lasts from the start of the runner until the ends of \
-         {jobs} jobs are stored. Rates are the median of {turns} turns. River is not measured.\n",
+         {jobs} jobs are stored, or of {MAX_BATCHES} batches of apalis. Rates are the median of {turns} turns. River is not measured.\n",
         server.sql("postgres", "show server_version"),
     );
     println!("{}\n| setting of apalis 1.0 | jobs in a second |\n|---|---|", targets::table(&rows));

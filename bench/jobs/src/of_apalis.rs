@@ -12,7 +12,7 @@ use crate::probe::{Probe, connect, text};
 #[derive(Clone, Copy)]
 pub struct Setting {
     /// The jobs that it fetches at once, and runs at most at once.
-    batch: usize,
+    pub batch: usize,
     /// Whether it writes that a job has begun.
     lock_tasks: bool,
 }

@@ -1,4 +1,4 @@
-//! `nebula-jobs` with its default options.
+//! The candidate `nebula-jobs`.
 
 use std::time::{Duration, Instant};
 
@@ -39,10 +39,11 @@ async fn add(node: &Node, queue: &Jobs, jobs: u64, callers: u64) -> Result<(), F
     try_join_all((0..callers).map(caller)).await?.into_iter().collect()
 }
 
-pub async fn throughput(url: &str, jobs: u64) -> Result<f64, Failure> {
+pub async fn throughput(url: &str, jobs: u64, concurrency: usize) -> Result<f64, Failure> {
     let probe = Probe::new(jobs);
     let node = builder("runner").serve(probe.clone()).start().await?;
-    let (queue, db) = (Jobs::connect(&node, url).await?, connect(url).await?);
+    let queue = Jobs::connect(&node, url).concurrency(concurrency).await?;
+    let db = connect(url).await?;
     add(&node, &queue, jobs, 256).await?;
     db.batch_execute("vacuum analyze").await?;
     let began = Instant::now();
