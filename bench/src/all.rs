@@ -56,8 +56,10 @@ const BENCHMARKS: &[BenchmarkCommand] = &[
     benchmark("jobs", "Stored jobs", "jobs", "cargo run --release"),
     benchmark("keyed", "Keyed services", ".", "cargo run --release -- keyed"),
     benchmark("gateway", "Gateway", "gateway", "cargo run --release"),
+    benchmark("schemas", "Schemas", "gateway", "cargo run --release -- describe"),
     benchmark("bridges", "Bridges", ".", "cargo run --release -- bridges"),
-    benchmark("relays", "Relays", "relays", "cargo run --release"),
+    benchmark("relays", "Relays", "relays", "cargo run --release -- --part calls"),
+    benchmark("relay-memory", "Memory of a relay", "relays", "cargo run --release -- --part idle"),
     benchmark("compile-time", "Compile time and binary size", ".", "./methods"),
 ];
 

@@ -1,7 +1,7 @@
 //! Measures what a request to the HTTP gateway costs, and beside it the same request to a plain axum handler.
 //!
 //! The gateway is a process, the service it calls another one, and this one sends the requests. With the argument
-//! `describe`, it measures only the schemas of a large service.
+//! `describe`, it measures the schemas of a large service instead.
 
 mod describe;
 mod load;
@@ -119,7 +119,6 @@ fn main() -> Result<(), Failure> {
             );
         }
     }
-    targets.extend(describe::targets()?);
     println!("\n{}", targets::table(&targets));
     Ok(())
 }
