@@ -106,8 +106,10 @@ fn tunnel(bytes: &[u8]) {
         assert_eq!(http::requested_tunnel(&http::upgrade_request("relay:443", id)), Some(id));
     }
     let _ = http::status(&text);
+    // No peer sets it, and each look at the environment copies it.
+    let variable: String = text.chars().take(256).collect();
     for host in ["relay", "10.0.0.1", "::1"] {
-        let _ = Proxy::for_host(host, &|_| Some(text.to_string()));
+        let _ = Proxy::for_host(host, &|_| Some(variable.clone()));
     }
 }
 

@@ -21,7 +21,7 @@
 //! # }
 //! ```
 //!
-//! The page [Bridges](nebula::guide::bridges) says which calls cross, and who trusts whom.
+//! The page `nebula::guide::bridges` in the documentation of [`nebula`] says which calls cross, and who trusts whom.
 
 /// Tests the code in the guide.
 #[cfg(doctest)]
