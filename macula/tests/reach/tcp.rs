@@ -93,7 +93,8 @@ async fn nodes_change_to_tcp_and_back_when_udp_fails_for_a_while() {
         assert!(blocked.iter().all(|node| is_tcp([&a, &b][*node], &world.relays[0])));
 
         world.network.heal();
-        assert!(call_for(35 * SECOND, &a, &b).await < 20 * DELAY, "{blocked:?}");
+        let silence = call_for(35 * SECOND, &a, &b).await;
+        assert!(silence < 2 * SECOND, "{blocked:?}: {silence:?}");
         for (from, to) in [(&a, &world.relays[0]), (&world.relays[0], &b), (&a, &b)] {
             assert!(is_direct(from, to), "{blocked:?}: {:?}", from.path(&to.id()));
         }
