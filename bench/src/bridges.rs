@@ -18,7 +18,7 @@ use crate::targets::{self, TargetRow};
 
 /// Concurrent callers, and the bytes of each request and each reply.
 const WORKLOADS: [(usize, usize); 3] = [(1, 64), (64, 64), (16, 16 << 10)];
-/// How many times as much as a call within a cluster one through two bridges may cost.
+/// The most that a call through two bridges may cost, as a multiple of one within a cluster.
 const TARGET: f64 = 4.0;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -28,9 +28,9 @@ trait Mirror {
     async fn reflect(&self, body: Bytes) -> Bytes;
 }
 
-struct Glass;
+struct EchoServer;
 
-impl Mirror for Glass {
+impl Mirror for EchoServer {
     async fn reflect(&self, body: Bytes) -> Bytes {
         body
     }
@@ -107,9 +107,9 @@ async fn turn(
 
 /// Starts the clusters, and returns the clients for the three columns.
 async fn start() -> Result<[MirrorClient; 3], Failure> {
-    let lone_server = node("alone", "server", None).serve(Glass).start().await?;
+    let lone_server = node("alone", "server", None).serve(EchoServer).start().await?;
     let alone = node("alone", "caller", Some(&lone_server)).start().await?;
-    let server = node("hq", "server", None).serve(Glass).start().await?;
+    let server = node("hq", "server", None).serve(EchoServer).start().await?;
     let near = node("hq", "caller", Some(&server)).start().await?;
     let far = node("shop", "caller", None).start().await?;
 

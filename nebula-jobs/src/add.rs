@@ -38,14 +38,14 @@ pub enum Priority {
 
 /// What single and recurring jobs have in common.
 #[derive(Debug)]
-pub(crate) struct Draft {
+pub(crate) struct JobDraft {
     call: Result<StoredCall, StoreError>,
     priority: Priority,
     attempts: u32,
     at: Option<SystemTime>,
 }
 
-impl Draft {
+impl JobDraft {
     pub(crate) fn new(call: Result<StoredCall, StoreError>) -> Self {
         Self { call, priority: Priority::default(), attempts: DEFAULT_ATTEMPTS, at: None }
     }
@@ -94,14 +94,14 @@ fn check_name(what: &str, name: &str) -> Result<(), JobsError> {
 #[must_use = "a job is not stored until it is awaited"]
 pub struct AddJob<'a> {
     queue: &'a Queue,
-    draft: Draft,
+    draft: JobDraft,
     after: Duration,
     key: Option<String>,
     within: Option<Transaction<'a>>,
 }
 
 impl<'a> AddJob<'a> {
-    pub(crate) fn new(queue: &'a Queue, draft: Draft) -> Self {
+    pub(crate) fn new(queue: &'a Queue, draft: JobDraft) -> Self {
         Self { queue, draft, after: Duration::ZERO, key: None, within: None }
     }
 
@@ -174,13 +174,13 @@ impl<'a> IntoFuture for AddJob<'a> {
 #[must_use = "a job is not stored until it is awaited"]
 pub struct AddRecurring<'a> {
     queue: &'a Queue,
-    draft: Draft,
+    draft: JobDraft,
     name: String,
     period: Duration,
 }
 
 impl<'a> AddRecurring<'a> {
-    pub(crate) fn new(queue: &'a Queue, draft: Draft, name: String, period: Duration) -> Self {
+    pub(crate) fn new(queue: &'a Queue, draft: JobDraft, name: String, period: Duration) -> Self {
         Self { queue, draft, name, period }
     }
 

@@ -71,9 +71,9 @@ pub(crate) type TransactionId = i64;
 /// |---|---|
 /// | tokio-postgres | `.within(&transaction)`; `&*transaction` for that of a pool such as deadpool |
 /// | sqlx, with the feature `sqlx` | `.within(&mut transaction)`, or a `&mut PgConnection` |
-pub struct Transaction<'a>(Driver<'a>);
+pub struct Transaction<'a>(DriverTransaction<'a>);
 
-enum Driver<'a> {
+enum DriverTransaction<'a> {
     TokioPostgres(&'a tokio_postgres::Client),
     #[cfg(feature = "sqlx")]
     Sqlx(&'a mut sqlx::PgConnection),
@@ -84,13 +84,13 @@ impl Transaction<'_> {
         let mut columns = Columns::default();
         columns.push(job);
         match self.0 {
-            Driver::TokioPostgres(client) => {
+            DriverTransaction::TokioPostgres(client) => {
                 let row = client.query_typed_one(INSERT, &columns.params()).await;
                 let row = row.map_err(|error| JobsError::of_statement(&error))?;
                 Ok((row.get(0), row.get(1)))
             }
             #[cfg(feature = "sqlx")]
-            Driver::Sqlx(connection) => sqlx::query_as(INSERT)
+            DriverTransaction::Sqlx(connection) => sqlx::query_as(INSERT)
                 .bind(columns.method)
                 .bind(columns.call)
                 .bind(columns.timeout_ms)
@@ -126,21 +126,21 @@ impl<'a> From<&'a tokio_postgres::Transaction<'_>> for Transaction<'a> {
 /// For a client on which the program has run `begin` itself.
 impl<'a> From<&'a tokio_postgres::Client> for Transaction<'a> {
     fn from(client: &'a tokio_postgres::Client) -> Self {
-        Self(Driver::TokioPostgres(client))
+        Self(DriverTransaction::TokioPostgres(client))
     }
 }
 
 #[cfg(feature = "sqlx")]
 impl<'a> From<&'a mut sqlx::Transaction<'_, sqlx::Postgres>> for Transaction<'a> {
     fn from(transaction: &'a mut sqlx::Transaction<'_, sqlx::Postgres>) -> Self {
-        Self(Driver::Sqlx(transaction))
+        Self(DriverTransaction::Sqlx(transaction))
     }
 }
 
 #[cfg(feature = "sqlx")]
 impl<'a> From<&'a mut sqlx::PgConnection> for Transaction<'a> {
     fn from(connection: &'a mut sqlx::PgConnection) -> Self {
-        Self(Driver::Sqlx(connection))
+        Self(DriverTransaction::Sqlx(connection))
     }
 }
 

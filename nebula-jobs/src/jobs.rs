@@ -10,7 +10,7 @@ use nebula::{Call, Idempotent, Node, Service, ServiceHandle};
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::{NoTls, Socket};
 
-use crate::add::{AddJob, AddRecurring, Draft};
+use crate::add::{AddJob, AddRecurring, JobDraft};
 use crate::admin::{IDENTITY_KEY, SERVICE_PREFIX};
 use crate::connection::{Connection, Database, Transport};
 use crate::error::JobsError;
@@ -103,7 +103,7 @@ impl Jobs {
     where
         StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
     {
-        AddJob::new(&self.0, Draft::new(call.try_into()))
+        AddJob::new(&self.0, JobDraft::new(call.try_into()))
     }
 
     /// Stores a call that runs at once and then after each `period`, of at least 100 ms, until the
@@ -125,7 +125,7 @@ impl Jobs {
     where
         StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
     {
-        AddRecurring::new(&self.0, Draft::new(call.try_into()), name.into(), period)
+        AddRecurring::new(&self.0, JobDraft::new(call.try_into()), name.into(), period)
     }
 
     /// Makes this node a runner: it makes the calls that are due, on whichever node serves them, and

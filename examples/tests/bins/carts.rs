@@ -35,7 +35,7 @@ impl Drop for Server {
     }
 }
 
-/// What the caller of one cart was told.
+/// The replies that the caller of one cart has got.
 #[derive(Default)]
 struct Receipts {
     /// Each item that was added, with its place in the cart.

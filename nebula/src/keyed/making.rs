@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Key;
 use super::exchange::Message;
 use super::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question, Verdict};
-use super::logic::peers::Contact;
+use super::logic::peers::PeerLiveness;
 use super::objects::{Living, Objects, Turn, elsewhere};
 use super::upkeep::Site;
 
@@ -185,11 +185,13 @@ impl<T: Send + 'static> KeyClaim<'_, T> {
 
 impl Site {
     #[inline]
-    fn contact(&self, peer: NodeId) -> Contact {
+    fn contact(&self, peer: NodeId) -> PeerLiveness {
         match self.mesh.peer(&peer) {
-            state if state.suspect => Contact::Silent,
-            state if state.connected || self.mesh.view().node(&peer).is_some() => Contact::Alive,
-            _ => Contact::NoMember,
+            state if state.suspect => PeerLiveness::Silent,
+            state if state.connected || self.mesh.view().node(&peer).is_some() => {
+                PeerLiveness::Alive
+            }
+            _ => PeerLiveness::NoMember,
         }
     }
 }

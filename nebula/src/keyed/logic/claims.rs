@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::peers::{Contact, Listing, Member, Source};
+use super::peers::{Listing, Member, PeerLiveness, Source};
 use super::table::{LeaveReason, Table, Waiter};
 
 /// The most keys in one notice of [strays](Table::strays).
@@ -159,7 +159,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         &mut self,
         id: u32,
         by: N,
-        contact: Contact,
+        contact: PeerLiveness,
         waited: Duration,
     ) -> bool {
         let is_lost = self.peers.is_lost(by, contact, waited, self.now);

@@ -42,7 +42,7 @@ pub(crate) struct Listing<N> {
 
 /// What the connections show of a node that has not answered yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Contact {
+pub(crate) enum PeerLiveness {
     /// It answers pings, or a connection is being made.
     Alive,
     /// Its connection has fallen silent, or none could be made.
@@ -160,16 +160,16 @@ impl<N: Member> Peers<N> {
     pub(super) fn is_lost(
         &mut self,
         id: N,
-        contact: Contact,
+        contact: PeerLiveness,
         waited: Duration,
         now: Duration,
     ) -> bool {
         match contact {
-            Contact::Alive => {
+            PeerLiveness::Alive => {
                 cfg!(mutant = "question_for_key_has_a_time_limit") && waited.as_millis() >= 300
             }
-            Contact::Silent => !cfg!(mutant = "silent_node_is_asked_for_key"),
-            Contact::NoMember => {
+            PeerLiveness::Silent => !cfg!(mutant = "silent_node_is_asked_for_key"),
+            PeerLiveness::NoMember => {
                 self.get(id).is_none_or(|peer| peer.was_listed || now >= peer.since + NEWS_TIME)
             }
         }

@@ -7,7 +7,7 @@ use rand::RngExt;
 
 use super::{Call, Object, Queued, Task, Turn};
 use crate::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question};
-use crate::logic::peers::Contact;
+use crate::logic::peers::PeerLiveness;
 use crate::logic::table::Arrival;
 use crate::simulation::world::{Event, KEYS, Local, PARTS, Scenario, World};
 
@@ -161,14 +161,16 @@ impl World {
         self.after(delay, Event::Question { to, task, round: turn.round, key: turn.key, question });
     }
 
-    fn contact(&self, node: usize, peer: usize, asked_at: u64) -> Contact {
+    fn contact(&self, node: usize, peer: usize, asked_at: u64) -> PeerLiveness {
         let gone = self.nodes[peer].ended_at.or(self.cut_since(node, peer));
         let is_connected = self.nodes[node].connected_from[peer].is_some() && gone.is_none();
         match gone {
-            _ if !self.views[node][peer].is_member && !is_connected => Contact::NoMember,
+            _ if !self.views[node][peer].is_member && !is_connected => PeerLiveness::NoMember,
             // Only a connection that is in use is found to be silent.
-            Some(since) if self.now >= since.max(asked_at) + self.silence_time() => Contact::Silent,
-            _ => Contact::Alive,
+            Some(since) if self.now >= since.max(asked_at) + self.silence_time() => {
+                PeerLiveness::Silent
+            }
+            _ => PeerLiveness::Alive,
         }
     }
 
