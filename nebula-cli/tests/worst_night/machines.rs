@@ -177,5 +177,7 @@ pub(crate) fn sh(script: &str) {
 /// The program `faketime` would stand between the node and its signals.
 fn faketime_library() -> String {
     let asked = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
-    String::from_utf8(asked.unwrap().stdout).unwrap().trim().to_owned()
+    let Output { status, stdout, stderr } = asked.unwrap();
+    assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
+    String::from_utf8(stdout).unwrap().trim().to_owned()
 }
