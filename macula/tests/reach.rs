@@ -213,6 +213,25 @@ async fn nodes_stay_relayed_when_their_nats_let_no_direct_way_through() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_nodes_seek_a_direct_way_rarely_and_soon_when_they_make_calls() {
+    for makes_calls in [false, true] {
+        let world = World::new(1, [NatMapping::EndpointIndependent; 2]).await;
+        world.network.partition(home(0), home(1));
+        let (a, b) = (world.start_home(0).await, world.start_home(1).await);
+        sleep(5 * SECOND).await;
+        world.network.heal();
+        sleep(100 * SECOND).await;
+        assert!(matches!(a.path(&b.id()), Some(PeerPath::Relayed(_))));
+        match makes_calls {
+            true => drop(call_for(7 * SECOND, &a, &b).await),
+            false => sleep(210 * SECOND).await,
+        }
+        assert!(is_direct(&a, &b), "{makes_calls}");
+        [&a, &b, &world.relays[0]].into_iter().for_each(Mesh::abort);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_take_the_relay_again_while_the_direct_way_is_cut() {
     let world = World::new(1, [NatMapping::EndpointIndependent; 2]).await;
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);

@@ -238,6 +238,8 @@ const MAX_CANDIDATES: usize = 8;
 /// The rounds of probes in one attempt, and the pause after each round: ten quick ones, then slower ones.
 const PROBES: [(u32, Duration); 2] =
     [(10, Duration::from_millis(20)), (15, Duration::from_millis(200))];
+/// The same for a node that uses TCP. It can open no NAT, so it only looks for the peer in its own network.
+const PROBES_WITHOUT_UDP: [(u32, Duration); 1] = [(3, Duration::from_millis(500))];
 /// The peer has dialled if there is a direct connection, for which this node looks so often.
 const CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// The pause after an attempt that has failed. It doubles each time, up to the second value.
@@ -259,9 +261,9 @@ impl MeshInner {
                     {
                         return;
                     }
-                    pause = match timeout(pause, uses_tcp.changed()).await {
-                        Ok(_) => PAUSE.0,
-                        Err(_) => (pause * 2).min(PAUSE.1),
+                    pause = tokio::select! {
+                        _ = uses_tcp.changed() => PAUSE.0,
+                        () = wait_for_next_attempt(&channel, pause) => (pause * 2).min(PAUSE.1),
                     };
                 }
             };
@@ -279,7 +281,8 @@ impl MeshInner {
         channel: &Channel,
         mut found: watch::Receiver<Option<SocketAddr>>,
     ) -> Option<SocketAddr> {
-        for (count, pause) in PROBES {
+        let rounds = if self.reach.uses_tcp() { &PROBES_WITHOUT_UDP[..] } else { &PROBES };
+        for &(count, pause) in rounds {
             for _ in 0..count {
                 self.send_candidates(channel, true);
                 if let Ok(addr) = timeout(pause, found.wait_for(Option::is_some)).await {
@@ -348,5 +351,15 @@ impl MeshInner {
         if is_current && pool.may_dial(&peer.id, Instant::now()) {
             self.begin_dial(&mut pool, peer.id, addr);
         }
+    }
+}
+
+/// Waits for the pause, and then until the connection has had a call, or the longest pause is over. An attempt costs the
+/// relay some 200 packets, which is more than gossip would gain.
+async fn wait_for_next_attempt(channel: &Channel, pause: Duration) {
+    let began = Instant::now();
+    sleep(pause).await;
+    while began.elapsed() < PAUSE.1 && channel.unused() > began.elapsed() {
+        sleep(PAUSE.0).await;
     }
 }

@@ -78,6 +78,32 @@ async fn idle_nodes_stay_members_when_they_have_only_tcp() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_send_few_probes_through_the_relay_when_they_have_only_tcp() {
+    let world = world(2, &[Some(443)]).await;
+    (0..2).for_each(|node| world.network.block_udp(home(node)));
+    let (a, b) = (world.start_home(0).await, world.start_home(1).await);
+    call(&a, &b).await;
+    sleep(4 * SECOND).await;
+    let relayed = world.relays[0].traffic().relayed;
+    assert!(relayed.messages < 200, "{relayed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_in_one_network_call_each_other_directly_when_they_reach_the_relay_over_tcp() {
+    let mut world = World::with_limits(0, &[], RelayLimits::default()).await;
+    let relay = start_relay(&world, 0, Some(443)).await;
+    world.seeds.push(relay.addr().to_string());
+    let outside = "203.0.113.7".parse().unwrap();
+    world.network.add_nat(outside, &[home(0), home(1)], NatMapping::AddressAndPortDependent);
+    world.network.block_udp(relay.addr());
+    let (a, b) = (world.start_home(0).await, world.start_home(1).await);
+    call(&a, &b).await;
+    call_for(10 * SECOND, &a, &b).await;
+    assert!(is_tcp(&a, &relay) && is_tcp(&b, &relay));
+    assert!(is_direct(&a, &b), "{:?}", a.path(&b.id()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn nodes_change_to_tcp_and_back_when_udp_fails_for_a_while() {
     for (seed, blocked) in (0..).zip([&[0][..], &[1], &[0, 1]]) {
         // Only the record names this port.
