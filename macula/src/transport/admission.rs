@@ -222,7 +222,7 @@ async fn introduced(
 /// Raises the limits of the connection to those of a member.
 fn raise_limits(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(limits::ADMITTED_WINDOW));
-    connection.set_max_concurrent_uni_streams(VarInt::from_u32(limits::BODY_STREAMS));
+    connection.set_max_concurrent_uni_streams(VarInt::from_u32(limits::FIRST_BODY_STREAMS));
 }
 
 fn exporter(connection: &Connection) -> Result<[u8; 32], AdmissionError> {

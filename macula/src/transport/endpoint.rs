@@ -67,12 +67,13 @@ pub(crate) struct RelayConfig {
     pub(crate) bytes_per_second: Option<u64>,
 }
 
-/// Values that differ between peers on this machine, whose packets cross no network, peers behind relays, and all
-/// others.
+/// Values that differ between peers on this machine, whose packets cross no network, peers behind relays or tunnels,
+/// and all others.
 #[derive(Clone, Debug)]
 struct ConfigByPath<T> {
     loopback: T,
     relayed: T,
+    tunnelled: T,
     remote: T,
 }
 
@@ -81,15 +82,17 @@ impl<T> ConfigByPath<T> {
         match addr.ip().to_canonical().is_loopback() {
             true => &self.loopback,
             false if NodeIdPrefix::at(&addr).is_some() => &self.relayed,
+            false if is_tunnel(&addr) => &self.tunnelled,
             false => &self.remote,
         }
     }
 
     fn map<U>(self, change: impl Fn(T) -> U) -> ConfigByPath<U> {
-        let Self { loopback, relayed, remote } = self;
+        let Self { loopback, relayed, tunnelled, remote } = self;
         ConfigByPath {
             loopback: change(loopback),
             relayed: change(relayed),
+            tunnelled: change(tunnelled),
             remote: change(remote),
         }
     }
@@ -108,9 +111,13 @@ impl Endpoint {
         // larger ones.
         let mut relayed = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
         relayed.mtu_discovery_config(None);
+        // A tunnel gathers packets by itself. To gather them here too, each connection of a relay would keep 12 KB.
+        let mut tunnelled = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
+        tunnelled.mtu_discovery_config(None).enable_segmentation_offload(false);
         let transport = ConfigByPath {
             loopback: Arc::new(transport_config(limits, LOOPBACK_MTU, LOOPBACK_MTU)),
             relayed: Arc::new(relayed),
+            tunnelled: Arc::new(tunnelled),
             remote: Arc::new(transport_config(limits, INITIAL_MTU, REMOTE_MTU)),
         };
         let crypto = |error| StartError::Crypto { reason: format!("{error}") };

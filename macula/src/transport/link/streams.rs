@@ -64,11 +64,15 @@ impl PeerLink {
     ) -> ProtocolViolation {
         // A channel would do as well, but takes two kilobytes for every peer.
         let first = Arc::new(SetOnce::new());
+        let mut higher_limit = Some(VarInt::from_u32(limits::BODY_STREAMS));
         loop {
             tokio::select! {
                 violation = first.wait() => return *violation,
                 stream = self.connection.accept_uni() => {
                     let Ok(stream) = stream else { return std::future::pending().await };
+                    if let Some(limit) = higher_limit.take() {
+                        self.connection.set_max_concurrent_uni_streams(limit);
+                    }
                     let (link, receiver, first) = (self.clone(), receiver.clone(), first.clone());
                     streams.spawn(async move {
                         if let Err(violation) = link.read_stream(stream, &*receiver).await {

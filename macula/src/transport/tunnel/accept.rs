@@ -128,7 +128,7 @@ async fn upgrade(
     stream: Box<dyn ByteStream>,
     peer: SocketAddr,
 ) -> io::Result<(OpenTunnel, TlsStream)> {
-    let mut stream = TlsStream::from(tls.accept(stream).await?);
+    let mut stream = TlsStream::new(tls.accept(stream).await?.into());
     let Some(id) = http::requested_tunnel(&http::read_head(&mut stream).await?) else {
         stream.write_all(http::UPGRADE_REQUIRED.as_bytes()).await?;
         stream.shutdown().await?;

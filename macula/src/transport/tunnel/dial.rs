@@ -93,7 +93,7 @@ impl TunnelSocket {
             let (stream, peer) = self.connect_tcp(target).await?;
             let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
             let tls = TlsConnector::from(tunnel_tls::client().map_err(io::Error::other)?);
-            let mut stream = TlsStream::from(tls.connect(name, stream).await?);
+            let mut stream = TlsStream::new(tls.connect(name, stream).await?.into());
             match send_request(&mut stream, &http::upgrade_request(&target.to_string(), id)).await?
             {
                 101 => Ok((stream, peer)),

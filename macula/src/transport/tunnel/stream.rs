@@ -32,7 +32,8 @@ pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-pub(crate) type TlsStream = tokio_rustls::TlsStream<Box<dyn ByteStream>>;
+/// Boxed, since each future that passes it on would keep room for its 1.2 KB.
+pub(crate) type TlsStream = Box<tokio_rustls::TlsStream<Box<dyn ByteStream>>>;
 
 /// Sets a TCP connection up for datagrams. Errors are ignored: they mean that the peer has gone, which the first read shows.
 pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
