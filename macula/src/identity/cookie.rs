@@ -162,7 +162,10 @@ impl Cookie {
             FileError::Access { .. } => CookieError::NoPlace { source: error },
             other => other.into(),
         })?;
-        if line.starts_with(b"\xef\xbb\xbf") || line.trim_ascii_end() != without_line_ends(&line) {
+        // Windows PowerShell writes UTF-16.
+        let marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
+        let has_mark = marks.iter().any(|mark| line.starts_with(mark));
+        if has_mark || line.trim_ascii_end() != without_line_ends(&line) {
             tracing::warn!(
                 path = %path.display(),
                 "the cookie in this file begins with a byte order mark or ends with a space, which is part \

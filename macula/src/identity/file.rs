@@ -245,7 +245,7 @@ pub(crate) fn user_id() -> Result<u32, FileError> {
 
 #[cfg(not(unix))]
 pub(crate) fn user_id() -> Result<u32, FileError> {
-    // Each user has a separate directory for temporary files there.
+    // Windows has no numeric user id.
     Ok(0)
 }
 

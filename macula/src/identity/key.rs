@@ -198,11 +198,12 @@ pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
         Err(error) => return Err(error.into()),
     };
     match file.replace(format!("{generation}\n").as_bytes()) {
-        Err(FileError::Access { source, .. })
+        // Windows also denies access to a file that another program has open, which is no volume for reading only.
+        Err(FileError::Access { source, action, .. })
             if matches!(
                 source.kind(),
                 ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied
-            ) =>
+            ) && !(cfg!(windows) && action == "replace") =>
         {
             tracing::debug!(path = %path.display(), "the clock alone counts the starts of this node");
             Ok(generation)

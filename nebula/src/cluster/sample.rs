@@ -46,7 +46,7 @@ impl UsageSampler {
             tracing::warn!(%error, "the machine cannot be measured, its figures will be 0");
         }
         // Without the performance counters of Windows, sysinfo reloads their registry for each figure, which is slow and
-        // ends the process under Wine. Its first figure is 0 then, and 100 with them.
+        // ends the process under Wine. Its first figure is 0 then. With them it is 100, as it has no idle time yet.
         let lacks_counters = |system: &System| cfg!(windows) && system.global_cpu_usage() == 0.0;
         let measures_cpu = !system.as_ref().is_ok_and(lacks_counters);
         if !measures_cpu {
