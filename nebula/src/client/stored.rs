@@ -17,6 +17,7 @@ use macula::rpc::Headers;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use crate::bridging::VIA_HEADER;
 use crate::client::call::Call;
 use crate::client::call_spec::{CallSpec, CallTarget};
 use crate::client::error::CallError;
@@ -128,10 +129,12 @@ impl StoredCall {
         }
         let (codec, args) = CallCodec::Cbor.write_args(values)?;
         codec.read_args(&args, values)?;
-        let trace = match &shared.within {
+        let mut trace = match &shared.within {
             Some(within) => within.handed(),
             None => OuterCall::now().map_or_else(Headers::new, |outer| outer.handed),
         };
+        // It will begin in this cluster, wherever the call of the handler came from.
+        trace.remove(VIA_HEADER);
         let (headers, fault) = headers::merge(shared.options.headers(), options.headers(), &trace);
         fault.map_or(Ok(()), Err)?;
         let (defaults, now) = (spec.defaults().limits, Instant::now());
@@ -307,4 +310,40 @@ fn error_text(error: &[u8]) -> String {
         .unwrap_or_else(|_| text_of(error));
     text.truncate(text.floor_char_boundary(MAX_TEXT));
     text
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::{api, service};
+
+    #[service(global)]
+    trait Mail {
+        /// Returns the keys of the headers that a stored call gets here.
+        #[api(idempotent)]
+        async fn send(&self) -> Vec<String>;
+    }
+
+    struct Postman(Node);
+
+    impl Mail for Postman {
+        async fn send(&self) -> Vec<String> {
+            let call = StoredCall::try_from(MailClient::new(&self.0).send()).unwrap();
+            call.headers().map(|(key, _)| key.to_owned()).collect()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stored_call_keeps_the_trace_but_not_the_way_when_its_handler_was_called_over_a_bridge()
+    {
+        let builder = Node::builder("a").cookie("of this test");
+        let network = macula::MemoryNetwork::new(1);
+        let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
+        node.serve(Postman(node.clone())).await.unwrap();
+        let mail = MailClient::new(&node);
+        let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        let call = mail.send().header(VIA_HEADER, "hq").header("traceparent", trace);
+        assert_eq!(call.await.unwrap(), ["traceparent"]);
+    }
 }
