@@ -18,6 +18,8 @@ struct Plan {
     stages: &'static str,
     /// The time for which nodes are idle before the relay is measured.
     rest: Duration,
+    /// The clocks of nebula's idle nodes and their relay run so many times more slowly.
+    slow: u32,
 }
 
 const QUICK: Plan = Plan {
@@ -25,12 +27,14 @@ const QUICK: Plan = Plan {
     workload: Duration::from_millis(500),
     stages: "5,20",
     rest: Duration::from_secs(2),
+    slow: 1,
 };
 const FULL: Plan = Plan {
     turns: 5,
     workload: Duration::from_secs(2),
-    stages: "100,250,500,1000",
+    stages: "1000",
     rest: Duration::from_secs(20),
+    slow: 16,
 };
 
 /// Measures the parts, and prints the targets and a table for each part.
@@ -49,6 +53,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     let stages = stages.split(',').map(str::parse).collect::<Result<Vec<usize>, _>>();
     let stages = stages.ok().filter(|stages| stages.is_sorted_by(|a, b| a < b));
     let stages = stages.ok_or("--nodes takes growing numbers, such as 100,1000")?;
+    let slow = args.option("--slow").map_or(Ok(plan.slow), |slow| slow.parse())?.max(1);
     args.end()?;
     let (mut loads, mut rows, mut tables) = (Vec::new(), Vec::new(), String::new());
     if parts.contains(&"calls") {
@@ -61,10 +66,10 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     // The last part, since it leaves the machine of the caller without UDP.
     if parts.contains(&"idle") {
         let load = Load::begin()?;
-        let [nebula, iroh] = idle::measure(&stages, plan.rest)?;
+        let [nebula, iroh] = idle::measure(&stages, plan.rest, slow)?;
         loads.push(load.others()?);
         rows.push(idle::target(&nebula, &iroh));
-        tables += &idle::table(&nebula, &iroh, plan.rest);
+        tables += &idle::table(&nebula, &iroh, plan.rest, slow);
     }
     print!("{}", machine::text(&loads));
     println!("iroh {} with its own relay, over WebSocket.", iroh_version());

@@ -1,5 +1,7 @@
 //! The memory of a relay with idle nodes that have only TCP. Their number grows in stages, until the
 //! machine cannot run more.
+//!
+//! A thousand members gossip more than two cores can handle. With slower clocks they do the same work in more time.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -30,17 +32,18 @@ struct Stage {
     busy_cores: f64,
 }
 
-/// Measures nebula and iroh with these numbers of nodes, each after this time of rest.
+/// Measures nebula and iroh with these numbers of nodes, each after this time of rest. The clocks of nebula
+/// run `slow` times more slowly, and its rest is as much longer.
 ///
 /// # Errors
 /// A firewall cannot be set.
-pub fn measure(counts: &[usize], rest: Duration) -> Result<[Growth; 2], Failure> {
+pub fn measure(counts: &[usize], rest: Duration, slow: u32) -> Result<[Growth; 2], Failure> {
     Firewall::Tcp443.put_before(CALLER)?;
     network::isolate_nodes_of(CALLER)?;
-    Ok(["nebula", "iroh"].map(|product| {
+    Ok([("nebula", slow), ("iroh", 1)].map(|(product, slow)| {
         let mut stages = Vec::new();
-        let failure = grow(product, counts, rest, &mut stages).err().map(|error| error.to_string());
-        Growth { stages, failure }
+        let failure = grow(product, counts, rest, slow, &mut stages).err();
+        Growth { stages, failure: failure.map(|error| error.to_string()) }
     }))
 }
 
@@ -48,16 +51,17 @@ fn grow(
     product: &str,
     counts: &[usize],
     rest: Duration,
+    slow: u32,
     stages: &mut Vec<Stage>,
 ) -> Result<(), Failure> {
-    let (relay, contact) = network::start(RELAY, &["relay", product])?;
-    let (mut idle, _) = network::start(CALLER, &["idle", product, &contact])?;
+    let (relay, contact) = network::start_slowed(RELAY, slow, &["relay", product])?;
+    let (mut idle, _) = network::start_slowed(CALLER, slow, &["idle", product, &contact])?;
     stages.push(Stage { nodes: 0, resident_mib: resident_mib(&relay)?, busy_cores: 0.0 });
     for &nodes in counts {
         eprintln!("{nodes} idle nodes: {product}");
         idle.order::<0>(&format!("grow {nodes}"))?;
         let (began, used) = (Instant::now(), meter::cpu_time(idle.id())?);
-        std::thread::sleep(rest);
+        std::thread::sleep(rest * slow);
         let busy_cores = (meter::cpu_time(idle.id())? - used).div_duration_f64(began.elapsed());
         let resident_mib = resident_mib(&relay)?;
         let [connected] = idle.order("connected")?;
@@ -105,11 +109,12 @@ pub fn target(nebula: &Growth, iroh: &Growth) -> TargetRow {
 }
 
 /// The table of all stages.
-pub fn table(nebula: &Growth, iroh: &Growth, rest: Duration) -> String {
+pub fn table(nebula: &Growth, iroh: &Growth, rest: Duration, slow: u32) -> String {
     let mut text = format!(
         "\n## Idle nodes\n\nOne run. All nodes are in one process and meet only through the relay, which is \
-         measured {rest:?} after the last start. Those of nebula are full members, which gossip and keep \
-         {KEPT_CONNECTIONS} connections in place of 128; those of iroh do not know of each other.\n\n\
+         measured {rest:?} after the last start. Those of nebula are members of its mesh, which gossip and keep \
+         {KEPT_CONNECTIONS} connections in place of 128; those of iroh do not know of each other. The \
+         clocks of nebula's nodes and relay run at 1/{slow} of their speed, and its rest is measured by them.\n\n\
          | | nodes | relay, MiB | for each further node, KiB | cores that the nodes keep busy |\n\
          |---|---:|---:|---:|---:|\n"
     );

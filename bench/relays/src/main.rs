@@ -7,7 +7,8 @@ const USAGE: &str = "\
 options:
   --quick                    a short run, which shows that everything works
   --part calls,idle          these parts
-  --nodes 100,250,500,1000   the numbers of idle nodes, one stage after another";
+  --nodes 100,1000           the numbers of idle nodes, one stage after another
+  --slow 16                  their clocks run so many times more slowly, so that a small machine can run them";
 
 fn main() -> Result<(), Failure> {
     let mut args = Args::new(std::env::args().skip(1));
@@ -17,7 +18,7 @@ fn main() -> Result<(), Failure> {
     }
     // This program starts itself again with one of these words.
     if let Some(machine) = args.option("on") {
-        return Err(network::move_to(&machine, args));
+        return network::move_to(&machine, args);
     }
     if let Some(role) = args.option("as") {
         return roles::run(&role, args);

@@ -92,15 +92,41 @@ pub fn run_inside(args: Args) -> Result<(), Failure> {
 /// # Errors
 /// The process does not start.
 pub fn start(machine: &str, role: &[&str]) -> Result<(Process, String), Failure> {
-    let mut process = Process::start(&[&["on", machine, "as"], role].concat())?;
+    start_slowed(machine, 1, role)
+}
+
+/// Like [`start`], with clocks that run so many times more slowly.
+///
+/// # Errors
+/// The process does not start.
+pub fn start_slowed(machine: &str, slow: u32, role: &[&str]) -> Result<(Process, String), Failure> {
+    let slow = slow.to_string();
+    let mut process = Process::start(&[&["on", machine, "slow", &slow, "as"], role].concat())?;
     let contact = process.line()?;
     Ok((process, contact))
 }
 
-/// Replaces this process by the same program on a machine. Returns only if that fails.
-pub fn move_to(machine: &str, args: Args) -> Failure {
-    let exec = |program| {
-        Command::new("ip").args(["netns", "exec", machine]).arg(program).args(args).exec()
-    };
-    std::env::current_exe().map_or_else(Failure::from, |program| exec(program).into())
+/// Replaces this process by the same program on a machine.
+///
+/// # Errors
+/// It returns only if that fails.
+pub fn move_to(machine: &str, mut args: Args) -> Result<(), Failure> {
+    let mut command = Command::new("ip");
+    let slow: u32 = args.option("slow").map_or(Ok(1), |slow| slow.parse())?;
+    if slow > 1 {
+        command.env("LD_PRELOAD", faketime_library()?).env("NO_FAKE_STAT", "1");
+        command.env("FAKETIME", format!("+0 x{}", 1.0 / f64::from(slow)));
+    }
+    command.args(["netns", "exec", machine]).arg(std::env::current_exe()?).args(args);
+    Err(command.exec().into())
+}
+
+/// The program `faketime` would start another process, and the wrong one would be measured.
+fn faketime_library() -> Result<String, Failure> {
+    let asked = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
+    let asked = asked.map_err(|error| format!("slow clocks need `faketime`: {error}"))?;
+    if !asked.status.success() {
+        return Err(String::from_utf8_lossy(&asked.stderr).into());
+    }
+    Ok(String::from_utf8(asked.stdout)?.trim().to_owned())
 }

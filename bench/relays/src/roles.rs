@@ -133,7 +133,7 @@ fn idle_nodes<P: Product>(runtime: &Runtime, relay: &str) -> Result<(), Failure>
 }
 
 /// Starts an idle node, and waits for its connection: on a busy machine the start ends before that.
-async fn connected_node<P: Product>(relay: &str, number: usize) -> Result<P::Node, Failure> {
+async fn connected_node<P: Product>(relay: &str, number: usize) -> Result<P::IdleNode, Failure> {
     let node = P::idle_node(relay, number).await?;
     while !P::is_connected(&node) {
         sleep(Duration::from_millis(50)).await;

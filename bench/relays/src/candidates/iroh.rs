@@ -36,6 +36,7 @@ pub struct Iroh;
 impl Product for Iroh {
     type Relay = Server;
     type Node = Endpoint;
+    type IdleNode = Endpoint;
     type Client = Client;
 
     /// The contact is the certificate, in hexadecimal.

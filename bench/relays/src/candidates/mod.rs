@@ -17,6 +17,8 @@ pub trait Product: 'static {
     type Relay;
     /// A node that uses the relay.
     type Node;
+    /// A node that does nothing.
+    type IdleNode;
     /// The means to call the server.
     type Client: Send + Sync;
 
@@ -32,9 +34,12 @@ pub trait Product: 'static {
         body: Bytes,
     ) -> impl Future<Output = Result<Bytes, Failure>> + Send;
     /// Starts a node that does nothing.
-    fn idle_node(relay: &str, number: usize) -> impl Future<Output = Result<Self::Node, Failure>>;
+    fn idle_node(
+        relay: &str,
+        number: usize,
+    ) -> impl Future<Output = Result<Self::IdleNode, Failure>>;
     /// Whether the node has a connection to the relay.
-    fn is_connected(node: &Self::Node) -> bool;
+    fn is_connected(node: &Self::IdleNode) -> bool;
 }
 
 /// The version of iroh.

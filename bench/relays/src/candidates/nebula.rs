@@ -1,8 +1,12 @@
 //! nebula: a typed call between two members.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use macula::Mesh;
+use macula::identity::Cookie;
 use nebula::prelude::*;
-use nebula::{Limits, NodeBuilder, RelayLimits};
+use nebula::{Limits, NodeBuilder, Reach, RelayLimits};
 
 use super::Product;
 use crate::Failure;
@@ -13,6 +17,9 @@ pub const BYTES_PER_SECOND: u64 = 10 << 30;
 /// The connections that an idle node keeps to others. With the default, one machine could not run
 /// as many nodes. The relay has one connection to each in any case.
 pub const KEPT_CONNECTIONS: usize = 16;
+
+const REALM: &str = "bench";
+const COOKIE: &str = "bench";
 
 /// The service.
 #[service(global)]
@@ -31,7 +38,7 @@ impl Echo for EchoServer {
 }
 
 fn builder(name: &str) -> NodeBuilder {
-    Node::builder(name).realm("bench").cookie("bench").local_discovery(false).seeds_from_env(false)
+    Node::builder(name).realm(REALM).cookie(COOKIE).local_discovery(false).seeds_from_env(false)
 }
 
 /// The product.
@@ -41,6 +48,7 @@ pub struct Nebula;
 impl Product for Nebula {
     type Relay = Node;
     type Node = Node;
+    type IdleNode = Mesh;
     type Client = (EchoClient, Node);
 
     async fn relay() -> Result<(Node, String), Failure> {
@@ -67,15 +75,28 @@ impl Product for Nebula {
         Ok(client.echo(body).await?)
     }
 
-    async fn idle_node(relay: &str, number: usize) -> Result<Node, Failure> {
+    /// A member with only the lower layer. The relay gets the same from it as from a whole node, which would take much
+    /// more CPU time and memory for its own picture of the cluster.
+    async fn idle_node(relay: &str, number: usize) -> Result<Mesh, Failure> {
         let mut limits = Limits::default();
         limits.kept_connections = KEPT_CONNECTIONS;
-        Ok(builder(&format!("idle-{number}")).seed(relay).limits(limits).start().await?)
+        let builder = Mesh::builder(format!("idle-{number}")).realm(REALM).limits(limits);
+        let builder = builder.cookie(Cookie::new(COOKIE.as_bytes())?).reach(Reach::Auto);
+        let mesh = builder.local_discovery(false).seeds_from_env(false).seed(relay).start().await?;
+        tokio::spawn(share_samples(mesh.clone()));
+        Ok(mesh)
     }
 
-    fn is_connected(node: &Node) -> bool {
-        let view = node.mesh().view();
+    fn is_connected(node: &Mesh) -> bool {
+        let view = node.view();
         let mut records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-        records.any(|record| record.is_relay() && node.mesh().path(&record.node).is_some())
+        records.any(|record| record.is_relay() && node.path(&record.node).is_some())
+    }
+}
+
+/// Stands in for the samples of its machine that a whole node shares each second.
+async fn share_samples(mesh: Mesh) {
+    while mesh.share_fact(Bytes::from_static(&[0; 80])).is_ok() {
+        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
