@@ -235,20 +235,9 @@ mod signals {
         /// Windows cannot ask a process to end, so this kills the child and the processes that it has started.
         #[cfg(windows)]
         pub(super) fn send(self, child: &mut Child, _: Option<u32>) {
-            use std::process::{Command, Stdio};
-            use std::time::Instant;
-            let taskkill = child.id().and_then(|id| {
-                let mut command = Command::new("taskkill");
-                command.args(["/F", "/T", "/PID", &id.to_string()]);
-                command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()
-            });
-            // It may take seconds, and the child must have ended before another node gets the lock.
-            if let Some(mut taskkill) = taskkill {
-                let began = Instant::now();
-                while began.elapsed() < super::STOP_TIME && matches!(taskkill.try_wait(), Ok(None))
-                {
-                    std::thread::sleep(super::STOP_TIME / 50);
-                }
+            if let Some(id) = child.id() {
+                let arguments = ["/F", "/T", "/PID", &id.to_string()];
+                let _ = std::process::Command::new("taskkill").args(arguments).output();
             }
             let _ = child.start_kill();
         }

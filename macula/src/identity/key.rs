@@ -198,7 +198,7 @@ pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
         Err(error) => return Err(error.into()),
     };
     match file.replace(format!("{generation}\n").as_bytes()) {
-        // Windows also denies access to a file that another program has open, which is no volume for reading only.
+        // On Windows, a denied rename means that the file is in use, and not that the volume is read-only.
         Err(FileError::Access { source, action, .. })
             if matches!(
                 source.kind(),

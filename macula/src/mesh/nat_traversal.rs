@@ -238,7 +238,7 @@ const MAX_CANDIDATES: usize = 8;
 /// The rounds of probes in one attempt, and the pause after each round: ten quick ones, then slower ones.
 const PROBES: [(u32, Duration); 2] =
     [(10, Duration::from_millis(20)), (15, Duration::from_millis(200))];
-/// The same for a node that uses TCP. It can open no NAT, so it only looks for the peer in its own network.
+/// The same for a node that reaches its relays only over TCP. It can open no NAT, so it only looks for the peer in its own network.
 const PROBES_WITHOUT_UDP: [(u32, Duration); 1] = [(3, Duration::from_millis(500))];
 /// The peer has dialled if there is a direct connection, for which this node looks so often.
 const CHECK_PERIOD: Duration = Duration::from_millis(50);
@@ -281,7 +281,9 @@ impl MeshInner {
         channel: &Channel,
         mut found: watch::Receiver<Option<SocketAddr>>,
     ) -> Option<SocketAddr> {
-        let rounds = if self.reach.uses_tcp() { &PROBES_WITHOUT_UDP[..] } else { &PROBES };
+        let lacks_udp = self.reach.uses_tcp()
+            && !self.reach.relays().keys().any(|relay| self.answers_over_udp(relay));
+        let rounds = if lacks_udp { &PROBES_WITHOUT_UDP[..] } else { &PROBES };
         for &(count, pause) in rounds {
             for _ in 0..count {
                 self.send_candidates(channel, true);
@@ -355,7 +357,7 @@ impl MeshInner {
 }
 
 /// Waits for the pause, and then until the connection has had a call, or the longest pause is over. An attempt costs the
-/// relay some 200 packets, which is more than gossip would gain.
+/// relay some 200 packets, and a connection that carries only gossip is not worth that.
 async fn wait_for_next_attempt(channel: &Channel, pause: Duration) {
     let began = Instant::now();
     sleep(pause).await;

@@ -111,7 +111,8 @@ impl Endpoint {
         // larger ones.
         let mut relayed = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
         relayed.mtu_discovery_config(None);
-        // A tunnel gathers packets by itself. To gather them here too, each connection of a relay would keep 12 KB.
+        // A tunnel writes many packets at once, so larger packets and segmentation offload gain little. The latter would
+        // keep a buffer of 12 KB for each connection of a relay.
         let mut tunnelled = transport_config(limits, INITIAL_MTU, INITIAL_MTU);
         tunnelled.mtu_discovery_config(None).enable_segmentation_offload(false);
         let transport = ConfigByPath {

@@ -1,4 +1,8 @@
-//! The UDP socket of a node on other systems than Linux.
+//! The UDP socket of a node on other systems than Linux: that of quinn, or a plain one if the system refuses its
+//! options, as Wine does.
+//!
+//! The plain one sends and receives one packet at a time, without marks of congestion (ECN), and QUIC does not search for
+//! larger packets. The system chooses the address from which a packet is sent.
 
 use std::fmt;
 use std::io::{self, ErrorKind, IoSliceMut};
@@ -19,10 +23,7 @@ use crate::sync::Mutex;
 #[cfg(not(target_os = "linux"))]
 pub(super) fn wrap(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     match quinn::udp::UdpSocketState::new((&socket).into()) {
-        Ok(_) => {
-            let socket = quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)?;
-            Ok(Arc::new(QuinnSocket(socket)))
-        }
+        Ok(_) => quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket),
         Err(error) => {
             tracing::info!(%error, "the system refuses an option for UDP, so large messages are slower");
             Ok(Arc::new(PlainSocket::new(socket)?))
@@ -30,59 +31,6 @@ pub(super) fn wrap(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSo
     }
 }
 
-/// `WSAEMSGSIZE` and `WSAENETRESET`. With them, a read on Windows reports a packet that was too long, or that one which was
-/// sent has run in a circle of routers.
-const ERRORS_OF_ONE_PACKET: [i32; 2] = [10040, 10052];
-
-/// The socket of quinn without the errors that concern one packet, after which quinn would end all connections.
-#[derive(Debug)]
-struct QuinnSocket(Arc<dyn AsyncUdpSocket>);
-
-impl AsyncUdpSocket for QuinnSocket {
-    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Arc::clone(&self.0).create_io_poller()
-    }
-
-    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.0.try_send(transmit)
-    }
-
-    fn poll_recv(
-        &self,
-        cx: &mut Context<'_>,
-        bufs: &mut [IoSliceMut<'_>],
-        meta: &mut [RecvMeta],
-    ) -> Poll<io::Result<usize>> {
-        loop {
-            let read = ready!(self.0.poll_recv(cx, bufs, meta));
-            let code = read.as_ref().err().and_then(io::Error::raw_os_error);
-            if code.is_none_or(|code| !ERRORS_OF_ONE_PACKET.contains(&code)) {
-                return Poll::Ready(read);
-            }
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
-
-    fn max_transmit_segments(&self) -> usize {
-        self.0.max_transmit_segments()
-    }
-
-    fn max_receive_segments(&self) -> usize {
-        self.0.max_receive_segments()
-    }
-
-    fn may_fragment(&self) -> bool {
-        self.0.may_fragment()
-    }
-}
-
-/// For a system that refuses the options of quinn's socket, as Wine does.
-///
-/// It sends and receives one packet at a time, without marks of congestion (ECN), and QUIC does not search for larger
-/// packets. The system chooses the address from which a packet is sent.
 #[derive(Debug)]
 struct PlainSocket(UdpSocket);
 
@@ -162,42 +110,6 @@ mod tests {
 
     fn bind() -> Arc<PlainSocket> {
         Arc::new(PlainSocket::new(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap())
-    }
-
-    /// Its reads fail with these codes, from the last one.
-    #[derive(Debug)]
-    struct FailingSocket(Mutex<Vec<i32>>);
-
-    impl AsyncUdpSocket for FailingSocket {
-        fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-            bind().create_io_poller()
-        }
-
-        fn try_send(&self, _: &Transmit<'_>) -> io::Result<()> {
-            Ok(())
-        }
-
-        fn poll_recv(
-            &self,
-            _: &mut Context<'_>,
-            _: &mut [IoSliceMut<'_>],
-            _: &mut [RecvMeta],
-        ) -> Poll<io::Result<usize>> {
-            Poll::Ready(Err(io::Error::from_raw_os_error(self.0.lock().pop().unwrap())))
-        }
-
-        fn local_addr(&self) -> io::Result<SocketAddr> {
-            Err(ErrorKind::Unsupported.into())
-        }
-    }
-
-    #[tokio::test]
-    async fn read_goes_on_when_windows_reports_an_error_of_one_packet() {
-        const WSAENOTSOCK: i32 = 10038;
-        let failing = FailingSocket(Mutex::new(vec![WSAENOTSOCK, 10040, 10052, 10052]));
-        let socket = QuinnSocket(Arc::new(failing));
-        let read = poll_fn(|cx| socket.poll_recv(cx, &mut [], &mut [])).await;
-        assert_eq!(read.unwrap_err().raw_os_error(), Some(WSAENOTSOCK));
     }
 
     #[tokio::test]

@@ -133,7 +133,7 @@ impl StoredCall {
             Some(within) => within.handed(),
             None => OuterCall::now().map_or_else(Headers::new, |outer| outer.handed),
         };
-        // It will begin in this cluster, wherever the call of the handler came from.
+        // A stored call has crossed no bridges, even if the call of its handler has.
         trace.remove(VIA_HEADER);
         let (headers, fault) = headers::merge(shared.options.headers(), options.headers(), &trace);
         fault.map_or(Ok(()), Err)?;

@@ -75,8 +75,8 @@ impl Product for Nebula {
         Ok(client.echo(body).await?)
     }
 
-    /// A member with only the lower layer. The relay gets the same from it as from a whole node, which would take much
-    /// more CPU time and memory for its own picture of the cluster.
+    /// A member with only the lower layer. That has all the connections and gossip of a whole node, which would take
+    /// much more CPU time and memory for its own picture of the cluster.
     async fn idle_node(relay: &str, number: usize) -> Result<Mesh, Failure> {
         let mut limits = Limits::default();
         limits.kept_connections = KEPT_CONNECTIONS;
