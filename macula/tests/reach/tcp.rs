@@ -120,7 +120,7 @@ async fn nodes_change_to_tcp_and_back_when_udp_fails_for_a_while() {
 
         world.network.heal();
         let silence = call_for(35 * SECOND, &a, &b).await;
-        assert!(silence < 2 * SECOND, "{blocked:?}: {silence:?}");
+        assert!(silence < SECOND / 2, "{blocked:?}: {silence:?}");
         for (from, to) in [(&a, &world.relays[0]), (&world.relays[0], &b), (&a, &b)] {
             assert!(is_direct(from, to), "{blocked:?}: {:?}", from.path(&to.id()));
         }
