@@ -92,7 +92,8 @@ pub(crate) const LANE_HIGH_WATER: usize = 1 << 20;
 pub(crate) const LANE_CAPACITY: usize = 64 << 20;
 /// The number of bodies on their own streams that one peer may have in transfer: 64.
 pub(crate) const BODY_STREAMS: u32 = 64;
-/// The same until the first one arrives, since QUIC keeps memory for each stream that it allows: 4.
+/// The number of streams for bodies that a peer may open until its first one arrives: 4. QUIC keeps
+/// memory for each stream that it allows.
 pub(crate) const FIRST_BODY_STREAMS: u32 = 4;
 /// The number of calls with streams that a node has to another one at once: 512.
 pub const STREAMING_CALLS: u32 = 512;

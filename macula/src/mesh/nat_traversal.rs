@@ -238,7 +238,8 @@ const MAX_CANDIDATES: usize = 8;
 /// The rounds of probes in one attempt, and the pause after each round: ten quick ones, then slower ones.
 const PROBES: [(u32, Duration); 2] =
     [(10, Duration::from_millis(20)), (15, Duration::from_millis(200))];
-/// The same for a node that reaches its relays only over TCP. It can open no NAT, so it only looks for the peer in its own network.
+/// The rounds of probes of a node that reaches its relays only over TCP. It can open no NAT, so it only looks for the
+/// peer in its own network.
 const PROBES_WITHOUT_UDP: [(u32, Duration); 1] = [(3, Duration::from_millis(500))];
 /// The peer has dialled if there is a direct connection, for which this node looks so often.
 const CHECK_PERIOD: Duration = Duration::from_millis(50);

@@ -325,9 +325,9 @@ mod tests {
         async fn send(&self) -> Vec<String>;
     }
 
-    struct Postman(Node);
+    struct MailServer(Node);
 
-    impl Mail for Postman {
+    impl Mail for MailServer {
         async fn send(&self) -> Vec<String> {
             let call = StoredCall::try_from(MailClient::new(&self.0).send()).unwrap();
             call.headers().map(|(key, _)| key.to_owned()).collect()
@@ -340,7 +340,7 @@ mod tests {
         let builder = Node::builder("a").cookie("of this test");
         let network = macula::MemoryNetwork::new(1);
         let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
-        node.serve(Postman(node.clone())).await.unwrap();
+        node.serve(MailServer(node.clone())).await.unwrap();
         let mail = MailClient::new(&node);
         let trace = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         let call = mail.send().header(VIA_HEADER, "hq").header("traceparent", trace);
