@@ -139,12 +139,16 @@ impl Jobs {
     ///
     /// The node has stopped, or is a runner of this queue already.
     pub async fn run(&self) -> Result<ServiceHandle, JobsError> {
-        let Queue { node, name, identity, .. } = &*self.0;
-        let service = Service::new(AdminService(self.clone()))
+        Ok(self.0.node.serve(self.runner()).await?)
+    }
+
+    // Not in `run`, which is compiled anew in each program that awaits it.
+    fn runner(&self) -> Service {
+        let Queue { name, identity, .. } = &*self.0;
+        Service::new(AdminService(self.clone()))
             .name(format!("{SERVICE_PREFIX}{name}"))
             .metadata(IDENTITY_KEY, identity)
-            .plugin(RunnerPlugin(self.clone()));
-        Ok(node.serve(service).await?)
+            .plugin(RunnerPlugin(self.clone()))
     }
 
     /// The name of the queue in the cluster.

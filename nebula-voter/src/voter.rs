@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -96,6 +97,18 @@ impl Voter {
     ///
     /// [`VoterError`]: the names are wrong, or the directory cannot be used.
     pub async fn start_on(self, node: &Node) -> Result<RunningVoter, VoterError> {
+        self.start_boxed(node).await
+    }
+
+    // Boxed so that Raft is compiled once, in this crate, and not in each program that starts a voter.
+    fn start_boxed(
+        self,
+        node: &Node,
+    ) -> Pin<Box<dyn Future<Output = Result<RunningVoter, VoterError>> + Send + '_>> {
+        Box::pin(self.start(node))
+    }
+
+    async fn start(self, node: &Node) -> Result<RunningVoter, VoterError> {
         let among = check_names(self.among.unwrap_or_else(|| vec![node.name().to_owned()]))?;
         if !among.iter().any(|name| name == node.name()) {
             return Err(VoterError::NotAmong { node: node.name().to_owned(), voters: among });

@@ -135,7 +135,8 @@ impl OpaqueEvents {
         buffer: usize,
     ) -> Result<Subscription<OpaqueEvent>, SubscribeError> {
         let subscribe = Subscribe::new(&self.node).buffer(buffer).from_others();
-        in_runtime(&self.node, subscribe.begin_on(Arc::clone(&self.topic))).await
+        let topic = Arc::clone(&self.topic);
+        subscribe.begin_on(|_| Ok(topic)).await
     }
 
     /// Publishes an event as one of this node.

@@ -171,19 +171,33 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
         Subscribe { node, wanted, buffer, is_lossless, skips_own, kind: PhantomData }
     }
 
-    async fn begin(self) -> Result<Subscription<E>, SubscribeError> {
-        let topic = EventHub::of(self.node).topic::<E>(self.node)?;
-        self.begin_on(topic).await
-    }
-
-    pub(super) async fn begin_on(
+    /// Subscribes to the topic that `topic` finds when this is awaited.
+    pub(super) fn begin_on(
         self,
-        topic: Arc<Topic>,
-    ) -> Result<Subscription<E>, SubscribeError> {
+        topic: impl FnOnce(&Node) -> Result<Arc<Topic>, SubscribeError> + Send + 'static,
+    ) -> BoxFuture<'n, Result<Subscription<E>, SubscribeError>> {
         let Self { node, wanted, buffer, is_lossless, skips_own, .. } = self;
+        Box::pin(in_runtime(node, async move {
+            let topic = topic(node)?;
+            let skipped = skips_own.then_some(node.id());
+            let subscriber = LocalSubscription::new(wanted?, is_lossless, skipped, buffer);
+            let registered = register(node, topic, subscriber, E::INFO.keep_last, skips_own);
+            Ok(Subscription::new(registered.await?))
+        }))
+    }
+}
+
+/// Adds a subscriber to its topic, and tells the publishers.
+// Boxed so that it is compiled once, and not for each type of event.
+fn register(
+    node: &Node,
+    topic: Arc<Topic>,
+    subscriber: LocalSubscription,
+    keep_last: bool,
+    skips_own: bool,
+) -> BoxFuture<'_, Result<SubscriptionGuard, SubscribeError>> {
+    Box::pin(async move {
         let hub = EventHub::of(node);
-        let skipped = skips_own.then_some(node.id());
-        let subscriber = LocalSubscription::new(wanted?, is_lossless, skipped, buffer);
         let registration = SubscriptionGuard::new(&topic, node, subscriber)?;
         let has_started =
             run_in_task(node, start_receiver(Arc::clone(&topic), node.clone())).await?;
@@ -196,7 +210,7 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
             _ => wait_for_directory(node).await,
         }
         // Publishers that take longer are told in the background.
-        if E::INFO.keep_last {
+        if keep_last {
             let kept = registration.fetch_last_events(skips_own).await;
             registration.begin_with(kept);
         } else {
@@ -204,8 +218,8 @@ impl<'n, E: Event, Keys> Subscribe<'n, E, Keys> {
             registration.subscriber.begin();
         }
         topic.notify_changed();
-        Ok(Subscription::new(registration))
-    }
+        Ok(registration)
+    })
 }
 
 /// Waits for a short time until the records of all nodes have arrived.
@@ -216,12 +230,12 @@ async fn wait_for_directory(node: &Node) {
     let _ = timeout(DIRECTORY_TIMEOUT, complete).await;
 }
 
-impl<'n, E: Event, Keys: 'n> IntoFuture for Subscribe<'n, E, Keys> {
+impl<'n, E: Event, Keys> IntoFuture for Subscribe<'n, E, Keys> {
     type Output = Result<Subscription<E>, SubscribeError>;
     type IntoFuture = BoxFuture<'n, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(in_runtime(self.node, self.begin()))
+        self.begin_on(|node| Ok(EventHub::of(node).topic::<E>(node)?))
     }
 }
 

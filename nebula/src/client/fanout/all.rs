@@ -56,12 +56,12 @@ impl<'a, M: Method> IntoFuture for All<'a, M> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        fan_out(self.0, "all", outcome, |call| async move {
+        Box::pin(fan_out(self.0, "all", outcome, |call| async move {
             let machine = FanoutMachine::all(call.targets.clone(), || call.why.clone())?;
             Ok(call
                 .run::<M, _>(machine, None, |all, elapsed, log| all.into_replies(elapsed, log))
                 .await)
-        })
+        }))
     }
 }
 

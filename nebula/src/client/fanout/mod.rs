@@ -19,7 +19,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt};
 use macula::rpc::Headers;
 use tokio::task::coop::unconstrained;
@@ -77,12 +76,13 @@ pub(crate) struct FanoutCall {
 }
 
 /// Makes a call of this `kind` inside its span: finds the targets, and lets `run` ask them.
-fn fan_out<'a, M: Method, T: 'a, F: Future<Output = T> + Send + 'a>(
-    UnsentCall { mut spec, args, input }: UnsentCall<'a, M>,
+// Callers box it. Under a bound like `T: 'a`, the compiler would prove again and again that a node is `Send`.
+fn fan_out<M: Method, T, F: Future<Output = T>>(
+    UnsentCall { mut spec, args, input }: UnsentCall<'_, M>,
     kind: &'static str,
     outcome: fn(&T) -> &'static str,
-    run: impl FnOnce(FanoutCall) -> F + Send + 'a,
-) -> BoxFuture<'a, T> {
+    run: impl FnOnce(FanoutCall) -> F,
+) -> impl Future<Output = T> {
     let node = spec.node();
     let made = async move {
         let mut values = CallValues::<M>::new(args, input);
@@ -94,7 +94,7 @@ fn fan_out<'a, M: Method, T: 'a, F: Future<Output = T> + Send + 'a>(
         }
         ended
     };
-    in_runtime(node, made).boxed()
+    in_runtime(node, made)
 }
 
 impl FanoutCall {

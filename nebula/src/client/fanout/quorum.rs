@@ -39,7 +39,7 @@ impl<'a, M: Method> IntoFuture for Quorum<'a, M> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        fan_out(self.call, "quorum", success, move |mut call| async move {
+        Box::pin(fan_out(self.call, "quorum", success, move |mut call| async move {
             if call.why.is_final() {
                 return Err(QuorumError::NoTarget(call.why));
             }
@@ -49,7 +49,7 @@ impl<'a, M: Method> IntoFuture for Quorum<'a, M> {
                 all.into_votes(elapsed, log)
             })
             .await
-        })
+        }))
     }
 }
 
@@ -115,13 +115,13 @@ impl<'a, M: Method> IntoFuture for First<'a, M> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        fan_out(self.call, "first", success, move |call| async move {
+        Box::pin(fan_out(self.call, "first", success, move |call| async move {
             let machine = FanoutMachine::first(call.targets.clone(), || call.why.clone())?;
             call.run::<M, _>(machine, self.success, |first, elapsed, log| {
                 first.into_first(elapsed, log)
             })
             .await
-        })
+        }))
     }
 }
 
