@@ -175,6 +175,10 @@ pub(crate) struct DeltaBuilder {
 }
 
 impl DeltaBuilder {
+    pub(crate) fn reserve(&mut self, values: usize) {
+        self.values.reserve(values);
+    }
+
     pub(crate) fn add(&mut self, place: &ValuePlace, version: &Version) {
         let next = self.positions.len() as u32;
         let object = *self.positions.entry(Arc::clone(&place.object)).or_insert(next);
