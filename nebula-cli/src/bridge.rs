@@ -93,8 +93,11 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
         BridgeError::Node(text) => CommandError::Alone(text),
         error => usage(error),
     })?;
-    eprintln!("nebula: the bridge of `{}` is at {}", command.cluster, bridge.outer().local_addr());
-    bridge.run_until_signal().await.map_err(|error| CommandError::NotRun(error.to_string()))
+    let (cluster, address) = (&command.cluster, bridge.outer().local_addr());
+    // Whoever has read the line may send a signal at once, so signals are watched first.
+    let say = async { eprintln!("nebula: the bridge of `{cluster}` is at {address}") };
+    let (ended, ()) = tokio::join!(biased; bridge.run_until_signal(), say);
+    ended.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
 fn outer_cookie(command: &BridgeCommand) -> Result<String, CommandError> {

@@ -46,8 +46,11 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
     })?;
     let port = node.mesh().record(&node.id()).and_then(|record| record.tcp_port());
     let tcp = port.map(|port| format!(", and at TCP port {port}"));
-    eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default());
-    node.run_until_signal().await.map_err(|error| CommandError::NotRun(error.to_string()))
+    // Whoever has read the line may send a signal at once, so signals are watched first.
+    let say =
+        async { eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default()) };
+    let (ended, ()) = tokio::join!(biased; node.run_until_signal(), say);
+    ended.map_err(|error| CommandError::NotRun(error.to_string()))
 }
 
 pub(crate) async fn gateway(
