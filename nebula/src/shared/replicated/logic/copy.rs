@@ -34,7 +34,7 @@ impl Replica {
     /// Begins to copy the [`delta`](Self::delta). There must be no other copy, and no merge that has not ended.
     pub(crate) fn begin_copy(&mut self, since: &Seen) -> Option<DeltaCopy> {
         let mut copy = DeltaCopy::new(since, self.seen())?;
-        // Otherwise, a step in which the list grows moves all values so far, while readers wait.
+        // Reserved now, since a list that grows in a step moves all its values while readers wait.
         let changes =
             copy.until.iter().map(|(writer, last)| last.saturating_sub(since.last(writer)));
         let changes = changes.fold(0, u64::saturating_add);
