@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::{ListCodecError, decode_list, encode_list};
 use crate::identity::NodeId;
+use crate::sorted::sort_by_key;
 
 /// The most bytes of one fact.
 pub(crate) const MAX_FACT_BYTES: usize = 192;
@@ -143,7 +144,7 @@ impl LoadReportTable {
             others.select_nth_unstable_by_key(fit, order);
             others.truncate(fit);
         }
-        others.sort_unstable_by_key(order);
+        sort_by_key(&mut others, order);
 
         let mut batch = Vec::new();
         let mut spent = 0;

@@ -10,6 +10,7 @@ use rustls::sign::SigningKey;
 use rustls::{CipherSuite, SignatureScheme};
 
 use super::NodeId;
+use crate::sorted::sort_by_key;
 
 /// The bytes before the 32 bytes of a seed in PKCS #8 (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] =
@@ -57,7 +58,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[allow(deprecated)]
     let mut provider = chosen::default_provider();
     let preferred = CipherSuite::TLS13_AES_128_GCM_SHA256;
-    provider.cipher_suites.sort_by_key(|suite| suite.suite() != preferred);
+    sort_by_key(&mut provider.cipher_suites, |suite| suite.suite() != preferred);
     Arc::new(provider)
 });
 

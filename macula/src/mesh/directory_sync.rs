@@ -1,6 +1,5 @@
 //! Synchronizes the directory of a node with those of its peers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +17,7 @@ use crate::directory::replica::{
 use crate::identity::NodeId;
 use crate::limits;
 use crate::membership::{Member, MembershipInput, RecordVersionHint};
+use crate::sorted::SortedSet;
 use crate::transport::link::PeerLink;
 use crate::transport::{DialError, LaneClosed};
 use crate::util::log_throttle::{LogSubject, LogTopic};
@@ -309,7 +309,7 @@ impl MeshInner {
     /// Contacts members that are missing in the directory of a peer. Those that cannot be reached are
     /// dead.
     pub(super) fn check_members_missing_in(self: &Arc<Self>, theirs: &[NodeRecordVersion]) {
-        let known: BTreeSet<NodeId> = theirs.iter().map(|entry| entry.node).collect();
+        let known: SortedSet<NodeId> = theirs.iter().map(|entry| entry.node).collect();
         let missing: Vec<Member> = {
             let state = self.state();
             let missing = state.alive.values().filter(|member| !known.contains(&member.id));

@@ -26,7 +26,7 @@ use crate::join::local_peers::LocalDiscovery;
 use crate::join::resolve::NameResolver;
 use crate::join::{Joining, Seed, SeedError, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, sort_by};
 use crate::text::Safe;
 
 /// The interval at which the runtime directory is read and due attempts begin.
@@ -213,7 +213,7 @@ impl JoinTask {
             Some((attempts.due(&live_nodes, now)?, target.clone()))
         });
         let mut due: Vec<_> = due.collect();
-        due.sort();
+        sort_by(&mut due, Ord::cmp);
         let chosen: Vec<_> = due.into_iter().take(most).map(|(_, target)| target).collect();
         for target in &chosen {
             if let Some(attempts) = self.attempts.get_mut(target) {

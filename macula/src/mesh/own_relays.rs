@@ -1,6 +1,5 @@
 //! Finds out whether this node is behind a NAT, and keeps its connections to relays.
 
-use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +16,7 @@ use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::membership::MembershipInput;
 use crate::rpc::channel::Channel;
-use crate::sorted::SortedMap;
+use crate::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::transport::DialError;
 use crate::transport::relay::frame::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
@@ -201,7 +200,7 @@ impl MeshInner {
         };
         let mut relays: Vec<_> = known.iter().map(|(relay, addr)| (*relay, *addr)).collect();
         relays.retain(|(relay, _)| self.may_reach_relay(relay));
-        relays.sort_by_cached_key(|(relay, _)| rank(relay));
+        sort_by_key(&mut relays, |(relay, _)| rank(relay));
         relays.truncate(OWN_RELAYS);
         relays
     }
@@ -221,9 +220,9 @@ impl MeshInner {
 
     /// The nodes to which connections must stay open although no calls use them: the relays, and for a relay those
     /// that it serves, which it could not dial.
-    pub(super) fn needed_nodes(&self) -> BTreeSet<NodeId> {
-        let Some(socket) = &self.endpoint.relays else { return BTreeSet::new() };
-        let mut needed: BTreeSet<_> = self.known_relays().into_keys().collect();
+    pub(super) fn needed_nodes(&self) -> SortedSet<NodeId> {
+        let Some(socket) = &self.endpoint.relays else { return SortedSet::new() };
+        let mut needed: SortedSet<_> = self.known_relays().into_keys().collect();
         if self.reach.is_relay {
             let me = NodeIdPrefix::new(&self.me().id);
             let users =

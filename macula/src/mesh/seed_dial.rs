@@ -67,7 +67,7 @@ pub(crate) async fn dial_seed_addrs(
     let mut waiting = addrs.into_iter().filter(|addr| !live_nodes.is_at(*addr, answered(addr)));
 
     // A successful dial makes the peer a member, so the members are recorded first.
-    let members: BTreeSet<_> = inner.state().alive.keys().copied().collect();
+    let members: SortedSet<_> = inner.state().alive.keys().copied().collect();
 
     // Once a node answers, the attempt does not wait for programs to start at other addresses.
     let has_met = Arc::new(AtomicBool::new(false));

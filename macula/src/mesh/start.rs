@@ -279,7 +279,8 @@ impl MeshInner {
                 () = task => {}
                 () = end => {}
             }
-        };
+        }
+        .boxed();
         match &self.io {
             Some(thread) => drop(self.tasks.spawn_on(task, thread.handle())),
             None => drop(self.tasks.spawn(task)),

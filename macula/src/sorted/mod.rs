@@ -1,16 +1,20 @@
-//! A map and a set that keep their entries in one sorted list. For nebula, and no stable API.
+//! A map, a set and a sort that are quick to compile. For nebula, and no stable API.
 //!
-//! They work like `BTreeMap` and `BTreeSet`, and each new type of entries takes a fifth of the time to compile. An
-//! insertion or removal moves all entries behind it. So use them for up to a few thousand entries, or for more if they are
-//! collected at once and then only read.
+//! The map and the set keep their entries in one sorted list. They work like `BTreeMap` and `BTreeSet`, and each new
+//! type of entries takes a fifth of the time to compile. An insertion or removal moves all entries behind it. So use them for
+//! up to a few thousand entries, or for more if they are collected at once and then only read.
+//!
+//! The sort compares through a pointer, so use that of slices on the way of a call.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod map;
 mod set;
+mod sort;
 
 pub use self::map::{Entry, SortedMap};
 pub use self::set::SortedSet;
+pub use self::sort::{sort_by, sort_by_key};
 
 #[cfg(test)]
 mod tests {
@@ -25,6 +29,16 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn sorts_give_the_order_of_the_stable_sort_of_slices(items in pairs()) {
+            let (mut expected, mut compared, mut keyed) = (items.clone(), items.clone(), items);
+            expected.sort_by_key(|(key, _)| *key);
+            sort_by(&mut compared, |a, b| a.0.cmp(&b.0));
+            sort_by_key(&mut keyed, |(key, _)| *key);
+            prop_assert_eq!(&compared, &expected);
+            prop_assert_eq!(&keyed, &expected);
+        }
+
         #[test]
         fn map_has_the_entries_of_a_tree_after_the_same_changes(first in pairs(), changes in pairs()) {
             let mut map: SortedMap<_, _> = first.iter().copied().collect();

@@ -1,11 +1,12 @@
 //! Answers the questions of operators.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt, StreamExt as _, stream};
 use macula::IncidentKind;
 use macula::identity::NodeId;
 use nebula::{DesiredState, Node, ServiceHandle, ServiceState, Stream};
@@ -129,7 +130,7 @@ impl NodeReport {
             time: SystemTime::now(),
             window: Duration::ZERO,
             methods: Vec::new(),
-            refused_calls: [].into(),
+            refused_calls: BTreeMap::new(),
             failed_calls: Vec::new(),
             refused_peers: Vec::new(),
             events: Vec::new(),
@@ -274,8 +275,10 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
             sleep(LOOK_INTERVAL).await;
         }
     };
-    let (busy, unguarded) =
-        tokio::join!(join_all(drained.into_iter().map(withdraw)), timeout(within, unguarded));
+    let (busy, unguarded) = tokio::join!(
+        join_all(drained.into_iter().map(withdraw).map(FutureExt::boxed)),
+        timeout(within, unguarded)
+    );
     let bridge = unguarded.is_err().then(|| BRIDGE_METHOD.0.to_owned());
     busy.into_iter().flatten().chain(bridge).collect()
 }
@@ -299,5 +302,9 @@ pub(super) async fn resume(node: &Node) -> Vec<String> {
         };
         offered.err().filter(|_| !is_singleton).map(|error| format!("`{name}`: {error}"))
     };
-    join_all(drained.into_iter().map(offer)).await.into_iter().flatten().collect()
+    join_all(drained.into_iter().map(offer).map(FutureExt::boxed))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
 use tokio::select;
 use tokio::sync::watch;
@@ -61,7 +61,12 @@ impl Node {
             let stopping = managed
                 .into_iter()
                 .map(|service| tokio::spawn(async move { service.stop().await }.boxed()));
-            let stopping = join_all(stopping.collect::<Vec<_>>());
+            let stopping: Vec<_> = stopping.collect();
+            let stopping = async {
+                for task in stopping {
+                    drop(task.await);
+                }
+            };
             let idle = async {
                 for served in &services {
                     served.idle().await;
@@ -204,7 +209,7 @@ impl ReceivedSignals {
         let mut signals = TerminationSignals::new()
             .map_err(|error| Error::msg(format!("signals cannot be received: {error}")))?;
         let (sender, received) = watch::channel(Vec::new());
-        tokio::spawn(async move {
+        let receive = async move {
             for _ in 0..2 {
                 select! {
                     signal = signals.next() => sender.send_modify(|all| all.push(signal)),
@@ -212,7 +217,8 @@ impl ReceivedSignals {
                 }
             }
             sender.closed().await;
-        });
+        };
+        tokio::spawn(receive.boxed());
         Ok(watched.insert(received).clone())
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use macula::rpc::admission::Gate;
-use macula::sorted::SortedMap;
+use macula::sorted::{SortedMap, sort_by_key};
 use macula::sync::Mutex;
 use tokio::sync::Notify;
 
@@ -251,7 +251,7 @@ impl ServiceCore {
             }
         });
         let mut others = Vec::from_iter(own.iter().flatten().cloned());
-        others.sort_by_key(Arc::as_ptr);
+        sort_by_key(&mut others, Arc::as_ptr);
         others.dedup_by(|one, next| Arc::ptr_eq(one, next));
         let closed = AtomicU8::new(0);
         let owner = Mutex::new(Some(service));

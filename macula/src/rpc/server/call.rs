@@ -269,7 +269,7 @@ impl IncomingCall {
         let message = answer.reply(self.id, self.load_left(), status);
         // The call counts until the peer has its reply: a draining node waits for that.
         let channel = self.channel.clone();
-        channel.server.executor.spawn_io(self.send_on_stream(message));
+        channel.server.executor.spawn_io(self.send_on_stream(message).boxed());
     }
 
     /// Sends a long reply, unless the caller stops waiting for it.

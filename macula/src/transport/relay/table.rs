@@ -3,7 +3,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::frame::{LinkToken, NodeIdPrefix};
-use crate::sorted::{SortedMap, SortedSet};
+use crate::sorted::{SortedMap, SortedSet, sort_by};
 
 /// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
 /// forgotten.
@@ -22,9 +22,9 @@ const MAX_UNCONNECTED: usize = 64;
 /// The connections of a node that go through no relay, and the nodes that it reaches through relays.
 #[derive(Debug, Default)]
 pub(crate) struct RelayTable {
-    links: BTreeMap<LinkToken, DirectLink>,
-    nodes: BTreeMap<NodeIdPrefix, DirectPeer>,
-    moved: BTreeSet<LinkToken>,
+    links: SortedMap<LinkToken, DirectLink>,
+    nodes: SortedMap<NodeIdPrefix, DirectPeer>,
+    moved: SortedSet<LinkToken>,
     /// Nodes for which packets have come, and to which there is no connection.
     unconnected: SortedSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
@@ -106,7 +106,7 @@ impl RelayTable {
     }
 
     /// The connections that were noted since the last call.
-    pub(crate) fn take_moved(&mut self) -> BTreeSet<LinkToken> {
+    pub(crate) fn take_moved(&mut self) -> SortedSet<LinkToken> {
         std::mem::take(&mut self.moved)
     }
 
@@ -225,7 +225,7 @@ impl RelayTable {
     }
 
     /// The nodes for which this one has passed on something within this time.
-    pub(crate) fn users(&self, time: Duration, now: Instant) -> BTreeSet<NodeIdPrefix> {
+    pub(crate) fn users(&self, time: Duration, now: Instant) -> SortedSet<NodeIdPrefix> {
         let is_user = |node: &DirectPeer| {
             node.forwarded.is_some_and(|at| now.saturating_duration_since(at) < time)
         };
@@ -235,8 +235,8 @@ impl RelayTable {
     fn insert_route(&mut self, node: NodeIdPrefix, route: RelayRoute) {
         if self.routes.len() >= MAX_ROUTES {
             let mut uses: Vec<_> = self.routes.values().map(|route| route.last_use).collect();
-            let (_, median, _) = uses.select_nth_unstable(MAX_ROUTES / 2);
-            let median = *median;
+            sort_by(&mut uses, Ord::cmp);
+            let median = uses.get(MAX_ROUTES / 2).copied().unwrap_or_default();
             self.routes.retain(|_, route| route.last_use > median);
         }
         self.uses += 1;

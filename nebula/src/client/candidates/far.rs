@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use macula::directory::{NodeRecord, NodeStatus, Provider, ServiceRecord, View};
+use macula::sorted::sort_by;
 
 use super::Candidates;
 use super::query::{ProviderQuery, wrong_shape};
@@ -86,7 +87,7 @@ impl ProviderQuery<'_> {
             obstacle.is_none().then(|| NodeRef { id: record.node, name: name.into() })
         };
         let mut nodes: Vec<_> = view.providers(id).iter().filter_map(bridge).collect();
-        nodes.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+        sort_by(&mut nodes, |a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
         nodes.dedup();
         nodes.into()
     }

@@ -6,10 +6,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeSet;
-
 use macula::directory::{NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
+use macula::sorted::{SortedSet, sort_by};
 
 use super::far::is_bridged;
 use crate::client::calling_node::CallingNode;
@@ -80,7 +79,7 @@ impl ProviderQuery<'_> {
     fn find_among(&self, targets: &TargetFilter, view: &View) -> FoundProviders {
         let Self { own_node, plan } = self;
         let mut other_shape = None;
-        let mut named = BTreeSet::new();
+        let mut named = SortedSet::new();
         let matching = |id: &NodeId| {
             let record = view.node(id)?.record.as_ref()?;
             let is_match = targets.matches(record) && self.takes_version(record);
@@ -122,7 +121,7 @@ impl ProviderQuery<'_> {
             }),
         };
         let mut reasons: Vec<_> = view.nodes().iter().map(reason).collect();
-        reasons.sort_by(|(a, kept), (b, also)| {
+        sort_by(&mut reasons, |(a, kept), (b, also)| {
             kept.is_some().cmp(&also.is_some()).then_with(|| a.cmp(b))
         });
         let why = reasons.into_iter().fold(self.plan.why(), |why, (name, reason)| match reason {

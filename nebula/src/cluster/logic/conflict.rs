@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use macula::directory::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeStatus, ServiceRecord, View};
 use macula::identity::NodeId;
-use macula::sorted::{SortedMap, SortedSet};
+use macula::sorted::{SortedMap, SortedSet, sort_by};
 use macula::text::{Safe, is_hidden};
 use serde::{Deserialize, Serialize};
 
@@ -56,7 +56,7 @@ pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
             (theirs != ours).then_some(TopologyConflict { node, ours, theirs })
         })
         .collect();
-    found.sort_by(|a, b| (&a.node.name, a.node.id).cmp(&(&b.node.name, b.node.id)));
+    sort_by(&mut found, |a, b| (&a.node.name, a.node.id).cmp(&(&b.node.name, b.node.id)));
     found
 }
 

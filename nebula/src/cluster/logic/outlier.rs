@@ -14,10 +14,10 @@
 //! [`retain`](OutlierTable::retain) removes it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula::identity::NodeId;
+use macula::sorted::{SortedMap, sort_by};
 use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ const JITTER: u32 = 100;
 /// The nodes on which calls have failed.
 #[derive(Debug, Default)]
 pub(crate) struct OutlierTable {
-    nodes: BTreeMap<NodeId, NodeFailures>,
+    nodes: SortedMap<NodeId, NodeFailures>,
 }
 
 #[derive(Debug, Default)]
@@ -132,7 +132,7 @@ impl OutlierTable {
                 Some((Reverse((entry.ejections, ejected.until)), at))
             })
             .collect();
-        worst.sort_unstable();
+        sort_by(&mut worst, Ord::cmp);
         for (_, at) in worst.into_iter().take(most) {
             candidates[at].suspect = true;
         }

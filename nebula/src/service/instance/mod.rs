@@ -314,7 +314,7 @@ impl Instance {
         &self,
         hook: Hooks,
         limit: Duration,
-        check: impl Fn(&HostedPlugin) -> BoxFuture<'_, Result<(), String>>,
+        check: impl Fn(&HostedPlugin) -> BoxFuture<'_, Result<(), String>> + Sync,
     ) -> Vec<NotReady> {
         let mut entries = self.entries();
         entries.retain(|entry| entry.has(hook));
@@ -322,7 +322,7 @@ impl Instance {
             let result = self.hook_scope().call(limit, async { check(&entry.link).await }).await;
             result.flatten().err().map(|reason| NotReady::new(entry.name().clone(), reason))
         });
-        join_all(checks).await.into_iter().flatten().collect()
+        join_all(checks.map(FutureExt::boxed)).await.into_iter().flatten().collect()
     }
 
     /// Advertises or withdraws the service in the cluster.

@@ -124,6 +124,13 @@ impl SchemaDefinitions {
     }
 }
 
+/// A schema with only this keyword.
+fn with_keyword(keyword: &str, value: Value) -> Value {
+    let mut schema = Map::new();
+    schema.insert(keyword.to_owned(), value);
+    schema.into()
+}
+
 /// The number of types with one name with which another one is compared.
 const MAX_NAMESAKES: usize = 64;
 
@@ -201,7 +208,7 @@ pub(super) fn referred(schema: &Value) -> Option<&str> {
 }
 
 pub(super) fn reference(name: &str) -> Value {
-    Value::from_iter([(REFERENCE, format!("{PREFIX}{name}"))])
+    with_keyword(REFERENCE, format!("{PREFIX}{name}").into())
 }
 
 /// Whether a value is a schema without references.
@@ -240,8 +247,8 @@ pub(super) fn any_of(keyword: &str, schemas: impl Iterator<Item = Value>) -> Val
     }
     match all.len() {
         // An enum without variants has no value.
-        0 => Value::from_iter([("not", Map::new())]),
+        0 => with_keyword("not", Map::new().into()),
         1 => all.pop().unwrap_or_default(),
-        _ => Value::from_iter([(keyword, all)]),
+        _ => with_keyword(keyword, all.into()),
     }
 }

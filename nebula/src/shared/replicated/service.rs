@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use macula::directory::NodeStatus;
 use nebula::call::{CallError, NodeRef};
 use nebula::{Context, Node, NodeId, Service, api, service};
@@ -42,6 +44,7 @@ pub(super) struct ReplicatedHub {
 impl ReplicatedHub {
     /// The values of a node. The first call starts the exchange with other nodes.
     pub(super) fn of(node: &Node) -> Arc<Self> {
+        node.extensions().get_or_insert_with(|| HandOver(|node| wait_while_serving(node).boxed()));
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
@@ -170,6 +173,15 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Gives the other nodes what they lack, before a node refuses calls because it stops.
 pub(crate) async fn hand_over(node: &Node) {
+    if let Some(hand_over) = node.extensions().get::<HandOver>() {
+        hand_over.0(node).await;
+    }
+}
+
+/// Set by the first use of shared state, so that a program without any does not contain its code.
+struct HandOver(fn(&Node) -> BoxFuture<'_, ()>);
+
+async fn wait_while_serving(node: &Node) {
     if let Some(hub) = node.extensions().get::<ReplicatedHub>() {
         wait_for_others(&hub, node, false).await;
     }

@@ -191,7 +191,7 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         if self.is_postcard() {
             self.begin::<V>(TypeKind::Map, &[], 0)?;
             let length = self.length()?;
-            let value = visitor.visit_map(EntryReader::new(self.descend()?, Some(length)))?;
+            let value = visitor.visit_map(&mut EntryReader::new(self.descend()?, Some(length)))?;
             self.ascend();
             self.end();
             return Ok(value);

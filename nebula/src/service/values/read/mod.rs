@@ -262,7 +262,7 @@ impl<'de> ValueReader<'de> {
 
     /// Decodes `length` entries by position.
     fn entries<V: Visitor<'de>>(&mut self, length: usize, visitor: V) -> Result<V::Value> {
-        let value = visitor.visit_seq(EntryReader::new(self.descend()?, Some(length)))?;
+        let value = visitor.visit_seq(&mut EntryReader::new(self.descend()?, Some(length)))?;
         self.ascend();
         Ok(value)
     }
