@@ -222,7 +222,7 @@ impl MeshInner {
     /// that it serves, which it could not dial.
     pub(super) fn needed_nodes(&self) -> SortedSet<NodeId> {
         let Some(socket) = &self.endpoint.relays else { return SortedSet::new() };
-        let mut needed: SortedSet<_> = self.known_relays().into_keys().collect();
+        let mut needed: Vec<_> = self.known_relays().into_keys().collect();
         if self.reach.is_relay {
             let me = NodeIdPrefix::new(&self.me().id);
             let users =
@@ -238,7 +238,7 @@ impl MeshInner {
             let tunnelled = self.channels().into_iter().filter(|it| it.link.is_tunnelled);
             needed.extend(tunnelled.map(|channel| channel.link.peer.id));
         }
-        needed
+        SortedSet::from_iter(needed)
     }
 
     /// Passes packets on to where those of a node come from at present: a NAT may give it another address. Dials

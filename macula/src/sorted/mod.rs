@@ -4,7 +4,7 @@
 //! type of entries takes a fifth of the time to compile. An insertion or removal moves all entries behind it. So use them for
 //! up to a few thousand entries, or for more if they are collected at once and then only read.
 //!
-//! The sort compares through a pointer, so use that of slices on the way of a call.
+//! The sort allocates and compares through a function pointer. Where every call would pay for that, use `slice::sort`.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

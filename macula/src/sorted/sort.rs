@@ -1,4 +1,4 @@
-//! The sorts of slices are much code for each type and closure. These sort positions, with code that all types share.
+//! `slice::sort` is compiled again for each type and closure. These functions sort indices instead, with one copy of it.
 
 use std::cmp::Ordering;
 
@@ -22,14 +22,14 @@ pub fn sort_by_key<T, K: Ord>(items: &mut [T], mut key: impl FnMut(&T) -> K) {
     }
 }
 
-/// The positions of the items, that of the least first.
+/// The indices of the items, from the least item to the greatest.
 fn order(count: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
     let mut order: Vec<usize> = (0..count).collect();
     order.sort_by(|a, b| compare(*a, *b));
     order
 }
 
-/// Brings the item at `order[n]` to the position `n`, one cycle after the other.
+/// Brings the item at `order[n]` to the index `n`, one cycle after the other.
 fn arrange(mut order: Vec<usize>, swap: &mut dyn FnMut(usize, usize)) {
     for start in 0..order.len() {
         let mut to = start;

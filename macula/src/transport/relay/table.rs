@@ -11,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::frame::{LinkToken, NodeIdPrefix};
-use crate::sorted::{SortedMap, SortedSet, sort_by};
+use crate::sorted::{SortedMap, SortedSet};
 
 /// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
 /// forgotten.
@@ -235,8 +235,8 @@ impl RelayTable {
     fn insert_route(&mut self, node: NodeIdPrefix, route: RelayRoute) {
         if self.routes.len() >= MAX_ROUTES {
             let mut uses: Vec<_> = self.routes.values().map(|route| route.last_use).collect();
-            sort_by(&mut uses, Ord::cmp);
-            let median = uses.get(MAX_ROUTES / 2).copied().unwrap_or_default();
+            let (_, median, _) = uses.select_nth_unstable(MAX_ROUTES / 2);
+            let median = *median;
             self.routes.retain(|_, route| route.last_use > median);
         }
         self.uses += 1;

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 
 use macula::directory::{NodeRecord, NodeStatus, Provider, ServiceRecord, View};
-use macula::sorted::sort_by;
 
 use super::Candidates;
 use super::query::{ProviderQuery, wrong_shape};
@@ -87,7 +86,7 @@ impl ProviderQuery<'_> {
             obstacle.is_none().then(|| NodeRef { id: record.node, name: name.into() })
         };
         let mut nodes: Vec<_> = view.providers(id).iter().filter_map(bridge).collect();
-        sort_by(&mut nodes, |a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+        nodes.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
         nodes.dedup();
         nodes.into()
     }

@@ -227,8 +227,9 @@ impl Candidates {
                 (Vec::new(), format!("the closure that picks panicked: {message}"))
             }
         };
-        let mut serving: SortedMap<_, _> = self.nodes.iter().map(|node| (node.id, node)).collect();
-        let chosen = chosen.iter().filter_map(|info| serving.remove(&info.id()).cloned());
+        let mut serving: SortedMap<_, _> =
+            self.nodes.iter().map(|node| (node.id, Some(node))).collect();
+        let chosen = chosen.iter().filter_map(|info| serving.get_mut(&info.id())?.take().cloned());
         let chosen: Vec<_> = chosen.collect();
         plan.targets = TargetFilter::Picked(chosen.iter().map(|node| node.id).collect());
         if chosen.is_empty() {

@@ -79,7 +79,7 @@ impl ProviderQuery<'_> {
     fn find_among(&self, targets: &TargetFilter, view: &View) -> FoundProviders {
         let Self { own_node, plan } = self;
         let mut other_shape = None;
-        let mut named = SortedSet::new();
+        let mut named = Vec::new();
         let matching = |id: &NodeId| {
             let record = view.node(id)?.record.as_ref()?;
             let is_match = targets.matches(record) && self.takes_version(record);
@@ -98,13 +98,14 @@ impl ProviderQuery<'_> {
             }
             let Some(target) = matching(&provider.node) else { continue };
             if plan.takes(provider.key) {
-                named.insert(target);
+                named.push(target);
             } else {
                 other_shape = Some((target, SignatureKey::from_bytes(provider.key)));
             }
         }
         let node = |(name, id): (String, NodeId)| NodeRef { id, name: name.into() };
         let other_shape = other_shape.map(|(target, theirs)| (node(target), theirs));
+        let named = SortedSet::from_iter(named);
         FoundProviders { nodes: named.into_iter().map(node).collect(), other_shape }
     }
 

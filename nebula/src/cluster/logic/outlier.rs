@@ -17,7 +17,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sorted::{SortedMap, sort_by};
+use macula::sorted::SortedMap;
 use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
@@ -132,7 +132,7 @@ impl OutlierTable {
                 Some((Reverse((entry.ejections, ejected.until)), at))
             })
             .collect();
-        sort_by(&mut worst, Ord::cmp);
+        worst.sort_unstable();
         for (_, at) in worst.into_iter().take(most) {
             candidates[at].suspect = true;
         }

@@ -1,6 +1,6 @@
 //! Numbers and texts, and types of which only trials show what they take.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::definitions::any_of;
 use super::explorer::{Explorer, Found};
@@ -66,7 +66,10 @@ fn integer(bits: u32, is_signed: bool) -> Value {
         ("minimum", least),
         ("maximum", most),
     ];
-    keywords.into_iter().filter_map(|(keyword, value)| Some((keyword, value?))).collect()
+    let mut schema = Map::new();
+    schema
+        .extend(keywords.into_iter().filter_map(|(keyword, value)| Some((keyword.into(), value?))));
+    schema.into()
 }
 
 impl Explorer<'_, '_> {

@@ -36,6 +36,10 @@ pub(crate) use service::hand_over;
 
 /// Why the copy on disk of a node is not up to date.
 pub(crate) fn storage_error(node: &Node) -> Option<String> {
+    if !cfg!(feature = "persist") {
+        // There is no copy, and a program without shared state does not link what follows.
+        return None;
+    }
     node.extensions().get::<service::ReplicatedHub>()?.with(|state| state.storage_error.clone())
 }
 

@@ -44,7 +44,7 @@ pub(super) struct ReplicatedHub {
 impl ReplicatedHub {
     /// The values of a node. The first call starts the exchange with other nodes.
     pub(super) fn of(node: &Node) -> Arc<Self> {
-        node.extensions().get_or_insert_with(|| HandOver(|node| wait_while_serving(node).boxed()));
+        node.extensions().get_or_insert_with(|| HandOver(|node| hand_over_replica(node).boxed()));
         let mut is_new = false;
         let hub = node.extensions().get_or_insert_with(|| {
             is_new = true;
@@ -178,10 +178,10 @@ pub(crate) async fn hand_over(node: &Node) {
     }
 }
 
-/// Set by the first use of shared state, so that a program without any does not contain its code.
+/// Points to [`hand_over_replica`] once a node has a replica. A direct call would link the code of replicas into every program.
 struct HandOver(fn(&Node) -> BoxFuture<'_, ()>);
 
-async fn wait_while_serving(node: &Node) {
+async fn hand_over_replica(node: &Node) {
     if let Some(hub) = node.extensions().get::<ReplicatedHub>() {
         wait_for_others(&hub, node, false).await;
     }

@@ -51,8 +51,13 @@ impl WrittenValue {
 
     /// Returns an empty table for other values than tables.
     pub(crate) fn to_table(&self) -> Table {
-        let Self::Table { entries, .. } = self else { return Table::new() };
-        entries.iter().filter_map(|(name, value)| Some((name.clone(), value.to_value()?))).collect()
+        let mut table = Table::new();
+        if let Self::Table { entries, .. } = self {
+            table.extend(
+                entries.iter().filter_map(|(name, value)| Some((name.clone(), value.to_value()?))),
+            );
+        }
+        table
     }
 
     pub(crate) fn text(&self) -> Option<&str> {

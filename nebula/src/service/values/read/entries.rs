@@ -10,7 +10,7 @@ use super::{ReadError, Result, ValueReader};
 use crate::service::values::Format;
 use crate::service::values::cbor::{self, CborToken};
 
-/// The elements of a list, or the keys and values of a map.
+/// The elements of a list, or the keys and values of a map. Visitors always get it as `&mut`, so that each is compiled once.
 pub(super) struct EntryReader<'r, 'de> {
     reader: &'r mut ValueReader<'de>,
     /// The number of remaining entries. `None` if an end marker follows the last one.
