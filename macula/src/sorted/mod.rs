@@ -1,4 +1,4 @@
-//! A map, a set and a sort that are quick to compile. For nebula, and no stable API.
+//! A map, a set and a sort that compile to little code. For nebula, and no stable API.
 //!
 //! The map and the set keep their entries in one sorted list. They work like `BTreeMap` and `BTreeSet`, and each new
 //! type of entries takes a fifth of the time to compile. An insertion or removal moves all entries behind it. So use them for
