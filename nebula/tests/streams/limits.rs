@@ -110,6 +110,9 @@ trait SlowMethods {
     /// Pauses for so many minutes after each item.
     #[api]
     async fn count(&self, minutes: Incoming<u32>) -> usize;
+    /// Like `count`, with an idle timeout.
+    #[api(idle = "2h")]
+    async fn count_or_time_out(&self, minutes: Incoming<u32>) -> usize;
     #[api(max_concurrent = 1)]
     async fn sleep(&self, seconds: u32);
     /// Gives up waiting for the second item, and never ends.
@@ -125,6 +128,10 @@ struct Sleeper;
 impl SlowMethods for Sleeper {
     async fn count(&self, minutes: Incoming<u32>) -> usize {
         minutes.then(|minutes| sleep(minutes * 60 * SECOND)).count().await
+    }
+
+    async fn count_or_time_out(&self, minutes: Incoming<u32>) -> usize {
+        self.count(minutes).await
     }
 
     async fn sleep(&self, seconds: u32) {
@@ -157,18 +164,26 @@ async fn slow_caller_gets_the_whole_stream_when_a_reader_of_its_input_outlives_t
 }
 
 #[tokio::test(start_paused = true)]
-async fn upload_ends_when_its_handler_leaves_it_unread_for_an_hour() {
+async fn handler_may_leave_its_input_unread_indefinitely_without_idle() {
     let slow = SlowMethodsClient::local(Sleeper);
-    assert_eq!(slow.count(stream::iter([59, 59, 0])).await, Ok(3));
-    // The handler may wait for its caller for any time.
+    assert_eq!(slow.count(stream::iter([0, 600, 0])).await, Ok(3));
+    // The handler may also wait for its caller indefinitely.
     let rare = stream::iter([0, 3, 0]).then(async |hours| sleep(hours * 3600 * SECOND).await);
     assert_eq!(slow.count(rare.map(|()| 0)).await, Ok(3));
-    let began = Instant::now();
-    let error = slow.count(stream::iter([0, 600, 0])).await.unwrap_err();
-    assert!(matches!(error, CallError::Deadline(_)), "{error}");
-    assert_eq!((began.elapsed().as_secs(), error.executed()), (3600, Executed::Yes));
     let hangs = slow.hang(stream::iter([0]).chain(stream::pending()));
-    let error = timeout(3 * 3600 * SECOND, hangs).await.unwrap().unwrap_err();
+    assert!(timeout(24 * 3600 * SECOND, hangs).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_times_out_a_handler_that_leaves_its_input_unread() {
+    let slow = SlowMethodsClient::local(Sleeper);
+    assert_eq!(slow.count_or_time_out(stream::iter([119, 119, 0])).await, Ok(3));
+    let began = Instant::now();
+    let error = slow.count_or_time_out(stream::iter([0, 600, 0])).await.unwrap_err();
+    assert!(matches!(error, CallError::Deadline(_)), "{error}");
+    assert_eq!((began.elapsed().as_secs(), error.executed()), (2 * 3600, Executed::Yes));
+    let hangs = slow.hang(stream::iter([0]).chain(stream::pending())).idle(60 * SECOND);
+    let error = timeout(180 * SECOND, hangs).await.unwrap().unwrap_err();
     assert!(matches!(error, CallError::Deadline(_)), "{error}");
 }
 

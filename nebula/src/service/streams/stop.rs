@@ -16,9 +16,9 @@ use crate::service::served::ServedService;
 /// A stream that has sent nothing for this time ends when its service closes.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
-/// The time for which a method that owes its reply may leave its input unread, unless its `idle`
-/// limit is longer. It may take twice as long until that is noticed.
-const MAX_UNREAD_TIME: Duration = Duration::from_secs(3600);
+/// Lower bound of the server's timeout for a method with `#[api(idle)]` that leaves its input unread.
+/// The caller enforces the exact `idle` timeout, which a call may raise. Detection can take twice as long.
+const MIN_UNREAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Watches the input of a handler and its service.
 pub(crate) struct StopRule {
@@ -43,7 +43,7 @@ impl StopRule {
         let (served, grace) = (Arc::clone(served), served.grace());
         Self {
             input,
-            unread: IdleTimer::new(idle.max(Some(MAX_UNREAD_TIME))),
+            unread: IdleTimer::new(idle.map(|idle| idle.max(MIN_UNREAD_TIMEOUT))),
             closed: async move { served.closed().await }.boxed(),
             grace,
             last: None,
