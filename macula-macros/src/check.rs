@@ -1,8 +1,8 @@
 //! The rules of a service, one function each. A broken rule adds an error at the tokens to change,
 //! with a suggestion.
 
-use proc_macro2::Ident;
-use quote::quote;
+use proc_macro2::{Ident, TokenStream};
+use quote::{quote, quote_spanned};
 use syn::ext::IdentExt as _;
 use syn::{
     FnArg, GenericParam, ItemTrait, Pat, Path, ReceiverKind, ReturnType, Safety, Signature,
@@ -140,19 +140,22 @@ pub(crate) fn has_api_methods(item: &ItemTrait, marked: usize, errors: &mut Comp
     }
 }
 
-/// Checks that a node can advertise the methods. Those that `#[cfg]` may remove are counted only
-/// when the node starts.
-pub(crate) fn few_global_methods(methods: &[ApiMethod], errors: &mut CompileErrors) {
-    let mut certain = methods.iter().filter(|method| method.cfgs.is_empty());
-    if let Some(method) = certain.nth(MAX_GLOBAL_METHODS) {
-        errors.at(
-            &method.ident,
-            format!(
-                "a `global` service has at most {MAX_GLOBAL_METHODS} `#[api]` methods: move some \
-                 to another trait"
-            ),
-        );
-    }
+/// Warns if no node could advertise all methods. It is no error, because a local client needs no
+/// node. Methods that `#[cfg]` may remove are counted only when the node starts.
+pub(crate) fn few_global_methods(methods: &[ApiMethod]) -> Option<TokenStream> {
+    let method = methods.iter().filter(|method| method.cfgs.is_empty()).nth(MAX_GLOBAL_METHODS)?;
+    let note = format!(
+        "a node cannot serve a `global` service with more than {MAX_GLOBAL_METHODS} `#[api]` \
+         methods: move some to another trait"
+    );
+    // On stable Rust, a macro can emit a warning only by using a deprecated item.
+    Some(quote_spanned! {method.ident.span()=>
+        const _: () = {
+            #[deprecated = #note]
+            const TOO_MANY_METHODS: () = ();
+            TOO_MANY_METHODS
+        };
+    })
 }
 
 fn name_is_free(sig: &Signature, errors: &mut CompileErrors) {

@@ -82,8 +82,8 @@ use proc_macro::TokenStream;
 ///
 /// A broken rule is a compile error under the token to change; all of a trait's errors are
 /// reported together. The rules: no generics or lifetimes, no associated types or constants, no
-/// supertraits but `Send`, `Sync` and `'static`, at least one `#[api]` method, and at most 256 if
-/// the service is `global`.
+/// supertraits but `Send`, `Sync` and `'static`, and at least one `#[api]` method. A `global` service
+/// with more than 256 methods gets a warning, because no node can serve it.
 #[proc_macro_attribute]
 pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::service(args.into(), item.into()).into()

@@ -42,9 +42,6 @@ pub(crate) fn read_service(
         }
     }
     check::has_api_methods(&item, marked.len(), errors);
-    if args.global {
-        check::few_global_methods(&methods, errors);
-    }
     if let Some(word) = &args.keyed {
         keyed::check(word, &args, &item, &methods, errors);
     } else if args.transparent {

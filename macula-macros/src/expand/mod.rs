@@ -14,7 +14,7 @@ use crate::model::ServiceTrait;
 use crate::read::read_service;
 use crate::recover::CompileErrors;
 use crate::syntax::{parameters, reply_type};
-use crate::{keyed, model, recover, selector, streams, syntax};
+use crate::{check, keyed, model, recover, selector, streams, syntax};
 
 /// `#[service(args)] item`.
 pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
@@ -53,12 +53,13 @@ pub(crate) fn service(args: TokenStream, item: TokenStream) -> TokenStream {
             };
         }
     });
+    let warning = check::few_global_methods(&service.methods).filter(|_| service.args.global);
     let errors = errors.into_tokens();
     // Uses the import of `api`, which would otherwise count as unused, since the compiler never
     // sees the attribute on a method.
     let seen = Ident::new(recover::SEEN, Span::call_site());
     let api = service.api_paths.iter().map(|path| quote!(#[#path(#seen)] const _: () = ();));
-    quote!(#contract #generated #(#api)* #errors)
+    quote!(#contract #generated #(#api)* #warning #errors)
 }
 
 /// `sel!(tokens)`.

@@ -261,19 +261,22 @@ fn cfg_may_choose_between_two_methods_of_one_name() {
 }
 
 #[test]
-fn global_service_is_refused_with_more_methods_than_a_node_can_advertise() {
+fn global_service_warns_with_more_methods_than_a_node_can_advertise() {
     let names = (0..256).map(|number| quote::format_ident!("method_{number}"));
     let methods = quote!(#(#[api] async fn #names(&self);)*);
-    let faults_with = |args, last| faults(args, quote!(trait T { #methods #last }));
+    let warns = |args, last| {
+        let expansion = service(args, quote!(trait T { #methods #last })).to_string();
+        assert!(!expansion.contains("compile_error"));
+        expansion.contains("more than 256 `#[api]` methods")
+    };
     let one_more = quote!(
         #[api]
         async fn last(&self);
     );
-    let refusal = "a `global` service has at most 256 `#[api]` methods: move some to another trait";
-    assert_eq!(faults_with(quote!(global), one_more.clone()), [refusal]);
-    assert!(faults_with(quote!(global), quote!()).is_empty());
-    assert!(faults_with(quote!(global), quote!(#[cfg(test)] #one_more)).is_empty());
-    assert!(faults_with(quote!(), one_more).is_empty());
+    assert!(warns(quote!(global), one_more.clone()));
+    assert!(!warns(quote!(global), quote!()));
+    assert!(!warns(quote!(global), quote!(#[cfg(test)] #one_more)));
+    assert!(!warns(quote!(), one_more));
 }
 
 #[test]
