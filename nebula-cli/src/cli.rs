@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::FalseyValueParser;
 use clap::{Args, Parser, Subcommand, ValueHint};
 use clap_complete::{ArgValueCandidates as Names, Shell};
 use macula::identity::{Cookie, Realm};
@@ -74,6 +75,9 @@ pub(crate) enum CliCommand {
         /// Also those that have left in order
         #[arg(long, short)]
         all: bool,
+        /// Only nodes that are in the cluster now, without the lost ones; `--all` overrides it
+        #[arg(long, env = "NEBULA_LIVE", value_parser = FalseyValueParser::new())]
+        live: bool,
     },
     /// Lists the services and the nodes that serve them
     ///
@@ -82,6 +86,9 @@ pub(crate) enum CliCommand {
         /// Also those whose last node has left in order
         #[arg(long, short)]
         all: bool,
+        /// Only services that a node serves now; `--all` overrides it
+        #[arg(long, env = "NEBULA_LIVE", value_parser = FalseyValueParser::new())]
+        live: bool,
     },
     /// Shows which node serves which method
     ///
@@ -102,6 +109,9 @@ pub(crate) enum CliCommand {
         /// The service and the method, such as `Users.find`
         #[arg(value_parser = method, add = Names::new(complete::methods))]
         method: MethodName,
+        /// Exit with 0 instead of 4 if no node serves the method
+        #[arg(long, env = "NEBULA_WHY_EXIT_ZERO", value_parser = FalseyValueParser::new())]
+        exit_zero: bool,
     },
     /// Calls a method
     ///
@@ -354,6 +364,9 @@ pub(crate) struct GatewayCommand {
     /// A site whose pages may use the gateway, such as `https://shop.example`
     #[arg(long, value_name = "URL")]
     pub(crate) origin: Vec<String>,
+    /// Do not compress responses with gzip
+    #[arg(long, env = "NEBULA_NO_COMPRESSION", value_parser = FalseyValueParser::new())]
+    pub(crate) no_compression: bool,
     /// Let everybody who reaches the address call these methods. Needed unless it is of this machine only
     #[arg(long)]
     pub(crate) public: bool,

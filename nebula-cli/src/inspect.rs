@@ -20,12 +20,33 @@ use crate::{CommandError, CommandResult};
 /// The number of lost nodes whose services are named below the table.
 const MAX_NOTES: usize = 10;
 
-/// Nodes that have left in order are listed only with `all`: scripts wait until they are gone.
-pub(crate) async fn nodes(node: &Node, all: bool, output: Output) -> CommandResult {
+/// Which nodes or services a list includes.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum ListScope {
+    Live,
+    /// The default. It omits nodes that left gracefully, because scripts wait until those are gone.
+    LiveAndLost,
+    All,
+}
+
+impl ListScope {
+    /// `all` wins, so that it still works when the environment sets `live`.
+    pub(crate) fn new(all: bool, live: bool) -> Self {
+        match (all, live) {
+            (true, _) => Self::All,
+            (false, true) => Self::Live,
+            (false, false) => Self::LiveAndLost,
+        }
+    }
+}
+
+pub(crate) async fn nodes(node: &Node, scope: ListScope, output: Output) -> CommandResult {
     wait_for_figures(node).await;
-    let nodes = node_rows(node, &node.cluster().history().await.departures);
-    let (mut left, nodes): (Vec<_>, Vec<_>) =
-        nodes.into_iter().partition(|node| node.state == MemberState::Left && !all);
+    let mut nodes = node_rows(node, &node.cluster().history().await.departures);
+    nodes.retain(|node| scope != ListScope::Live || node.is_living());
+    let (mut left, nodes): (Vec<_>, Vec<_>) = nodes
+        .into_iter()
+        .partition(|node| node.state == MemberState::Left && scope != ListScope::All);
     if output == Output::Json {
         return output::json(&json!(nodes), output);
     }
@@ -49,10 +70,14 @@ pub(crate) async fn nodes(node: &Node, all: bool, output: Output) -> CommandResu
     output::text(&format!("{} (`--all` lists them)", some_of(&Vec::from_iter(names), 2)))
 }
 
-pub(crate) async fn services(node: &Node, all: bool, output: Output) -> CommandResult {
+pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> CommandResult {
     let (answers, history) = tokio::join!(ask_all(node), node.cluster().history());
     let mut services = service_rows(served_rows(node), &reports(&answers), &history.departures);
-    services.retain(|row| all || !row.is_retired);
+    services.retain(|row| match scope {
+        ListScope::Live => !row.nodes.is_empty(),
+        ListScope::LiveAndLost => !row.is_retired,
+        ListScope::All => true,
+    });
     if output == Output::Json {
         return output::json(&json!(services), output);
     }
@@ -157,7 +182,12 @@ pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<Com
     (!methods.contains(method)).then_some(CommandError::NotRun(text))
 }
 
-pub(crate) async fn why(node: &Node, method: &MethodName, output: Output) -> CommandResult {
+pub(crate) async fn why(
+    node: &Node,
+    method: &MethodName,
+    exit_zero: bool,
+    output: Output,
+) -> CommandResult {
     let name = format!("{}.{}", method.service, method.method);
     let (answers, history) =
         tokio::join!(timeout(REPORTS_TIMEOUT, ask_all(node)), node.cluster().history());
@@ -204,7 +234,14 @@ pub(crate) async fn why(node: &Node, method: &MethodName, output: Output) -> Com
         let rows = asked.chain(rest).map(|(node, reason)| vec![node, reason]);
         output::table(&["NODE", "REASON"], &[], rows)?;
     }
-    unknown.map_or(Ok(()), Err)
+    match unknown {
+        Some(error) if exit_zero => {
+            error.print();
+            Ok(())
+        }
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {

@@ -33,6 +33,7 @@ use nebula::Node;
 
 use self::cli::{Cli, CliCommand, CookieCommand};
 use self::connect::connect;
+use self::inspect::ListScope;
 use self::locate::TargetCluster;
 use self::output::Output;
 
@@ -70,6 +71,13 @@ impl CommandError {
         }
     }
 
+    pub(crate) fn print(&self) {
+        if let Some(text) = self.text() {
+            // A part of it may come from another node, and must not look like a line of its own.
+            eprintln!("nebula: {}", output::escaped(text).replace('\n', "\n  "));
+        }
+    }
+
     pub(crate) fn text(&self) -> Option<&str> {
         match self {
             Self::Own(text)
@@ -88,10 +96,7 @@ fn main() -> ExitCode {
         Ok(()) => return ExitCode::SUCCESS,
         Err(error) => error,
     };
-    if let Some(text) = error.text() {
-        // A part of it may come from another node, and must not look like a line of its own.
-        eprintln!("nebula: {}", output::escaped(text).replace('\n', "\n  "));
-    }
+    error.print();
     ExitCode::from(error.status())
 }
 
@@ -146,12 +151,18 @@ async fn ask(
     output: Output,
 ) -> CommandResult {
     match command {
-        CliCommand::Nodes { all } => inspect::nodes(node, *all, output).await,
-        CliCommand::Services { all } => inspect::services(node, *all, output).await,
+        CliCommand::Nodes { all, live } => {
+            inspect::nodes(node, ListScope::new(*all, *live), output).await
+        }
+        CliCommand::Services { all, live } => {
+            inspect::services(node, ListScope::new(*all, *live), output).await
+        }
         CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
         CliCommand::Routes { .. } => routes::routes(node, output),
         CliCommand::Describe { service } => inspect::describe(node, service, output).await,
-        CliCommand::Why { method } => inspect::why(node, method, output).await,
+        CliCommand::Why { method, exit_zero } => {
+            inspect::why(node, method, *exit_zero, output).await
+        }
         CliCommand::Call(call) => call::call(node, call, output).await,
         CliCommand::Events { name: Some(name), key } => {
             events::follow(node, name, key.as_deref(), output).await

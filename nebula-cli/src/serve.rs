@@ -85,7 +85,7 @@ pub(crate) async fn gateway(
         .tool
         .iter()
         .fold(exposed, |exposed, name| exposed.expose_tools(&*name.service, [&*name.method]));
-    let router = exposed.origins(&gateway.origin).router();
+    let router = exposed.origins(&gateway.origin).compression(!gateway.no_compression).router();
     let address = listener.local_addr().unwrap_or(gateway.listen);
     let router = match gateway.public {
         true => router,

@@ -64,6 +64,7 @@ async fn commands_show_the_cluster_and_call_its_services() {
         (&["why", "Users.find", "--table"], "db-1", 0),
         (&["why", "Users.fnd", "--table"], "but these: find, rename, names, hang", 4),
         (&["why", "Nope.x"], "Nope", 4),
+        (&["why", "Nope.x", "--exit-zero"], r#""can_be_asked":[]"#, 0),
         (&["nodes", "--realm", "no realm"], "realm", 2),
         (&["nodes", "--seed", "http://db-1"], "is not a seed", 2),
         (&["voters", "--table"], "db-1   leads", 0),

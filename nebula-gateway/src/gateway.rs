@@ -53,6 +53,7 @@ pub struct Gateway {
     caller: Option<Arc<IdentifyCaller>>,
     max_body: usize,
     origins: BTreeSet<String>,
+    compression: bool,
 }
 
 impl Gateway {
@@ -67,6 +68,7 @@ impl Gateway {
             caller: None,
             max_body: MAX_BODY,
             origins: BTreeSet::new(),
+            compression: true,
         }
     }
 
@@ -154,6 +156,20 @@ impl Gateway {
         self
     }
 
+    /// Sets whether responses of 1 KiB or more are compressed with gzip if the client accepts that. It is on by default.
+    /// Turn it off if a layer around the router reads the responses, or if a proxy compresses them. Streams and events
+    /// are never compressed, and requests may be gzip either way.
+    ///
+    /// ```
+    /// # fn example(node: &nebula::Node) {
+    /// let app = nebula_gateway::Gateway::new(node).expose("Users", ["find"]).compression(false).router();
+    /// # }
+    /// ```
+    pub fn compression(mut self, enabled: bool) -> Self {
+        self.compression = enabled;
+        self
+    }
+
     /// Lets pages of these origins, such as `https://shop.example`, send requests and read the responses, also with
     /// cookies (CORS). Unless it is called, browsers allow that only to pages of the same origin.
     pub fn origins(mut self, origins: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
@@ -169,7 +185,8 @@ impl Gateway {
 
     /// Returns the routes, to be served as they are, nested in another router, or wrapped in layers.
     pub fn router(self) -> Router {
-        let Self { node, title, methods, events, tools, caller, max_body, origins } = self;
+        let Self { node, title, methods, events, tools, caller, max_body, origins, compression } =
+            self;
         let descriptions = Arc::new(DescriptionCache::new(node.clone()));
         let reader = RequestReader { caller: caller.clone(), max_body };
         let exposed = |service: &str, method: &str| ExposedMethod {
@@ -204,10 +221,12 @@ impl Gateway {
             descriptions,
             caller.is_some(),
         ));
-        let router = router
+        router = router
             .route("/openapi.json", get(openapi::handle).with_state(document))
-            .method_not_allowed_fallback(refuse_method)
-            .route_layer(from_fn(gzip::compress));
+            .method_not_allowed_fallback(refuse_method);
+        if compression {
+            router = router.route_layer(from_fn(gzip::compress));
+        }
         match origins.is_empty() {
             true => router,
             false => router.layer(from_fn_with_state(Arc::new(origins), handle)),

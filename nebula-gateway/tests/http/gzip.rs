@@ -63,6 +63,22 @@ fn packed(plain: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn response_is_plain_json_when_compression_is_off() {
+    let mut cluster = Cluster::new(7);
+    let node = cluster.node("server").serve(Echo).start().await;
+    let app = Gateway::new(&node).expose("Texts", ["echo"]).compression(false).router();
+    for (header, body) in [
+        (("accept-encoding", "gzip"), arguments(40_000)),
+        (("content-encoding", "gzip"), packed(&arguments(40_000))),
+    ] {
+        let (parts, body) = post(&app, "echo", header, body).await.into_parts();
+        assert!(!parts.headers.contains_key("content-encoding"), "{parts:?}");
+        let body = to_bytes(body, usize::MAX).await.unwrap();
+        assert_eq!(serde_json::from_slice::<String>(&body).unwrap().len(), 40_000);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn result_is_compressed_when_it_is_long_and_the_client_accepts_gzip() {
     let mut cluster = Cluster::new(7);
     let app = gateway(&mut cluster).await;
