@@ -37,21 +37,31 @@ pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
     vec![notice("addresses", text, "set the address to listen on, such as `[::]:9443`")]
 }
 
+/// Several versions are no problem: they interoperate, for example during a rolling upgrade.
 pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
-    let figures = survey.nodes.iter().filter_map(|node| node.figures.as_ref());
-    let versions = Vec::from_iter(BTreeSet::from_iter(figures.map(|figures| &figures.version)));
-    let reports = reports(&survey.answers);
-    let old = reports.iter().filter(|(_, report)| report.incidents.is_none());
-    let old = Vec::from_iter(old.map(|(name, _)| name));
-    vec![match versions.len() {
-        // It has the same number as the next one.
-        0 | 1 if !old.is_empty() => {
-            fine("versions", format!("the release 88b674cd runs on {}", some_of(&old, 8)))
+    // 0.1.0-beta calls itself 0.1.0, but its reports have no incidents.
+    let betas = survey
+        .answers
+        .iter()
+        .filter(|answer| answer.report.as_ref().is_ok_and(|report| report.incidents.is_none()));
+    let betas = BTreeSet::from_iter(betas.map(|answer| answer.id.to_string()));
+    let mut versions = BTreeMap::<&str, Vec<&str>>::new();
+    for node in survey.nodes.iter().filter(|node| node.is_living()) {
+        let Some(figures) = &node.figures else { continue };
+        let version = if betas.contains(&node.id) { "0.1.0-beta" } else { &figures.version };
+        versions.entry(version).or_default().push(&node.name);
+    }
+    let text = match Vec::from_iter(versions).as_slice() {
+        [] => "no node has reported its version".to_owned(),
+        [(version, _)] => format!("all nodes run nebula {version}"),
+        several => {
+            let on = several
+                .iter()
+                .map(|(version, nodes)| format!("{version} on {}", some_of(nodes, 4)));
+            format!("the nodes run several versions: {}", Vec::from_iter(on.take(8)).join("; "))
         }
-        0 | 1 => fine("versions", "all nodes run the same release of nebula"),
-        // They work together, for example during an upgrade.
-        _ => fine("versions", format!("the nodes run several releases: {}", some_of(&versions, 8))),
-    }]
+    };
+    vec![fine("versions", text)]
 }
 
 pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {

@@ -67,6 +67,26 @@ fn warning_is_a_problem_while_it_lasts_and_ends_after_some_minutes() {
 }
 
 #[test]
+fn versions_are_named_with_their_nodes() {
+    let versions = |report: Value, reported: [&str; 2]| {
+        let mut survey = survey(report, Vec::new());
+        for (node, version) in survey.nodes.iter_mut().zip(reported) {
+            node.figures.get_or_insert_default().version = version.into();
+        }
+        examine(&survey).into_iter().find(|it| it.check == "versions").unwrap().text
+    };
+    assert_eq!(versions(json!({}), ["0.1.1", "0.1.1"]), "all nodes run nebula 0.1.1");
+    assert_eq!(
+        versions(json!({}), ["0.1.1", "0.1.0"]),
+        "the nodes run several versions: 0.1.0 on b; 0.1.1 on a"
+    );
+    assert_eq!(
+        versions(json!({ "incidents": null }), ["0.1.0", "0.1.0"]),
+        "the nodes run several versions: 0.1.0 on b; 0.1.0-beta on a"
+    );
+}
+
+#[test]
 fn cluster_is_not_called_well_when_nobody_answers() {
     let nothing = Survey::of(vec![], vec![], vec![], ClusterHistory::default(), vec![]);
     assert_found(&nothing, &["✗ reach: no node answers", "! lost: no node has told"]);
