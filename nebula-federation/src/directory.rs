@@ -55,7 +55,12 @@ impl Offered {
         for (name, offer) in new {
             if let Err(error) = mesh.serve(forward::service(bridge, direction, name, offer)) {
                 if !failed.contains_key(name) {
-                    tracing::warn!(service = name, %error, "a bridge cannot offer a service");
+                    tracing::warn!(
+                        target: "nebula_federation::directory",
+                        service = name,
+                        %error,
+                        "a bridge cannot offer a service"
+                    );
                 }
                 self.failed.insert(name.clone(), error.to_string());
             }
@@ -159,7 +164,11 @@ impl Follower {
         self.unserved.retain(|name| !served.contains(name.as_str()));
         for name in self.services.exports.iter().filter(|name| !served.contains(name.as_str())) {
             if self.unserved.insert(name.clone()) {
-                tracing::warn!(service = name, "a bridge exports a service that no node serves");
+                tracing::warn!(
+                    target: "nebula_federation::directory",
+                    service = name,
+                    "a bridge exports a service that no node serves"
+                );
             }
             self.bridge.note_missing(name, "it is exported, and no node of this cluster serves it");
         }

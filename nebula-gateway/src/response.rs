@@ -218,7 +218,11 @@ pub(crate) async fn respond(
             None if tells_end => return Some((Ok(line(r#"{"complete":true}"#)), None)),
             None => return None,
         };
-        tracing::warn!(error = %failure, "a stream to an HTTP client has failed");
+        tracing::warn!(
+            target: "nebula_gateway::response",
+            error = %failure,
+            "a stream to an HTTP client has failed"
+        );
         if tells_end {
             let (executed, error) = (failure.executed(), failure.to_json());
             let end = format!(r#"{{"complete":false,"executed":"{executed}","error":{error}}}"#);

@@ -52,7 +52,7 @@ impl JobDraft {
 
     fn encode(self) -> Result<(StoredCall, NewJob), JobsError> {
         let call = self.call?;
-        let encoded = codec::encode(&call, Format::Cbor);
+        let encoded = codec::encode_checked(&call, Format::Cbor);
         let encoded = encoded.map_err(|error| JobsError::Invalid(error.to_string()))?;
         if encoded.len() > MAX_CALL {
             return Err(JobsError::Invalid(format!(

@@ -151,7 +151,12 @@ impl Shared {
             self.changed.notified().await;
             // Runners also poll, since events may be lost.
             if let Err(error) = node.publish(JobsChanged { queue: queue.to_owned() }).await {
-                tracing::debug!(queue, %error, "the runners were not told of a job");
+                tracing::debug!(
+                    target: "nebula_jobs::writer",
+                    queue,
+                    %error,
+                    "the runners were not told of a job"
+                );
             }
         }
     }

@@ -141,7 +141,11 @@ impl VoterEngine {
                 && let Ok(_changing) = self.changing.try_lock()
                 && let Err(error) = self.correct().await
             {
-                tracing::debug!(%error, "the voters are not corrected yet");
+                tracing::debug!(
+                    target: "nebula_voter::change",
+                    %error,
+                    "the voters are not corrected yet"
+                );
             }
             sleep(CORRECTION_PERIOD).await;
         }
@@ -185,7 +189,10 @@ impl VoterEngine {
             }
         }
         if is_changing {
-            tracing::warn!("a change of the voters had not ended, and was undone");
+            tracing::warn!(
+                target: "nebula_voter::change",
+                "a change of the voters had not ended, and was undone"
+            );
         }
         Ok(())
     }
@@ -296,7 +303,10 @@ impl VoterEngine {
             return refuse("the voter has stopped, or has just heard of an election");
         }
         let lost = Vec::from_iter(lost.into_values()).join(", ");
-        tracing::warn!("the voters go on without {lost}, which an operator has given up");
+        tracing::warn!(
+            target: "nebula_voter::change",
+            "the voters go on without {lost}, which an operator has given up"
+        );
         Ok(())
     }
 }

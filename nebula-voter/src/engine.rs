@@ -120,7 +120,11 @@ impl VoterEngine {
         }
         self.role.send_replace(VoterRole::Searches);
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "the agreement of the voters did not stop in good order");
+            tracing::warn!(
+                target: "nebula_voter::engine",
+                %error,
+                "the agreement of the voters did not stop in good order"
+            );
         }
     }
 
@@ -332,7 +336,11 @@ impl VoterEngine {
                         let _ = sender.send(outcome);
                     }
                 }
-                Err(error) => tracing::debug!(%error, "the voters have not agreed on a command"),
+                Err(error) => tracing::debug!(
+                    target: "nebula_voter::engine",
+                    %error,
+                    "the voters have not agreed on a command"
+                ),
             }
         }
     }
@@ -365,7 +373,11 @@ impl VoterEngine {
                 state.wait_for(|state| state.applied >= last).await.is_ok()
             }
             Err(error) => {
-                tracing::debug!(%error, "this voter does not lead any more");
+                tracing::debug!(
+                    target: "nebula_voter::engine",
+                    %error,
+                    "this voter does not lead any more"
+                );
                 false
             }
         }

@@ -50,6 +50,7 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
             let names = names(&own);
             if names != among.join(", ") {
                 tracing::warn!(
+                    target: "nebula_voter::first_start",
                     "the voters are {names}, and `.among(..)` names {}: `nebula voters` or `set_voters` changes them",
                     among.join(", ")
                 );
@@ -65,7 +66,11 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
             false => match next_step(node.name(), &own, &others) {
                 Ok(voters) => {
                     if let Err(error) = engine.raft.initialize(voters).await {
-                        tracing::debug!(%error, "another voter was faster");
+                        tracing::debug!(
+                            target: "nebula_voter::first_start",
+                            %error,
+                            "another voter was faster"
+                        );
                     }
                     None
                 }
@@ -74,7 +79,10 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
         };
         if logged != obstacle && (has_begun || began.elapsed() > LOG_AFTER) {
             if let Some(reason) = &obstacle {
-                tracing::warn!("this voter grants no locks: {reason}");
+                tracing::warn!(
+                    target: "nebula_voter::first_start",
+                    "this voter grants no locks: {reason}"
+                );
             }
             logged.clone_from(&obstacle);
         }

@@ -64,10 +64,21 @@ impl VoterEngine {
             }
             if self.role.send_if_modified(|old| std::mem::replace(old, role.clone()) != role) {
                 match &role {
-                    VoterRole::Leads(_) => tracing::info!("this voter leads, and grants the locks"),
-                    VoterRole::Follows(leader) => tracing::info!(leader, "another voter leads"),
+                    VoterRole::Leads(_) => tracing::info!(
+                        target: "nebula_voter::leading",
+                        "this voter leads, and grants the locks"
+                    ),
+                    VoterRole::Follows(leader) => tracing::info!(
+                        target: "nebula_voter::leading",
+                        leader,
+                        "another voter leads"
+                    ),
                     VoterRole::Searches => {
-                        tracing::warn!("no voter leads: {}", self.not_leading().reason);
+                        tracing::warn!(
+                            target: "nebula_voter::leading",
+                            "no voter leads: {}",
+                            self.not_leading().reason
+                        );
                     }
                 }
             }
@@ -78,7 +89,10 @@ impl VoterEngine {
                 // For example, its disk is full. Nobody knows then what it has promised.
                 let error = state.err().map_or_else(String::new, |error| error.to_string());
                 let name = self.node.name();
-                tracing::error!("{name} has stopped voting: {error}");
+                tracing::error!(
+                    target: "nebula_voter::leading",
+                    "{name} has stopped voting: {error}"
+                );
                 let reason = if error.contains(DISK_FULL) { DISK_FULL } else { &error };
                 self.obstacle.send_replace(Some(format!("{name} has stopped voting: {reason}")));
                 // Only this task sets it, and ends now.

@@ -82,7 +82,7 @@ impl Voter {
     }
 
     /// Names the nodes that vote, this one included. All of them must be started with the same names. Without it,
-    /// this node votes alone.
+    /// this node votes alone. An empty list has the same effect, and logs a warning.
     ///
     /// The names matter at the first start only. Later, [`Voters`](crate::Voters) changes the voters. A new voter for
     /// that is started with the names that the voters will have.
@@ -109,7 +109,15 @@ impl Voter {
     }
 
     async fn start(self, node: &Node) -> Result<RunningVoter, VoterError> {
-        let among = check_names(self.among.unwrap_or_else(|| vec![node.name().to_owned()]))?;
+        if self.among.as_ref().is_some_and(Vec::is_empty) {
+            tracing::warn!(
+                target: "nebula_voter::voter",
+                "`Voter::among` got an empty list, so this node is the only voter. If other nodes \
+                 do the same, each grants its own locks: pass the names of all voters"
+            );
+        }
+        let among = self.among.filter(|names| !names.is_empty());
+        let among = check_names(among.unwrap_or_else(|| vec![node.name().to_owned()]))?;
         if !among.iter().any(|name| name == node.name()) {
             return Err(VoterError::NotAmong { node: node.name().to_owned(), voters: among });
         }
@@ -146,7 +154,11 @@ impl Voter {
             .take(if is_old { 1 } else { 2 })
             .fold(Service::new(exchange), |service, (key, value)| service.metadata(key, value));
         let exchange = node.serve(exchange.plugin(StopVoting(Arc::clone(&engine)))).await?;
-        tracing::info!(voters = among.join(", "), "this node votes on who has a lock");
+        tracing::info!(
+            target: "nebula_voter::voter",
+            voters = among.join(", "),
+            "this node votes on who has a lock"
+        );
         node.runtime().spawn(Arc::clone(&engine).run(queues));
         node.runtime().spawn(stop_after(exchange, Arc::clone(&engine)));
         node.runtime().spawn(watch_others(Arc::clone(&engine), node.clone(), among));
@@ -169,6 +181,7 @@ pub(crate) fn check_names(mut names: Vec<String>) -> Result<Vec<String>, VoterEr
         count => {
             if count.is_multiple_of(2) {
                 tracing::warn!(
+                    target: "nebula_voter::voter",
                     "{count} voters survive no more failures than {} do: use one more or one less",
                     count - 1
                 );

@@ -62,41 +62,64 @@ impl From<CodecError> for Error {
     }
 }
 
-/// Encodes a value, and checks that it can be decoded again.
-///
-/// # Errors
-///
-/// Its `Serialize` fails or panics, it nests deeper than 128 levels, the format cannot represent
-/// it, or its `Deserialize` does not read what was written.
-pub fn encode<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
-    wire::encode_to_bytes(|out| encode_into(value, format, out))
-}
-
-/// Like [`encode`], but appends the value to `out`, which has no marks between values. After an error,
-/// `out` may end with a part of the value.
-///
-/// # Errors
-///
-/// As for [`encode`].
-pub fn encode_into<T: Wire>(
-    value: &T,
-    format: Format,
-    out: &mut Vec<u8>,
-) -> Result<(), CodecError> {
-    let start = out.len();
-    encode_unchecked(value, format, out)?;
-    let checked = check(value, &out[start..], format);
-    checked.inspect_err(|_| out.truncate(start))
-}
-
-/// Like [`encode_into`], without the time that it takes to decode the value again. It is for types
-/// that are known to read what they write, and for bytes that are only compared.
+/// Encodes a value. It does not check that the value can be decoded again: [`encode_checked`] does.
 ///
 /// # Errors
 ///
 /// Its `Serialize` fails or panics, it nests deeper than 128 levels, or the format cannot represent
 /// it.
+pub fn encode<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
+    wire::encode_to_bytes(|out| encode_into(value, format, out))
+}
+
+/// Encodes a value and verifies the round trip. Use it for data that you store: it costs one
+/// decoding more than [`encode`], and with [`Format::Postcard`] also a second encoding.
+///
+/// ```
+/// use nebula::codec::{self, Format};
+///
+/// #[derive(serde::Deserialize, serde::Serialize)]
+/// struct Login {
+///     #[serde(skip_serializing)]
+///     password: String,
+/// }
+///
+/// let login = Login { password: "secret".into() };
+/// assert!(codec::encode(&login, Format::Cbor).is_ok());
+/// let error = codec::encode_checked(&login, Format::Cbor).unwrap_err();
+/// assert!(error.to_string().contains("`password`"));
+/// ```
+///
+/// # Errors
+///
+/// As for [`encode`], or its `Deserialize` does not read what was written.
+pub fn encode_checked<T: Wire>(value: &T, format: Format) -> Result<Bytes, CodecError> {
+    let bytes = encode(value, format)?;
+    check(value, &bytes, format)?;
+    Ok(bytes)
+}
+
+/// The same as [`encode_into`].
+///
+/// # Errors
+///
+/// As for [`encode`].
+#[deprecated(since = "0.1.1", note = "use `encode_into`")]
 pub fn encode_unchecked<T: Wire>(
+    value: &T,
+    format: Format,
+    out: &mut Vec<u8>,
+) -> Result<(), CodecError> {
+    encode_into(value, format, out)
+}
+
+/// Like [`encode`], but appends the value to `out`, without a delimiter. After an error, `out` may
+/// end with a part of the value.
+///
+/// # Errors
+///
+/// As for [`encode`].
+pub fn encode_into<T: Wire>(
     value: &T,
     format: Format,
     out: &mut Vec<u8>,
@@ -121,7 +144,7 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
         return Ok(());
     }
     let mut named = Vec::new();
-    let by_name = encode_unchecked(value, Format::Cbor, &mut named)
+    let by_name = encode_into(value, Format::Cbor, &mut named)
         .and_then(|()| comes_back::<T>(&named, Format::Cbor));
     let (reason, needs_names) = match (by_position, by_name) {
         (Ok(_), Ok(true)) => ("without names it would be read as another value".to_owned(), true),
@@ -138,7 +161,7 @@ fn check<T: Wire>(value: &T, bytes: &[u8], format: Format) -> Result<(), CodecEr
 /// since that of a `HashMap` changes.
 fn comes_back<T: Wire>(bytes: &[u8], format: Format) -> Result<bool, CodecError> {
     let mut again = Vec::with_capacity(bytes.len());
-    encode_unchecked(&decode::<T>(bytes, format)?, format, &mut again)?;
+    encode_into(&decode::<T>(bytes, format)?, format, &mut again)?;
     Ok(again == bytes || count_bytes(&again) == count_bytes(bytes))
 }
 
@@ -265,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn encode_asks_for_names_when_a_value_cannot_be_read_without_them() {
+    fn encode_checked_asks_for_names_when_a_value_cannot_be_read_without_them() {
         #[derive(Deserialize, Serialize)]
         #[serde(untagged)]
         enum Id {
@@ -282,10 +305,9 @@ mod tests {
             Second,
         }
         fn assert_needs_names<T: Wire>(value: T) {
-            let mut out = vec![7];
-            let error = encode_into(&value, Format::Postcard, &mut out).unwrap_err();
-            assert!(error.needs_field_names() && out == [7], "{error}");
-            decode::<T>(&encode(&value, Format::Cbor).unwrap(), Format::Cbor).unwrap();
+            let error = encode_checked(&value, Format::Postcard).unwrap_err();
+            assert!(error.needs_field_names(), "{error}");
+            decode::<T>(&encode_checked(&value, Format::Cbor).unwrap(), Format::Cbor).unwrap();
         }
         assert_needs_names(vec![Id::Number(1)]);
         assert_needs_names(serde_json::json!({ "a": [1] }));
@@ -295,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn encode_names_the_field_when_a_value_cannot_be_read_in_any_format() {
+    fn encode_checked_names_the_field_when_a_value_cannot_be_read_in_any_format() {
         #[derive(Deserialize, Serialize)]
         struct Card {
             number: u64,
@@ -303,7 +325,10 @@ mod tests {
             _check: u16,
         }
         for format in [Format::Postcard, Format::Cbor] {
-            let error = encode(&Some(Card { number: 1, _check: 2 }), format).unwrap_err();
+            let card = Some(Card { number: 1, _check: 2 });
+            encode(&card, format).unwrap();
+            encode_into(&card, format, &mut Vec::new()).unwrap();
+            let error = encode_checked(&card, format).unwrap_err();
             assert!(
                 error.to_string().contains("`_check`") && !error.needs_field_names(),
                 "{error}"
@@ -312,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn encode_takes_a_value_when_it_comes_back_in_another_order_or_form() {
+    fn encode_checked_takes_a_value_when_it_comes_back_in_another_order_or_form() {
         #[derive(Deserialize, Serialize)]
         #[serde(from = "String")]
         struct Lower(String);
@@ -323,8 +348,8 @@ mod tests {
         }
         let map: HashMap<_, _> = (0..500_u32).map(|key| (key, key.to_string())).collect();
         for format in [Format::Postcard, Format::Cbor] {
-            encode(&map, format).unwrap();
-            encode(&Lower("Ada".into()), format).unwrap();
+            encode_checked(&map, format).unwrap();
+            encode_checked(&Lower("Ada".into()), format).unwrap();
         }
     }
 }

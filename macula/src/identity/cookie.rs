@@ -167,6 +167,7 @@ impl Cookie {
         let has_mark = marks.iter().any(|mark| line.starts_with(mark));
         if has_mark || line.trim_ascii_end() != without_line_ends(&line) {
             tracing::warn!(
+                target: "macula::identity::cookie",
                 path = %path.display(),
                 "the cookie in this file begins with a byte order mark or ends with a space, which is part \
                  of it: the other nodes must have the same"

@@ -205,6 +205,7 @@ fn check_mode(path: &Path, meta: &fs::Metadata) -> Result<(), FileError> {
     }
     if mode & 0o070 != 0 && user_id().is_ok_and(|uid| uid == meta.uid()) {
         tracing::warn!(
+            target: "macula::identity::file",
             path = %path.display(),
             "the group of this file may read the secret in it: run `chmod 600` unless that is meant"
         );

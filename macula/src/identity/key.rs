@@ -205,7 +205,11 @@ pub fn next_generation(path: &Path, now_ms: u64) -> Result<u64, KeyError> {
                 ErrorKind::ReadOnlyFilesystem | ErrorKind::PermissionDenied
             ) && !(cfg!(windows) && action == "replace") =>
         {
-            tracing::debug!(path = %path.display(), "the clock alone counts the starts of this node");
+            tracing::debug!(
+                target: "macula::identity::key",
+                path = %path.display(),
+                "the clock alone counts the starts of this node"
+            );
             Ok(generation)
         }
         written => written.map(|()| generation).map_err(KeyError::from),

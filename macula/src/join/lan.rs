@@ -73,7 +73,11 @@ impl LanDiscovery {
         if self.announced_on != Some(today) {
             self.announced_on = Some(today);
             if let Err(error) = self.announce(today) {
-                tracing::warn!(%error, "this node is not announced in the local network");
+                tracing::warn!(
+                    target: "macula::join::lan",
+                    %error,
+                    "this node is not announced in the local network"
+                );
             }
         }
         self.found.lock().values().flatten().copied().collect()

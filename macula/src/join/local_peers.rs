@@ -108,6 +108,7 @@ impl LocalDiscovery {
         let fault = fault.filter(|_| !is_seen).map(|fault| fault.to_string());
         if let Some(fault) = fault.as_ref().filter(|fault| self.fault.as_ref() != Some(fault)) {
             tracing::warn!(
+                target: "macula::join::local_peers",
                 "{fault}; so other nodes of this machine are not found without seeds: set \
                  MACULA_RUNTIME_DIR to a directory that this user can write to, or switch it off with \
                  `.local_discovery(false)`"
@@ -127,6 +128,7 @@ impl LocalDiscovery {
         let Some((_, program)) = programs.find(|(_, program)| *program != own) else { return };
         self.checks_programs = false;
         tracing::info!(
+            target: "macula::join::local_peers",
             program = %Safe(&program),
             "nodes of another program are in the same realm, `{DEFAULT_REALM}`, and call each other: \
              programs that do not belong together need realms of their own, as `.realm(\"{own}\")`"

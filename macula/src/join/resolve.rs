@@ -167,7 +167,12 @@ async fn hosts(
     let asked = asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     let mut records = asked.unwrap_or_else(|error| {
         let error = error.to_string();
-        tracing::debug!(%name, error = %Safe(&error), "the records of a service were not found");
+        tracing::debug!(
+            target: "macula::join::resolve",
+            %name,
+            error = %Safe(&error),
+            "the records of a service were not found"
+        );
         Vec::new()
     });
     if records.is_empty() {

@@ -26,7 +26,10 @@ impl MembershipHandle {
     /// Sends an input that may be dropped when the queue is full.
     pub(crate) fn try_send(&self, input: MembershipInput) {
         if self.0.try_send(input).is_err() {
-            tracing::debug!("a membership packet was dropped: the queue is full");
+            tracing::debug!(
+                target: "macula::membership::driver",
+                "a membership packet was dropped: the queue is full"
+            );
         }
     }
 

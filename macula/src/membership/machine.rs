@@ -129,7 +129,11 @@ impl MembershipMachine {
         if let Some(sought) = sought
             && let Err(error) = self.foca.announce(sought, &mut self.outputs)
         {
-            tracing::debug!(%error, "a member that is down was not spoken to");
+            tracing::debug!(
+                target: "macula::membership::machine",
+                %error,
+                "a member that is down was not spoken to"
+            );
         }
         let seeks = |timer: &Timer<Member>| matches!(timer, Timer::PeriodicAnnounceDown(_));
         if !self.timers.values().any(seeks) {
@@ -140,7 +144,11 @@ impl MembershipMachine {
 
     fn elapse(&mut self, timer: Timer<Member>) {
         if let Err(error) = self.foca.handle_timer(timer, &mut self.outputs) {
-            tracing::debug!(%error, "a membership timer was refused");
+            tracing::debug!(
+                target: "macula::membership::machine",
+                %error,
+                "a membership timer was refused"
+            );
         }
     }
 
@@ -151,7 +159,7 @@ impl MembershipMachine {
         if late < PAUSE_THRESHOLD {
             return;
         }
-        tracing::debug!(?late, "this process stood still");
+        tracing::debug!(target: "macula::membership::machine", ?late, "this process stood still");
         for ((at, number), timer) in std::mem::take(&mut self.timers) {
             let more = match timer {
                 Timer::ChangeSuspectToDown { .. } => late + READ_TIME,
@@ -214,7 +222,11 @@ impl MembershipMachine {
                     let who = LogSubject::Node(member.id);
                     if let Some(left_out) = self.log.may_log(LogTopic::ClusterFull, who, now) {
                         let most = self.max_members;
-                        tracing::warn!(left_out, "the cluster is at its limit of {most} nodes");
+                        tracing::warn!(
+                            target: "macula::membership::machine",
+                            left_out,
+                            "the cluster is at its limit of {most} nodes"
+                        );
                     }
                     return;
                 }
@@ -275,7 +287,11 @@ impl MembershipMachine {
             }
         };
         if let Err(error) = done {
-            tracing::debug!(%error, "a membership input was refused");
+            tracing::debug!(
+                target: "macula::membership::machine",
+                %error,
+                "a membership input was refused"
+            );
         }
     }
 
@@ -297,7 +313,11 @@ impl MembershipMachine {
             // After a change of identity foca is idle until it receives an update, and other nodes
             // cannot send one before they know the new identity. So it must continue by itself.
             if let Err(error) = self.foca.apply_many(std::iter::empty(), false, &mut self.outputs) {
-                tracing::debug!(%error, "membership does not go on under a new name");
+                tracing::debug!(
+                    target: "macula::membership::machine",
+                    %error,
+                    "membership does not go on under a new name"
+                );
             }
             self.emit(now, news);
         }

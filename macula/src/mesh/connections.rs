@@ -70,7 +70,12 @@ impl MeshInner {
                     | AdmissionError::GaveUp
                     | AdmissionError::Ending
                     | AdmissionError::WantsOtherKey => {
-                        tracing::debug!(%addr, %reason, "a peer did not stay");
+                        tracing::debug!(
+                            target: "macula::mesh::connections",
+                            %addr,
+                            %reason,
+                            "a peer did not stay"
+                        );
                     }
                     _ => inner.not_admitted(addr, &reason, is_tool),
                 }
@@ -179,7 +184,13 @@ impl MeshInner {
             let other = inner.channel(&peer);
             match &outcome {
                 Err(error) if other.as_ref().is_none_or(|other| other.is_silent()) => {
-                    tracing::debug!(%peer, %addr, %error, "a dial failed");
+                    tracing::debug!(
+                        target: "macula::mesh::connections",
+                        %peer,
+                        %addr,
+                        %error,
+                        "a dial failed"
+                    );
                     let jitter = rand::rng().random_range(0.0..1.0);
                     inner.pool().dial_failed(peer, &own, Instant::now(), jitter);
                 }
@@ -209,7 +220,13 @@ impl MeshInner {
         if channel.link.is_relayed {
             self.seek_direct_path(&channel);
         }
-        tracing::debug!(peer = %peer.id, addr = %peer.addr, dialled, "linked");
+        tracing::debug!(
+            target: "macula::mesh::connections",
+            peer = %peer.id,
+            addr = %peer.addr,
+            dialled,
+            "linked"
+        );
         self.pool_channel(&channel);
         self.send_directory_state(&channel.link, joining);
         self.membership.send(MembershipInput::Alive(peer)).await;
@@ -277,7 +294,12 @@ impl MeshInner {
                     && let Some(left_out) = self.may_log(LogTopic::Renewed, LogSubject::ThisNode)
                 {
                     let generation = me.generation;
-                    tracing::warn!(generation, left_out, "declared dead by others, and back");
+                    tracing::warn!(
+                        target: "macula::mesh::connections",
+                        generation,
+                        left_out,
+                        "declared dead by others, and back"
+                    );
                 }
                 *self.me.lock() = me;
                 // The signed record proves the new generation to other nodes.

@@ -89,7 +89,13 @@ impl MeshInner {
                 if let Some(left_out) =
                     self.may_log(LogTopic::BadRecord, LogSubject::Node(link.peer.id))
                 {
-                    tracing::warn!(from = %self.name_of(&link.peer.id), %error, left_out, "a record was refused");
+                    tracing::warn!(
+                        target: "macula::mesh::directory_sync",
+                        from = %self.name_of(&link.peer.id),
+                        %error,
+                        left_out,
+                        "a record was refused"
+                    );
                 }
                 return;
             }
@@ -114,7 +120,11 @@ impl MeshInner {
             RecordInsertResult::Full => {
                 if let Some(left_out) = self.may_log(LogTopic::DirectoryFull, LogSubject::ThisNode)
                 {
-                    tracing::warn!(left_out, "the directory is full: a record was refused");
+                    tracing::warn!(
+                        target: "macula::mesh::directory_sync",
+                        left_out,
+                        "the directory is full: a record was refused"
+                    );
                 }
             }
         }
@@ -131,7 +141,11 @@ impl MeshInner {
         match digest {
             // If the link closes in the meantime, the next round compares with another peer.
             Ok(digest) => drop(self.send_counted(link, Message::Digest(digest.into()))),
-            Err(error) => tracing::error!(%error, "the directory's digest cannot be told"),
+            Err(error) => tracing::error!(
+                target: "macula::mesh::directory_sync",
+                %error,
+                "the directory's digest cannot be told"
+            ),
         }
     }
 
@@ -140,7 +154,12 @@ impl MeshInner {
             if let Some(left_out) =
                 self.may_log(LogTopic::BadDigest, LogSubject::Node(link.peer.id))
             {
-                tracing::warn!(from = %self.name_of(&link.peer.id), left_out, "a digest does not decode");
+                tracing::warn!(
+                    target: "macula::mesh::directory_sync",
+                    from = %self.name_of(&link.peer.id),
+                    left_out,
+                    "a digest does not decode"
+                );
             }
             return;
         };
@@ -230,7 +249,11 @@ impl MeshInner {
     pub(crate) fn on_facts(&self, bytes: &[u8]) {
         match decode_batch(bytes) {
             Ok(entries) => self.state().facts.merge(entries, Instant::now().into_std()),
-            Err(error) => tracing::debug!(%error, "a batch of facts does not decode"),
+            Err(error) => tracing::debug!(
+                target: "macula::mesh::directory_sync",
+                %error,
+                "a batch of facts does not decode"
+            ),
         }
     }
 
@@ -321,7 +344,12 @@ impl MeshInner {
                 let contacted = inner.channel_to(member.id, member.addr).await;
                 // Other errors do not show that the node has ended.
                 if let Err(error @ (DialError::Timeout(_) | DialError::NotListening)) = contacted {
-                    tracing::debug!(peer = %member.id, %error, "a member is gone");
+                    tracing::debug!(
+                        target: "macula::mesh::directory_sync",
+                        peer = %member.id,
+                        %error,
+                        "a member is gone"
+                    );
                     inner.membership.send(MembershipInput::Dead(member)).await;
                 }
             });

@@ -138,7 +138,12 @@ impl ControlMessageHandler for MemberMessageHandler {
             Message::LoadReports(bytes) => node.on_facts(&bytes),
             Message::Members(table) => match read_members(&table, node.limits.max_members) {
                 Ok(members) => node.replace_members(&members),
-                Err(error) => tracing::warn!(peer = %link.peer.id, %error, "no table of members"),
+                Err(error) => tracing::warn!(
+                    target: "macula::mesh::hidden",
+                    peer = %link.peer.id,
+                    %error,
+                    "no table of members"
+                ),
             },
             Message::Goodbye => node.note_down(link.peer),
             // A hidden node has nothing to tell. The channel handles the messages of calls.
@@ -166,7 +171,11 @@ impl MeshInner {
         };
         let messages = HiddenPeerHandler { node: Arc::clone(self), _place: place };
         let channel = Channel::start(link, self.server.clone(), messages);
-        tracing::debug!(peer = %channel.link.peer.id, "linked with a hidden node");
+        tracing::debug!(
+            target: "macula::mesh::hidden",
+            peer = %channel.link.peer.id,
+            "linked with a hidden node"
+        );
         // No call of this node uses it, and it ends in order when this node stops.
         self.pool().retire(channel);
     }

@@ -82,7 +82,10 @@ pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_
     let soon = max_wait.min(LOG_AFTER);
     if timeout(soon, joining.wait_for(|joining| joining.joined)).await.is_err() && soon < max_wait {
         let left = max_wait - soon;
-        tracing::info!("looking for other nodes; if none answers, the start goes on in {left:?}");
+        tracing::info!(
+            target: "macula::mesh::join",
+            "looking for other nodes; if none answers, the start goes on in {left:?}"
+        );
     }
     let max_wait = max_wait - soon;
     // Not having joined in time is no error. Failed calls report the attempts.
@@ -169,7 +172,7 @@ impl JoinTask {
         let Ok((lists, errors)) = read else { return };
         let errors: Vec<String> = errors.iter().map(SeedError::to_string).collect();
         for error in errors.iter().filter(|fault| !self.errors.contains(fault)) {
-            tracing::warn!(%error, "a seed file counts as it was");
+            tracing::warn!(target: "macula::mesh::join", %error, "a seed file counts as it was");
         }
         self.errors = errors;
         self.seeds = lists.seeds();
@@ -253,7 +256,12 @@ impl JoinTask {
         }
         if attempts.finish(result, &live_nodes, Instant::now(), jitter) {
             let (target, reason) = (attempts.name(), attempts.outcome().unwrap_or_default());
-            tracing::warn!(%target, reason = %Safe(reason), "cannot join through it; trying on");
+            tracing::warn!(
+                target: "macula::mesh::join",
+                %target,
+                reason = %Safe(reason),
+                "cannot join through it; trying on"
+            );
         }
     }
 

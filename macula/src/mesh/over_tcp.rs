@@ -225,7 +225,12 @@ impl MeshInner {
                 Ok(serve) => self.spawn_tunnel(serve),
                 Err(error) => {
                     if let Some(left_out) = self.may_log(LogTopic::Refused, LogSubject::ThisNode) {
-                        tracing::warn!(%error, left_out, "a TCP connection was not accepted");
+                        tracing::warn!(
+                            target: "macula::mesh::over_tcp",
+                            %error,
+                            left_out,
+                            "a TCP connection was not accepted"
+                        );
                     }
                 }
             }
@@ -245,9 +250,12 @@ impl MeshInner {
             return;
         }
         if uses_tcp {
-            tracing::info!("UDP does not reach a relay: this node uses TCP until it does");
+            tracing::info!(
+                target: "macula::mesh::over_tcp",
+                "UDP does not reach a relay: this node uses TCP until it does"
+            );
         } else if !changed.link.is_tunnelled {
-            tracing::info!("UDP reaches a relay again");
+            tracing::info!(target: "macula::mesh::over_tcp", "UDP reaches a relay again");
         }
     }
 

@@ -23,7 +23,11 @@ impl MeshInner {
     /// is kept.
     pub(crate) fn update_record(&self, change: impl FnOnce(&mut NodeRecord)) {
         if let Err(error) = self.try_update_record(change) {
-            tracing::error!(%error, "this node's record cannot be told");
+            tracing::error!(
+                target: "macula::mesh::own_record",
+                %error,
+                "this node's record cannot be told"
+            );
         }
     }
 
@@ -100,7 +104,10 @@ impl MeshInner {
             };
             match verdict {
                 SharedKeyVerdict::EarlierRun => {
-                    tracing::warn!("others know a newer record of this node than its own");
+                    tracing::warn!(
+                        target: "macula::mesh::own_record",
+                        "others know a newer record of this node than its own"
+                    );
                 }
                 verdict => {
                     let (name, addr) = (Safe(&theirs.name), theirs.addrs.first());
@@ -110,6 +117,7 @@ impl MeshInner {
                     if let Some(left_out) = self.may_log(LogTopic::SharedKey, LogSubject::ThisNode)
                     {
                         tracing::error!(
+                            target: "macula::mesh::own_record",
                             %name,
                             ?addr,
                             own = %ours.name,

@@ -92,11 +92,19 @@ impl MeshInner {
         }
         if needs_relays {
             if !is_tunnel(&seen) {
-                tracing::info!(%seen, "this node is behind a NAT: others reach it through relays first");
+                tracing::info!(
+                    target: "macula::mesh::own_relays",
+                    %seen,
+                    "this node is behind a NAT: others reach it through relays first"
+                );
             }
             self.change_addr(NodeIdPrefix::new(&me.id).addr()).await;
         } else {
-            tracing::info!(addr = %seen, "others reach this node directly");
+            tracing::info!(
+                target: "macula::mesh::own_relays",
+                addr = %seen,
+                "others reach this node directly"
+            );
             self.change_addr(seen).await;
         }
     }
@@ -181,6 +189,7 @@ impl MeshInner {
         }
         if relays.is_empty() && !former.is_empty() && needs_relay(&self.me()) {
             tracing::warn!(
+                target: "macula::mesh::own_relays",
                 "no relay answers: nodes without a connection to this one cannot reach it"
             );
         }

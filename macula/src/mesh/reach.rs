@@ -214,7 +214,12 @@ impl MeshInner {
         let addr = SocketAddr::new(ip, known.port());
         if addr != known {
             self.change_addr(addr).await;
-            tracing::debug!(%addr, former = %known, "peers reach this node at another address");
+            tracing::debug!(
+                target: "macula::mesh::reach",
+                %addr,
+                former = %known,
+                "peers reach this node at another address"
+            );
         }
         self.is_addr_guess.store(false, Ordering::Release);
     }

@@ -53,6 +53,7 @@ impl Mesh {
             let ended = tokio::time::timeout(grace, idle).await;
             if ended.is_err() && self.serving() > 0 {
                 tracing::warn!(
+                    target: "macula::mesh::shutdown",
                     calls = self.serving(),
                     "calls were still running after the grace period"
                 );

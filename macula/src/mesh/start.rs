@@ -73,6 +73,7 @@ pub(crate) fn start(
         };
         if cookie.is_short() {
             tracing::warn!(
+                target: "macula::mesh::start",
                 realm = %Safe(&builder.realm),
                 "the cookie has fewer than 16 bytes: a peer that this node dials can guess it; take a \
                  random one, or give none to have one made"
@@ -225,7 +226,13 @@ fn can_be_reached(addr: SocketAddr) -> bool {
 fn start_lan_discovery(inner: &MeshInner, port: u16) -> Option<LanDiscovery> {
     let started = LanDiscovery::start(inner.realm.clone(), port);
     started
-        .inspect_err(|error| tracing::warn!(%error, "nodes in the local network are not found"))
+        .inspect_err(|error| {
+            tracing::warn!(
+                target: "macula::mesh::start",
+                %error,
+                "nodes in the local network are not found"
+            )
+        })
         .ok()
 }
 

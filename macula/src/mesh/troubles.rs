@@ -87,7 +87,13 @@ impl MeshInner {
     fn keep_refusal(&self, addr: SocketAddr, reason: String) {
         let addr = self.endpoint.origin(addr);
         if let Some(left_out) = self.may_log(LogTopic::Refused, LogSubject::Address(addr.ip())) {
-            tracing::warn!(%addr, reason = %Safe(&reason), left_out, "a peer was refused");
+            tracing::warn!(
+                target: "macula::mesh::troubles",
+                %addr,
+                reason = %Safe(&reason),
+                left_out,
+                "a peer was refused"
+            );
         }
         let mut refusals = self.refusals.lock();
         if refusals.len() == REFUSALS {
@@ -174,28 +180,51 @@ impl MeshInner {
             (addr, self.may_log(LogTopic::Up, LogSubject::Node(node)))
         {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
-            tracing::info!(node = %name, id = ?node, %addr, left_out, "node up");
+            tracing::info!(
+                target: "macula::mesh::troubles",
+                node = %name,
+                id = ?node,
+                %addr,
+                left_out,
+                "node up"
+            );
         }
     }
 
     pub(super) fn log_down(&self, node: NodeId) {
         if let Some(left_out) = self.may_log(LogTopic::Down, LogSubject::Node(node)) {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
-            tracing::info!(node = %name, id = ?node, left_out, "node down");
+            tracing::info!(
+                target: "macula::mesh::troubles",
+                node = %name,
+                id = ?node,
+                left_out,
+                "node down"
+            );
         }
     }
 
     pub(super) fn log_silent(&self, node: NodeId) {
         if let Some(left_out) = self.may_log(LogTopic::Silent, LogSubject::Node(node)) {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
-            tracing::info!(node = %name, left_out, "a node does not answer");
+            tracing::info!(
+                target: "macula::mesh::troubles",
+                node = %name,
+                left_out,
+                "a node does not answer"
+            );
         }
     }
 
     pub(super) fn log_answers(&self, node: NodeId) {
         if let Some(left_out) = self.may_log(LogTopic::Answers, LogSubject::Node(node)) {
             let (name, left_out) = (self.name_of(&node), nonzero(left_out));
-            tracing::info!(node = %name, left_out, "a node answers again");
+            tracing::info!(
+                target: "macula::mesh::troubles",
+                node = %name,
+                left_out,
+                "a node answers again"
+            );
         }
     }
 }

@@ -43,7 +43,14 @@ impl MeshInner {
                     .await);
         if !is_true {
             let teller = from.map(tracing::field::debug);
-            tracing::debug!(node = %claimed.id, teller, later, dead, "not true of a node");
+            tracing::debug!(
+                target: "macula::mesh::verify",
+                node = %claimed.id,
+                teller,
+                later,
+                dead,
+                "not true of a node"
+            );
         }
         is_true
     }

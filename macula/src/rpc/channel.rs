@@ -89,7 +89,13 @@ impl Channel {
         if let Some(violation) = self.link.run(stream, &inbound).await {
             let peer = self.link.peer.id;
             if let Some(left_out) = self.may_log(LogTopic::Violation) {
-                tracing::warn!(%peer, reason = %violation, left_out, "closing a connection");
+                tracing::warn!(
+                    target: "macula::rpc::channel",
+                    %peer,
+                    reason = %violation,
+                    left_out,
+                    "closing a connection"
+                );
             }
         }
         let lost = match self.is_done() {
@@ -107,7 +113,13 @@ impl Channel {
     /// Closes the connection with a peer that does not read its replies.
     pub(super) fn close_unread(&self) {
         if let Some(left_out) = self.may_log(LogTopic::NotReading) {
-            tracing::warn!(peer = %self.link.peer.id, left_out, "{}", ProtocolViolation::NotReading);
+            tracing::warn!(
+                target: "macula::rpc::channel",
+                peer = %self.link.peer.id,
+                left_out,
+                "{}",
+                ProtocolViolation::NotReading
+            );
         }
         self.link.close_violated();
     }

@@ -71,7 +71,12 @@ impl Channel {
         match waker {
             Some(waker) => waker.wake(),
             None => {
-                tracing::debug!(peer = %self.link.peer.id, id, "a reply came that nobody waits for");
+                tracing::debug!(
+                    target: "macula::rpc::client",
+                    peer = %self.link.peer.id,
+                    id,
+                    "a reply came that nobody waits for"
+                );
             }
         }
     }
@@ -83,8 +88,19 @@ impl Channel {
         let peer = self.link.peer.id;
         match extended {
             Some(Ok(())) => {}
-            Some(Err(refused)) => tracing::debug!(%peer, id, %refused, "a call is not extended"),
-            None => tracing::debug!(%peer, id, "an extension came that nobody waits for"),
+            Some(Err(refused)) => tracing::debug!(
+                target: "macula::rpc::client",
+                %peer,
+                id,
+                %refused,
+                "a call is not extended"
+            ),
+            None => tracing::debug!(
+                target: "macula::rpc::client",
+                %peer,
+                id,
+                "an extension came that nobody waits for"
+            ),
         }
     }
 }

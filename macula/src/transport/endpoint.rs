@@ -298,6 +298,7 @@ fn udp_socket(addr: SocketAddr) -> io::Result<UdpSocket> {
         && given < SOCKET_BUFFER
     {
         tracing::info!(
+            target: "macula::transport::endpoint",
             given,
             wanted = SOCKET_BUFFER,
             "the system gives a small buffer for UDP, so that bursts of large messages are slower: on Linux, \

@@ -277,7 +277,12 @@ impl PeerLink {
         tokio::spawn(
             async move {
                 if let Err(error) = link.send_on_stream(message).await {
-                    tracing::debug!(peer = ?link.peer.id, %error, "a large message was not sent");
+                    tracing::debug!(
+                        target: "macula::transport::link",
+                        peer = ?link.peer.id,
+                        %error,
+                        "a large message was not sent"
+                    );
                 }
                 drop(transfer);
             }
@@ -289,7 +294,12 @@ impl PeerLink {
     /// Sends a datagram; lost if the connection cannot take it.
     pub(crate) fn send_datagram(&self, datagram: Bytes) {
         if let Err(error) = self.connection.send_datagram(datagram) {
-            tracing::trace!(peer = ?self.peer.id, %error, "a datagram was not sent");
+            tracing::trace!(
+                target: "macula::transport::link",
+                peer = ?self.peer.id,
+                %error,
+                "a datagram was not sent"
+            );
         }
     }
 

@@ -25,7 +25,11 @@ pub(super) fn wrap(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSo
     match quinn::udp::UdpSocketState::new((&socket).into()) {
         Ok(_) => quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket),
         Err(error) => {
-            tracing::info!(%error, "the system refuses an option for UDP, so large messages are slower");
+            tracing::info!(
+                target: "macula::transport::plain_udp",
+                %error,
+                "the system refuses an option for UDP, so large messages are slower"
+            );
             Ok(Arc::new(PlainSocket::new(socket)?))
         }
     }

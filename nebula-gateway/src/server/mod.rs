@@ -153,6 +153,7 @@ impl<T> Serve<'_, T> {
         if timeout(grace, all_closed).await.is_err() {
             let count = connections.len();
             tracing::warn!(
+                target: "nebula_gateway::server",
                 count,
                 "HTTP requests were still running after {grace:?}, and are cut off"
             );
@@ -241,7 +242,11 @@ async fn accept(listener: &TcpListener) -> TcpStream {
             // The client has gone.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                tracing::warn!(%error, "no HTTP connection can be taken");
+                tracing::warn!(
+                    target: "nebula_gateway::server",
+                    %error,
+                    "no HTTP connection can be taken"
+                );
                 sleep(PAUSE).await;
             }
         }

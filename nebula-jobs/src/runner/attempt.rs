@@ -132,7 +132,20 @@ fn report(queue: &Queue, call: Option<&StoredCall>, end: &End) {
     let (queue, job, error) = (&queue.name, end.id, &end.error);
     match (end.outcome, end.pause) {
         (Outcome::Done, _) => {}
-        (_, Some(pause)) => tracing::debug!(queue, job, error, ?pause, "a job is tried again"),
-        (_, None) => tracing::warn!(queue, job, error, "a job has failed, and is not tried again"),
+        (_, Some(pause)) => tracing::debug!(
+            target: "nebula_jobs::runner::attempt",
+            queue,
+            job,
+            error,
+            ?pause,
+            "a job is tried again"
+        ),
+        (_, None) => tracing::warn!(
+            target: "nebula_jobs::runner::attempt",
+            queue,
+            job,
+            error,
+            "a job has failed, and is not tried again"
+        ),
     }
 }

@@ -43,12 +43,23 @@ impl Runner {
                 Ok(valid) if valid >= batch.len() => {}
                 Ok(valid) => {
                     let ends = batch.len() - valid;
-                    tracing::warn!(queue, ends, "attempts ended after their jobs were taken again");
+                    tracing::warn!(
+                        target: "nebula_jobs::runner::ends",
+                        queue,
+                        ends,
+                        "attempts ended after their jobs were taken again"
+                    );
                     metrics::late_ends(&self.queue, ends);
                 }
                 Err(error) => {
                     let jobs = batch.len();
-                    tracing::warn!(queue, jobs, %error, "ends were not stored, so jobs may run again");
+                    tracing::warn!(
+                        target: "nebula_jobs::runner::ends",
+                        queue,
+                        jobs,
+                        %error,
+                        "ends were not stored, so jobs may run again"
+                    );
                 }
             }
             let waited = batch.iter().map(|end| end.at).min().map(|oldest| oldest.elapsed());

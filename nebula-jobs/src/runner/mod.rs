@@ -106,7 +106,11 @@ impl Runner {
             match self.take_some(&connection, room, start).await {
                 Ok(pause) => {
                     if std::mem::take(&mut is_failing) {
-                        tracing::info!(queue = name, "jobs are taken again");
+                        tracing::info!(
+                            target: "nebula_jobs::runner",
+                            queue = name,
+                            "jobs are taken again"
+                        );
                     }
                     if let Some(pause) = pause {
                         self.stop
@@ -116,7 +120,12 @@ impl Runner {
                 }
                 Err(error) => {
                     if !std::mem::replace(&mut is_failing, true) {
-                        tracing::warn!(queue = name, %error, "no jobs are taken");
+                        tracing::warn!(
+                            target: "nebula_jobs::runner",
+                            queue = name,
+                            %error,
+                            "no jobs are taken"
+                        );
                     }
                     self.stop.run_until_cancelled(sleep(RETRY_PAUSE)).await;
                 }
@@ -179,7 +188,12 @@ impl Runner {
             },
             Err(_) if node.mesh().is_draining() => {}
             Err(error) => {
-                tracing::warn!(queue = name, %error, "new jobs are found only by polling")
+                tracing::warn!(
+                    target: "nebula_jobs::runner",
+                    queue = name,
+                    %error,
+                    "new jobs are found only by polling"
+                )
             }
         }
         pending().await

@@ -224,13 +224,12 @@ fn voters_are_replaced_all_at_once() {
 }
 
 #[test]
-fn voters_without_names_are_an_error() {
+fn empty_list_starts_a_single_voter_but_cannot_replace_the_voters() {
     run(50, async |mut cluster| {
         let node = cluster.node("db-1").start().await;
-        let none = Voter::in_memory().among([] as [&str; 0]).start_on(&node).await;
-        assert_eq!(none.unwrap_err(), VoterError::NoNames);
-        let voter = Voter::in_memory().start_on(&node).await.unwrap();
+        let voter = Voter::in_memory().among([] as [&str; 0]).start_on(&node).await.unwrap();
         assert_eq!(voter.set_voters([] as [&str; 0]).await.unwrap_err(), VoterError::NoNames);
         voter.ready(Duration::from_secs(30)).await.unwrap();
+        node.lock("mail").await.unwrap().release().await;
     });
 }

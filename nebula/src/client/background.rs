@@ -69,7 +69,11 @@ impl BackgroundCalls {
     pub(crate) async fn finish(&self, over: Instant) {
         self.tasks.close();
         if timeout_at(over, self.tasks.wait()).await.is_err() {
-            tracing::warn!(calls = self.tasks.len(), "calls in the background are given up");
+            tracing::warn!(
+                target: "nebula::client::background",
+                calls = self.tasks.len(),
+                "calls in the background are given up"
+            );
         }
         self.stopped.cancel();
     }
@@ -143,7 +147,13 @@ impl CastCountGuard {
             }
             Err(error) => {
                 let (service, method) = self.method.names();
-                tracing::debug!(service, method, %error, "a one-way call failed");
+                tracing::debug!(
+                    target: "nebula::client::background",
+                    service,
+                    method,
+                    %error,
+                    "a one-way call failed"
+                );
             }
         }
     }

@@ -372,6 +372,7 @@ impl CallDriver {
                     let (service, method) = plan.method.names();
                     let node = &*error.attempt.name;
                     tracing::warn!(
+                        target: "nebula::client::driver",
                         service,
                         method,
                         node,

@@ -171,7 +171,12 @@ impl OutlierDetector {
             AttemptVerdict::Failed if now >= deadline && !is_fair => {}
             AttemptVerdict::Answered if self.any() => {
                 if self.change(|outliers| outliers.succeeded(&node)) {
-                    tracing::info!(name = %Safe(name), %node, "a node answers calls again");
+                    tracing::info!(
+                        target: "nebula::cluster::choices",
+                        name = %Safe(name),
+                        %node,
+                        "a node answers calls again"
+                    );
                 }
             }
             AttemptVerdict::Failed => {
@@ -179,6 +184,7 @@ impl OutlierDetector {
                 let failed = |outliers: &mut OutlierTable| outliers.failed(node, began, now, drawn);
                 if let Some(time) = self.change(failed) {
                     tracing::warn!(
+                        target: "nebula::cluster::choices",
                         name = %Safe(name), %node, ?time,
                         "calls to a node failed in a row: it is asked after the others for a while"
                     );

@@ -175,7 +175,11 @@ impl LiveCluster {
         let mut said = self.shared_names.lock();
         for name in shared.difference(&said) {
             let name = Safe(name);
-            tracing::warn!(%name, "several living nodes have this name; a vote counts it once");
+            tracing::warn!(
+                target: "nebula::cluster::live",
+                %name,
+                "several living nodes have this name; a vote counts it once"
+            );
         }
         *said = shared;
     }
@@ -190,6 +194,7 @@ impl LiveCluster {
         };
         for conflict in logged.take_new(&found, known) {
             tracing::warn!(
+                target: "nebula::cluster::live",
                 id = %conflict.node.id,
                 "{conflict}: majorities among nodes that differ are refused; give all nodes the \
                  same topology, when they start or by `Node::reload_topology`"
@@ -209,7 +214,12 @@ impl LiveCluster {
         let current = known.current().to_vec();
         drop(known);
         for conflict in new {
-            tracing::warn!(node = %Safe(mesh.name()), "{conflict}; {}", ContractConflict::REMEDY);
+            tracing::warn!(
+                target: "nebula::cluster::live",
+                node = %Safe(mesh.name()),
+                "{conflict}; {}",
+                ContractConflict::REMEDY
+            );
         }
         current
     }
@@ -289,7 +299,10 @@ pub(crate) async fn follow(
                 calls.add_to(&mut sample, &mesh, &live.served_calls);
                 observer.sampled(&mesh, &mut sample);
                 if mesh.share_fact(sample.encode().into()).is_err() {
-                    tracing::error!("the sample of this machine is too long to be shared");
+                    tracing::error!(
+                        target: "nebula::cluster::live",
+                        "the sample of this machine is too long to be shared"
+                    );
                 }
             }
         }

@@ -43,14 +43,21 @@ impl UsageSampler {
         let processors = CpuRefreshKind::nothing().with_usage();
         let system = System::new_with_specifics(RefreshKind::nothing().with_cpu(processors));
         if let Err(error) = &system {
-            tracing::warn!(%error, "the machine cannot be measured, its figures will be 0");
+            tracing::warn!(
+                target: "nebula::cluster::sample",
+                %error,
+                "the machine cannot be measured, its figures will be 0"
+            );
         }
         // Without the performance counters of Windows, sysinfo reloads their registry for each figure, which is slow and
         // ends the process under Wine. Its first figure is 0 then. With them it is 100, as it has no idle time yet.
         let lacks_counters = |system: &System| cfg!(windows) && system.global_cpu_usage() == 0.0;
         let measures_cpu = !system.as_ref().is_ok_and(lacks_counters);
         if !measures_cpu {
-            tracing::warn!("Windows has no performance counters here, so the CPU figure will be 0");
+            tracing::warn!(
+                target: "nebula::cluster::sample",
+                "Windows has no performance counters here, so the CPU figure will be 0"
+            );
         }
         // Read once: later changes are rare, and not worth reading a file each second.
         let parallelism = std::thread::available_parallelism().map_or(0, NonZero::get);

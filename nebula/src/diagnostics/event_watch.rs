@@ -89,7 +89,11 @@ async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sende
                 let (publisher, events) = (publisher.clone(), events.clone());
                 let stream = async move {
                     if let Err(error) = follow(&node, &publisher, wanted, events).await {
-                        tracing::debug!(%error, "a node does not show its events");
+                        tracing::debug!(
+                            target: "nebula::diagnostics::event_watch",
+                            %error,
+                            "a node does not show its events"
+                        );
                     }
                     sleep(PAUSE).await;
                     publisher.id

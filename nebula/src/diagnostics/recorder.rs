@@ -275,7 +275,12 @@ pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
         }
         Err(reason) => {
             let path = path.display();
-            tracing::warn!(%path, reason, "the list of lost nodes cannot be read, and begins anew");
+            tracing::warn!(
+                target: "nebula::diagnostics::recorder",
+                %path,
+                reason,
+                "the list of lost nodes cannot be read, and begins anew"
+            );
             Vec::new()
         }
     }

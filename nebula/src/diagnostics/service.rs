@@ -243,7 +243,7 @@ pub(super) struct DrainedService {
 pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
     let history = node.history();
     if !history.is_drained.swap(true, Ordering::Relaxed) {
-        tracing::info!("{DRAINED}");
+        tracing::info!(target: "nebula::diagnostics::service", "{DRAINED}");
         node.mesh().note_incident(IncidentKind::Drained, node.name(), "");
     }
     let drained = {
@@ -287,7 +287,7 @@ pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
 pub(super) async fn resume(node: &Node) -> Vec<String> {
     let history = node.history();
     if history.is_drained.swap(false, Ordering::Relaxed) {
-        tracing::info!("{RESUMED}");
+        tracing::info!(target: "nebula::diagnostics::service", "{RESUMED}");
         node.mesh().note_incident(IncidentKind::Resumed, node.name(), "");
     }
     let drained = std::mem::take(&mut *history.drained.lock());

@@ -216,7 +216,10 @@ impl<T: Send + 'static> Turn<T> {
     pub(super) fn drop_object(&mut self) {
         let object = self.object.take();
         if catch_unwind(AssertUnwindSafe(|| drop(object))).is_err() {
-            tracing::error!("the object of a keyed service panicked when it was dropped");
+            tracing::error!(
+                target: "nebula::keyed::objects",
+                "the object of a keyed service panicked when it was dropped"
+            );
         }
     }
 }

@@ -281,7 +281,12 @@ impl<T: Send + 'static> Upkeep<T> {
             Err(_) => "has lost its lock",
         };
         let (service, key) = (self.site.host.service(), Safe(object.key.as_str()));
-        tracing::error!(service, %key, "`on_leave` of an object {fault}, and was not completed");
+        tracing::error!(
+            target: "nebula::keyed::upkeep",
+            service,
+            %key,
+            "`on_leave` of an object {fault}, and was not completed"
+        );
     }
 }
 

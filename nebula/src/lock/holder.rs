@@ -245,7 +245,12 @@ async fn follow(node: Node, name: String, leader: watch::Sender<Option<Leader>>)
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, lock = name, "the leader is not known");
+                    tracing::debug!(
+                        target: "nebula::lock::holder",
+                        %error,
+                        lock = name,
+                        "the leader is not known"
+                    );
                     sleep(PAUSE).await;
                 }
             }

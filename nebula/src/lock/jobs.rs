@@ -63,7 +63,12 @@ where
             Err(error) => {
                 // It is tried again and again, mostly with the same result.
                 if logged.as_ref() != Some(&error) {
-                    tracing::warn!(job = name, %error, "a job waits for the voters");
+                    tracing::warn!(
+                        target: "nebula::lock::jobs",
+                        job = name,
+                        %error,
+                        "a job waits for the voters"
+                    );
                     logged = Some(error);
                 }
                 sleep(PAUSE).await;
@@ -71,7 +76,12 @@ where
             }
         };
         logged = None;
-        tracing::info!(job = name, token = %lock.token(), "this node runs the job");
+        tracing::info!(
+            target: "nebula::lock::jobs",
+            job = name,
+            token = %lock.token(),
+            "this node runs the job"
+        );
         node.mesh().note_incident(macula::IncidentKind::Moved, &name, "");
         let (hub, is_running) = (LockHub::of(&node), AtomicBool::new(false));
         let runs = async {
@@ -93,6 +103,7 @@ where
                 is_running.store(true, Ordering::Relaxed);
                 if let Err(error) = run(&job, lock.token()).await {
                     tracing::error!(
+                        target: "nebula::lock::jobs",
                         job = name,
                         error,
                         "a job failed, and runs again after its period"
@@ -112,6 +123,7 @@ where
         let is_lost = lock.hold(runs).await.is_err();
         if is_lost && is_running.into_inner() {
             tracing::warn!(
+                target: "nebula::lock::jobs",
                 job = name,
                 "a run of the job was stopped, since this node has lost the lock: the next node repeats the run"
             );
@@ -206,11 +218,21 @@ impl LastRunStore {
                 voters.keep_run(claim, lock.name().to_owned(), run).to(to).no_wait()
             });
             if let Err(error) = kept.await {
-                tracing::debug!(job = lock.name(), %error, "the voters do not know of the last run");
+                tracing::debug!(
+                    target: "nebula::lock::jobs",
+                    job = lock.name(),
+                    %error,
+                    "the voters do not know of the last run"
+                );
             }
         }
         if let Err(error) = self.shared.insert(lock.name(), run.time_of_day) {
-            tracing::debug!(job = lock.name(), %error, "other nodes do not know of the last run");
+            tracing::debug!(
+                target: "nebula::lock::jobs",
+                job = lock.name(),
+                %error,
+                "other nodes do not know of the last run"
+            );
         }
     }
 }

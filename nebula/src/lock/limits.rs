@@ -38,7 +38,7 @@ impl<'n> LockLimit<'n> {
     }
 
     pub(super) fn log(&self) {
-        tracing::warn!("a lock was refused at the limit of {self}");
+        tracing::warn!(target: "nebula::lock::limits", "a lock was refused at the limit of {self}");
     }
 }
 

@@ -171,6 +171,7 @@ impl LockHub {
         let claims = self.claims.borrow();
         if let Some((waiting, runs)) = same_name(&claims, ticket) {
             tracing::warn!(
+                target: "nebula::lock::session",
                 lock = &*waiting.name,
                 "a {} waits for a {} with the same name on this node, and has no turn before that one ends: give \
                  them different names",
@@ -192,7 +193,12 @@ impl LockHub {
             voters.release(claim, name.to_owned()).to(to).no_wait()
         });
         if let Err(error) = released.await {
-            tracing::debug!(%error, lock = name, "the voters were not told that a lock is free");
+            tracing::debug!(
+                target: "nebula::lock::session",
+                %error,
+                lock = name,
+                "the voters were not told that a lock is free"
+            );
         }
     }
 
@@ -285,11 +291,16 @@ impl LockHub {
                     self.standby.note_claims(&claims);
                     self.release_unwanted(session, claims);
                 }
-                Ok(Err(error)) => tracing::debug!(%error, "the session of locks is not renewed"),
+                Ok(Err(error)) => tracing::debug!(
+                    target: "nebula::lock::session",
+                    %error,
+                    "the session of locks is not renewed"
+                ),
                 Ok(Ok(None)) | Err(_) => {
                     let claims = self.claims.borrow();
                     let locks: Vec<_> = claims.values().map(|claim| &claim.name).collect();
                     tracing::info!(
+                        target: "nebula::lock::session",
                         ?locks,
                         "the session is over in which these locks were held or requested"
                     );
@@ -386,7 +397,11 @@ pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
         Ok(service) => service,
         Err(error) => {
             if !matches!(error, ServiceError::NodeStopped) {
-                tracing::error!(%error, "this node cannot take locks");
+                tracing::error!(
+                    target: "nebula::lock::session",
+                    %error,
+                    "this node cannot take locks"
+                );
             }
             return hub.set_closed(error.into());
         }

@@ -83,7 +83,12 @@ impl Election {
                 Err(error) => {
                     // It is tried again and again, mostly with the same result.
                     if logged.as_ref() != Some(&error) {
-                        tracing::warn!(service = service.name(), %error, "a singleton waits for the voters");
+                        tracing::warn!(
+                            target: "nebula::lock::singleton",
+                            service = service.name(),
+                            %error,
+                            "a singleton waits for the voters"
+                        );
                         logged = Some(error);
                     }
                     sleep(PAUSE).await;
@@ -95,7 +100,12 @@ impl Election {
     /// Runs the service until the lock is lost, or the service ends.
     async fn run_service(&self, node: &Node, service: &ServiceHandle, lock: Lock) {
         let (lock, mut status) = (Arc::new(lock), service.watch());
-        tracing::info!(service = service.name(), token = %lock.token(), "this node runs the singleton");
+        tracing::info!(
+            target: "nebula::lock::singleton",
+            service = service.name(),
+            token = %lock.token(),
+            "this node runs the singleton"
+        );
         self.lock.send_replace(Some(Arc::clone(&lock)));
         let has_started = service.activate(ELECTED).await.is_ok();
         if has_started {

@@ -87,7 +87,11 @@ impl Standby {
                 free = free => match free {
                     Ok(free) => self.give_turns(&free, || Turn::Try),
                     Err(error) => {
-                        tracing::debug!(%error, "it is not known which locks are free");
+                        tracing::debug!(
+                            target: "nebula::lock::standby",
+                            %error,
+                            "it is not known which locks are free"
+                        );
                         sleep(PAUSE).await;
                     }
                 },

@@ -78,6 +78,7 @@ impl Node {
             background.finish(over).await;
             if tokio::time::timeout_at(over + PLUGIN_STOP_TIMEOUT, stopping).await.is_err() {
                 tracing::warn!(
+                    target: "nebula::node::shutdown",
                     node = self.name(),
                     "the plugins of a service have not stopped in time"
                 );
@@ -161,14 +162,22 @@ impl Node {
         let node = self.name();
         select! {
             Some((name, _)) = nth(&mut signals, 0) => {
-                tracing::info!(node, "{name}: shutting down; a second one ends the process at once");
+                tracing::info!(
+                    target: "nebula::node::shutdown",
+                    node,
+                    "{name}: shutting down; a second one ends the process at once"
+                );
             }
             () = self.stopped() => return Ok(()),
         }
         let node = node.to_owned();
         tokio::spawn(async move {
             let Some((name, status)) = nth(&mut signals, 1).await else { return };
-            tracing::warn!(node, "a second {name}: calls are cut off");
+            tracing::warn!(
+                target: "nebula::node::shutdown",
+                node,
+                "a second {name}: calls are cut off"
+            );
             // The runtime would wait for handlers that block their threads.
             std::process::exit(status)
         });

@@ -63,7 +63,11 @@ pub(super) async fn announce_to(topic: Arc<Topic>, node: Node, publisher: NodeId
             Err(CallError::NoProvider(_)) => return,
             Err(_) if topic.subscribers.read().len() == 0 || node.mesh().is_draining() => return,
             Err(error) => {
-                tracing::debug!(%error, "a publisher is told again what this node wants");
+                tracing::debug!(
+                    target: "nebula::pubsub::announce",
+                    %error,
+                    "a publisher is told again what this node wants"
+                );
                 *announced = None;
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(MAX_PAUSE);
@@ -82,7 +86,11 @@ pub(super) async fn announce_worker(node: &Node, worker: &ServiceHandle) {
     let tell = async |publisher: NodeRef| {
         let told = client.subscribe(worker.name().to_owned(), update.clone()).to(publisher.id);
         if let Err(error) = told.no_wait().await {
-            tracing::debug!(%error, "a publisher may not know of a worker yet");
+            tracing::debug!(
+                target: "nebula::pubsub::announce",
+                %error,
+                "a publisher may not know of a worker yet"
+            );
         }
     };
     let told = join_all(others_serving(node, PUBLISHER).into_iter().map(tell));

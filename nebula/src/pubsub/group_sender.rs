@@ -37,7 +37,11 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
     let client = match EventWorkerClient::named(&node, &service) {
         Ok(client) => client,
         Err(error) => {
-            tracing::error!(%error, "events cannot be given to workers");
+            tracing::error!(
+                target: "nebula::pubsub::group_sender",
+                %error,
+                "events cannot be given to workers"
+            );
             topic.outbox.lock().end_group(&group);
             return;
         }
@@ -64,7 +68,13 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                 Some((job, None)) => {
                     if !job.is_withdrawn() {
                         let (event, error) = (topic.info.name, &job.error);
-                        tracing::warn!(event, group, error, "workers cannot read an event");
+                        tracing::warn!(
+                            target: "nebula::pubsub::group_sender",
+                            event,
+                            group,
+                            error,
+                            "workers cannot read an event"
+                        );
                     }
                     job.fail_as_unreadable();
                     topic.notify_changed();
@@ -122,7 +132,13 @@ pub(super) async fn call_workers(topic: Arc<Topic>, node: Node, group: String, w
                 topic.update_needs();
                 if left > 0 {
                     let event = topic.info.name;
-                    tracing::warn!(event, group, left, "events were not handled: the group has no workers");
+                    tracing::warn!(
+                        target: "nebula::pubsub::group_sender",
+                        event,
+                        group,
+                        left,
+                        "events were not handled: the group has no workers"
+                    );
                 }
                 topic.notify_changed();
                 // They are not given to other workers any more.
@@ -198,7 +214,13 @@ async fn give(
         Ok(reply) => Ok(reply),
         Err(CallError::Panicked { message, .. }) => Ok(HandleReply::Failed(message.into())),
         Err(error) if is_unsendable(&error) => {
-            tracing::warn!(event = info.name, group, %error, "an event cannot be given to workers");
+            tracing::warn!(
+                target: "nebula::pubsub::group_sender",
+                event = info.name,
+                group,
+                %error,
+                "an event cannot be given to workers"
+            );
             Ok(HandleReply::Failed(error.to_string()))
         }
         Err(error) if error.executed() != Executed::No => {
@@ -208,7 +230,11 @@ async fn give(
             Err(UnansweredJob::MayHaveRun { is_over })
         }
         Err(error) => {
-            tracing::debug!(%error, "another worker is asked");
+            tracing::debug!(
+                target: "nebula::pubsub::group_sender",
+                %error,
+                "another worker is asked"
+            );
             Err(UnansweredJob::NotRun)
         }
     };
@@ -218,7 +244,13 @@ async fn give(
     };
     let job = job.answered(worker, answer, info.idempotent);
     if let (None, Some(error)) = (&job, lost) {
-        tracing::warn!(event = info.name, group, %error, "a worker may have failed");
+        tracing::warn!(
+            target: "nebula::pubsub::group_sender",
+            event = info.name,
+            group,
+            %error,
+            "a worker may have failed"
+        );
     }
     JobOutcome { worker, has_room, length, job }
 }

@@ -226,7 +226,12 @@ impl WorkerService {
         match result.unwrap_or_else(|error| Err(format!("the handler has panicked: {error}"))) {
             Ok(()) => HandleReply::Done,
             Err(error) => {
-                tracing::warn!(event = self.event, error = ?error, "a worker failed");
+                tracing::warn!(
+                    target: "nebula::pubsub::group_worker",
+                    event = self.event,
+                    error = ?error,
+                    "a worker failed"
+                );
                 HandleReply::Failed(error)
             }
         }

@@ -286,6 +286,7 @@ impl Topic {
     fn warn_of_keys(&self, node: &NodeRef) {
         if !self.has_warned_of_keys.swap(true, Ordering::Relaxed) {
             tracing::warn!(
+                target: "nebula::pubsub::hub",
                 event = self.info.name, %node,
                 "subscriptions with keys may get events of other keys, or none: their program has another type \
                  for these events and an older release of nebula; update it, or subscribe without keys there"
@@ -317,7 +318,11 @@ async fn send_rest(hub: Arc<EventHub>, node: Option<Node>) -> nebula::Result<()>
     if timeout(SEND_TIMEOUT, hub.sent()).await.is_err() {
         let unsent = hub.published().into_iter().filter(|topic| !topic.outbox.lock().is_idle());
         let unsent: Vec<_> = unsent.map(|topic| topic.info.name).collect();
-        tracing::warn!(events = ?unsent, "events were not sent before the node stopped");
+        tracing::warn!(
+            target: "nebula::pubsub::hub",
+            events = ?unsent,
+            "events were not sent before the node stopped"
+        );
     }
     hub.close();
     Ok(())

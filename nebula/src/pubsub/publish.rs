@@ -342,7 +342,7 @@ fn encode<E: Event>(
     let key = |out: &mut Vec<u8>| encode_key(event.key(), out);
     let time = if topic.info.keep_last { topic.time_of_next(&key_bytes(event.key())?) } else { 0 };
     let encode = |format| {
-        let body = |out: &mut Vec<u8>| codec::encode_unchecked(event, format, out);
+        let body = |out: &mut Vec<u8>| codec::encode_into(event, format, out);
         EncodedEvent::encode(format, trace, time, key, body)
     };
     let needs_compact = needed.compact || topic.has_subscribers() || cfg!(debug_assertions);

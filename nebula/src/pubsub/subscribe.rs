@@ -290,7 +290,11 @@ impl SubscriptionGuard {
             match call.to(publisher.id).no_wait().await {
                 Ok(kept) => Some((publisher, kept?)),
                 Err(error) => {
-                    tracing::debug!(%error, "the last events of a node are unknown");
+                    tracing::debug!(
+                        target: "nebula::pubsub::subscribe",
+                        %error,
+                        "the last events of a node are unknown"
+                    );
                     None
                 }
             }

@@ -103,7 +103,12 @@ impl Topic {
         let numbers = frames::read(&batch.events)
             .map(|frames| frames.iter().map(|frame| frame.number).collect::<Vec<_>>());
         let numbers = numbers.unwrap_or_else(|| {
-            tracing::warn!(%publisher, event = self.info.name, "a batch of events is malformed");
+            tracing::warn!(
+                target: "nebula::pubsub::transfer",
+                %publisher,
+                event = self.info.name,
+                "a batch of events is malformed"
+            );
             batch.head.lost += batch.head.end.saturating_sub(batch.head.first);
             batch.events = Bytes::new();
             Vec::new()
@@ -181,7 +186,12 @@ impl Topic {
                 None => OpaqueEvent::read(&frame, batch.head.run),
                 Some(Ok(event)) => Some(event),
                 Some(Err(error)) => {
-                    tracing::debug!(event = self.info.name, %error, "an event cannot be read");
+                    tracing::debug!(
+                        target: "nebula::pubsub::transfer",
+                        event = self.info.name,
+                        %error,
+                        "an event cannot be read"
+                    );
                     None
                 }
             };
@@ -250,7 +260,11 @@ impl Topic {
         if let Some(service) = receiver.take()
             && let Err(error) = service.stop().await
         {
-            tracing::debug!(%error, "a service for events was not stopped");
+            tracing::debug!(
+                target: "nebula::pubsub::transfer",
+                %error,
+                "a service for events was not stopped"
+            );
         }
         // What is published until the next subscription is not missed.
         self.publishers.lock().clear();
@@ -273,7 +287,13 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(super) async fn send_events(topic: Arc<Topic>, node: Node, peer: NodeRef, wake: Arc<Notify>) {
     let client = match EventReceiverClient::named(&node, &topic.service) {
         Ok(client) => client,
-        Err(error) => return tracing::error!(%error, "events cannot be sent"),
+        Err(error) => {
+            return tracing::error!(
+                target: "nebula::pubsub::transfer",
+                %error,
+                "events cannot be sent"
+            );
+        }
     };
     let mut calls = FuturesUnordered::new();
     loop {
@@ -338,9 +358,17 @@ async fn send(
         Ok(BatchReply::Next(_)) => return (batch, answer, time),
         Ok(BatchReply::Reopen) => {}
         Err(error) if is_unsendable(error) => {
-            tracing::warn!(%error, "a batch of events cannot be sent")
+            tracing::warn!(
+                target: "nebula::pubsub::transfer",
+                %error,
+                "a batch of events cannot be sent"
+            )
         }
-        Err(error) => tracing::debug!(%error, "a batch of events is sent again"),
+        Err(error) => tracing::debug!(
+            target: "nebula::pubsub::transfer",
+            %error,
+            "a batch of events is sent again"
+        ),
     }
     tokio::time::sleep(PAUSE).await;
     (batch, answer, time)

@@ -82,7 +82,11 @@ fn with_schemas(
     let fits = described.encoded.as_ref().is_ok_and(|bytes| bytes.len() <= MAX_BYTES);
     if !fits {
         let service = &described.description.name;
-        tracing::warn!(service, "the schemas of the service are too large for its description");
+        tracing::warn!(
+            target: "nebula::service::describe",
+            service,
+            "the schemas of the service are too large for its description"
+        );
     }
     fits.then_some(described)
 }

@@ -63,6 +63,7 @@ impl TopologyCell {
         let Some(declared) = self.load() else { return };
         if let Some(error) = self.first_fault(info, &declared) {
             tracing::warn!(
+                target: "nebula::service::topology_cell",
                 service = info.service_name(),
                 "{error}; calls without a selector of their own find nobody: mend the attribute, \
                  or declare such a node in the topology of every node"
@@ -134,12 +135,14 @@ impl UncountedVotesWarning {
     pub(crate) fn log(self, name: &str) {
         match self {
             Self::ServesNothing => tracing::warn!(
+                target: "nebula::service::topology_cell",
                 name,
                 "the topology names this node, and it serves nothing to the cluster: majorities \
                  count it, and it never votes; serve a global service here, or take it out of the \
                  topology of every node"
             ),
             Self::NotNamed => tracing::warn!(
+                target: "nebula::service::topology_cell",
                 name,
                 "the topology does not name this node, which serves the cluster: its votes do not \
                  count; declare it, with its tags, in the topology of every node"

@@ -93,7 +93,13 @@ fn look_up(
         Ok(hash) => TypesKey::Known(hash.to_le_bytes()),
         Err(why) => {
             let (service, method) = (info.service_name(), info.method_name());
-            tracing::debug!(service, method, %why, "the values of a method travel with names");
+            tracing::debug!(
+                target: "nebula::service::types",
+                service,
+                method,
+                %why,
+                "the values of a method travel with names"
+            );
             match why {
                 ShapeError::Unknown(_) => TypesKey::Unknown,
                 ShapeError::Asymmetric(_) => TypesKey::NeedNames,

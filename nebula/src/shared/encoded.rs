@@ -56,12 +56,17 @@ fn warn_once(name: &str, error: &codec::CodecError) {
     static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut warned = WARNED.lock();
     if warned.len() < MAX_WARNED && warned.insert(name.to_owned()) {
-        tracing::warn!(name, %error, "entries of a shared object have another type in this program");
+        tracing::warn!(
+            target: "nebula::shared::encoded",
+            name,
+            %error,
+            "entries of a shared object have another type in this program"
+        );
     }
 }
 
 fn encode<T: Wire>(value: &T, part: &'static str, limit: usize) -> Result<Encoded, SharedError> {
-    let bytes = codec::encode(value, Format::Cbor)?;
+    let bytes = codec::encode_checked(value, Format::Cbor)?;
     if bytes.len() > limit {
         return Err(SharedError::TooLarge { part, length: bytes.len(), limit });
     }

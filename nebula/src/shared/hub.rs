@@ -204,7 +204,11 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             Ok(service) => service,
             Err(error) => {
                 if !node.mesh().is_draining() {
-                    tracing::error!(%error, "this node does not take part in shared state");
+                    tracing::error!(
+                        target: "nebula::shared::hub",
+                        %error,
+                        "this node does not take part in shared state"
+                    );
                 }
                 return self.close(error.into());
             }
@@ -262,7 +266,13 @@ impl<S: ExchangeProtocol> ObjectHub<S> {
             };
             let answer = client.send(peer.id, message).await;
             let answer = answer
-                .inspect_err(|error| tracing::debug!(%error, "shared state is sent again"))
+                .inspect_err(|error| {
+                    tracing::debug!(
+                        target: "nebula::shared::hub",
+                        %error,
+                        "shared state is sent again"
+                    )
+                })
                 .ok();
             let (is_progress, has_all, peers) = self.with(|state| {
                 let is_progress = state.peers().has(&peer) && state.answered(peer.id, answer);

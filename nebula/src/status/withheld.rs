@@ -45,6 +45,7 @@ pub(super) fn withhold(status: &Status, error: &str) -> Status {
     }
     let reference = Reference::from_bits(rand::random());
     tracing::warn!(
+        target: "nebula::status::withheld",
         %reference,
         service = REPLYING.get().or_else(current_service),
         error,

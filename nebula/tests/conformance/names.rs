@@ -132,7 +132,10 @@ fn metrics() -> Names {
     let files = ["nebula/src", "nebula-voter/src"].map(|folder| files(folder, ".rs")).concat();
     let files = [files, vec!["nebula-jobs/src/metrics.rs".to_owned()]].concat();
     let source = String::from_iter(files.iter().map(|file| read(file)));
-    let names = source.split("\"nebula_").skip(1).filter_map(|rest| words(rest).next());
+    let names = source.split("\"nebula_").skip(1).filter_map(|rest| {
+        // A log target has `::` after the name of its crate.
+        words(rest).next().filter(|name| !rest[name.len()..].starts_with("::"))
+    });
     names.map(|name| format!("nebula_{name}")).collect()
 }
 

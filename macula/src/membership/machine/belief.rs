@@ -81,7 +81,13 @@ impl MembershipMachine {
                     self.log.may_log(LogTopic::BadTable, LogSubject::Node(sender), now)
                 {
                     let from = sender;
-                    tracing::warn!(%from, %error, left_out, "a member table does not decode");
+                    tracing::warn!(
+                        target: "macula::membership::machine::belief",
+                        %from,
+                        %error,
+                        left_out,
+                        "a member table does not decode"
+                    );
                 }
                 return None;
             }

@@ -33,7 +33,11 @@ impl MembershipMachine {
             if let Err(error) = self.foca.handle_timer(timer.clone(), &mut probe)
                 && passed_over == 0
             {
-                tracing::debug!(%error, "a probe timer was refused");
+                tracing::debug!(
+                    target: "macula::membership::machine::probe",
+                    %error,
+                    "a probe timer was refused"
+                );
             }
             match &probe.ping {
                 Some((to, packet)) if passed_over < most && !is_preferred(&to.id) => {

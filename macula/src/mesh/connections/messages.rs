@@ -88,7 +88,10 @@ impl ControlMessageHandler for PeerMessageHandler {
             }
             Some((&FACTS, facts)) => self.node.on_facts(facts),
             Some((&CANDIDATES, candidates)) => self.node.on_candidates(channel, candidates),
-            _ => tracing::debug!("a datagram of unknown kind"),
+            _ => tracing::debug!(
+                target: "macula::mesh::connections::messages",
+                "a datagram of unknown kind"
+            ),
         }
     }
 

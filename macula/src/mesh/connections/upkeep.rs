@@ -65,7 +65,11 @@ impl MeshInner {
         self.pool().remove(channel);
         self.unlink(&channel.link);
         self.note_tcp_use(channel);
-        tracing::debug!(peer = %channel.link.peer.id, "unlinked");
+        tracing::debug!(
+            target: "macula::mesh::connections::upkeep",
+            peer = %channel.link.peer.id,
+            "unlinked"
+        );
     }
 }
 
@@ -116,7 +120,11 @@ impl MeshInner {
 
     /// Handles the end of the peer's process: its calls are lost, and it is no longer a member.
     fn close_after_exit(self: &Arc<Self>, channel: &Arc<Channel>) {
-        tracing::debug!(peer = %channel.link.peer.id, "the process of a peer has ended");
+        tracing::debug!(
+            target: "macula::mesh::connections::upkeep",
+            peer = %channel.link.peer.id,
+            "the process of a peer has ended"
+        );
         let (inner, channel) = (self.clone(), channel.clone());
         self.spawn(async move {
             tokio::time::sleep(LAST_PACKETS_TIME).await;
@@ -138,7 +146,11 @@ impl MeshInner {
         let needed = self.needed_nodes();
         let surplus = self.pool().surplus(kept, time, &needed);
         for channel in surplus {
-            tracing::debug!(peer = %channel.link.peer.id, "ending a connection that is not used");
+            tracing::debug!(
+                target: "macula::mesh::connections::upkeep",
+                peer = %channel.link.peer.id,
+                "ending a connection that is not used"
+            );
             self.traffic.unused.fetch_add(1, Ordering::Relaxed);
             channel.forget_unanswered();
             self.spawn(async move { channel.end(false).await });

@@ -281,7 +281,12 @@ impl IncomingCall {
                 Ok(Some(sent)) => matches!(sent.stopped().await, Ok(None)),
                 Ok(None) => true,
                 Err(error) => {
-                    tracing::debug!(peer = %channel.link.peer.id, %error, "a reply was not sent");
+                    tracing::debug!(
+                        target: "macula::rpc::server::call",
+                        peer = %channel.link.peer.id,
+                        %error,
+                        "a reply was not sent"
+                    );
                     false
                 }
             };

@@ -177,18 +177,21 @@ pub(super) fn note(service: &Service, method: Option<&Method>, took: Duration, g
     let (service, method) = (&service.name, &method.name);
     match gave_way {
         _ if is_internal => tracing::debug!(
+            target: "macula::rpc::server::polls",
             service,
             method,
             ?took,
             "an internal service held its thread: the machine may be busy"
         ),
         true => tracing::info!(
+            target: "macula::rpc::server::polls",
             service,
             method,
             ?took,
             "a handler held a thread without awaiting anything; others went on beside it"
         ),
         false => tracing::warn!(
+            target: "macula::rpc::server::polls",
             service,
             method,
             ?took,

@@ -163,7 +163,11 @@ impl PeerLink {
                     let accepted = timeout(FIRST_MESSAGE_TIMEOUT, link.accept(stream)).await;
                     if accepted != Ok(true) {
                         // Its call may just have ended.
-                        tracing::debug!(peer = ?link.peer.id, "items came that nobody expects");
+                        tracing::debug!(
+                            target: "macula::transport::link::streams",
+                            peer = ?link.peer.id,
+                            "items came that nobody expects"
+                        );
                     }
                 }
                 .boxed(),

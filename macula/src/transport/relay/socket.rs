@@ -248,7 +248,11 @@ impl RelaySocket {
             Some(RelayFrame::ProbeReply { link, from }) => {
                 self.probes.lock().found(link, from, addr)
             }
-            _ => tracing::trace!(%addr, "a datagram of unknown kind"),
+            _ => tracing::trace!(
+                target: "macula::transport::relay::socket",
+                %addr,
+                "a datagram of unknown kind"
+            ),
         }
     }
 }

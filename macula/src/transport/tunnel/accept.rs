@@ -85,8 +85,17 @@ impl TunnelListener {
                         () = open.until_unneeded(time.saturating_sub(began.elapsed())) => {}
                     }
                 }
-                Ok(Err(error)) => tracing::debug!(%peer, %error, "a TCP connection is no tunnel"),
-                Err(_) => tracing::debug!(%peer, "a TCP connection is too slow for a tunnel"),
+                Ok(Err(error)) => tracing::debug!(
+                    target: "macula::transport::tunnel::accept",
+                    %peer,
+                    %error,
+                    "a TCP connection is no tunnel"
+                ),
+                Err(_) => tracing::debug!(
+                    target: "macula::transport::tunnel::accept",
+                    %peer,
+                    "a TCP connection is too slow for a tunnel"
+                ),
             }
         };
         Ok(serve.boxed())
@@ -144,7 +153,11 @@ impl OpenTunnel {
     async fn serve(&self, stream: TlsStream, permit: OwnedSemaphorePermit) {
         let error = self.carry(stream).await;
         drop(permit);
-        tracing::debug!(%error, "the TCP connection of a node has ended");
+        tracing::debug!(
+            target: "macula::transport::tunnel::accept",
+            %error,
+            "the TCP connection of a node has ended"
+        );
         if self.tunnel.is_admitted() {
             std::future::pending().await
         }

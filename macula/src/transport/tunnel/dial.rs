@@ -172,7 +172,12 @@ impl OpenTunnel {
                 Ok(stream) => self.carry(stream).await,
                 Err(error) => error,
             };
-            tracing::debug!(%target, %error, "the TCP connection to a relay has ended");
+            tracing::debug!(
+                target: "macula::transport::tunnel::dial",
+                %target,
+                %error,
+                "the TCP connection to a relay has ended"
+            );
             if !self.tunnel.is_admitted() || cfg!(mutant = "tunnel_ends_with_its_connection") {
                 return;
             }

@@ -244,7 +244,11 @@ fn counts<M: Method>(
         (Some(success), Ok(value)) => catch_unwind(AssertUnwindSafe(|| success(value)))
             .unwrap_or_else(|panic| {
                 let message = panic_message(panic);
-                tracing::warn!(%message, "a success predicate panicked: the reply does not count");
+                tracing::warn!(
+                    target: "nebula::client::fanout",
+                    %message,
+                    "a success predicate panicked: the reply does not count"
+                );
                 false
             }),
     }

@@ -61,12 +61,18 @@ impl FanoutCall {
         if threshold.counts_configured()
             && let Some(disagreement) = self.disagreement.take()
         {
-            tracing::info!(service, method, "{disagreement}");
+            tracing::info!(
+                target: "nebula::client::fanout::quorum",
+                service,
+                method,
+                "{disagreement}"
+            );
             return Err(disagreement);
         }
         let required = threshold.required(self.configured, self.targets.len());
         if threshold.counts_configured() && !self.is_certain {
             tracing::warn!(
+                target: "nebula::client::fanout::quorum",
                 service,
                 method,
                 "no majority can be counted: without a topology this node must have joined \
@@ -78,7 +84,13 @@ impl FanoutCall {
         if live < required {
             // Without reasons, the explanation would claim that no node is known.
             let why = (self.why.nodes().len() > 0 || live == 0).then(|| self.why.to_string());
-            tracing::info!(live, required, why, "a quorum was refused before any call");
+            tracing::info!(
+                target: "nebula::client::fanout::quorum",
+                live,
+                required,
+                why,
+                "a quorum was refused before any call"
+            );
         }
         Ok(required)
     }

@@ -167,7 +167,11 @@ impl InterceptedCall {
             let shown = catch_unwind(AssertUnwindSafe(|| interceptor.after(&made)));
             if let Err(panic) = shown {
                 let message = panic_message(panic);
-                tracing::error!(%message, "an interceptor panicked after a call");
+                tracing::error!(
+                    target: "nebula::client::intercept",
+                    %message,
+                    "an interceptor panicked after a call"
+                );
             }
         }
     }

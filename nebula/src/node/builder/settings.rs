@@ -235,7 +235,11 @@ pub(super) fn is_generic(settings: &NodeSettings) -> Result<bool> {
     match boot(*roles, name, tags, *generic_on_mismatch) {
         NodeStartDecision::Serve => Ok(false),
         NodeStartDecision::Generic { why } => {
-            tracing::warn!(%why, "this node serves nothing; its calls go to other nodes");
+            tracing::warn!(
+                target: "nebula::node::builder::settings",
+                %why,
+                "this node serves nothing; its calls go to other nodes"
+            );
             Ok(true)
         }
         NodeStartDecision::Refuse { why } => Err(Error::msg(why)),

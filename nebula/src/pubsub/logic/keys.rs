@@ -186,7 +186,7 @@ pub(crate) fn key_bytes<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
 /// Appends the bytes of a key: it in postcard, with `0.0` for each `-0.0`.
 pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), CodecError> {
     let start = out.len();
-    codec::encode_unchecked(key, Format::Postcard, out)?;
+    codec::encode_into(key, Format::Postcard, out)?;
     // The last bytes of `-0.0` in postcard. Other values may have them too.
     let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
     if !cfg!(mutant = "negative_zero_is_another_key") && out.get(start..).is_some_and(begins) {
@@ -194,7 +194,7 @@ pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), Code
         if clear_negative_zeros(&mut named) {
             out.truncate(start);
             let key: K = codec::decode(&named, Format::Cbor)?;
-            codec::encode_unchecked(&key, Format::Postcard, out)?;
+            codec::encode_into(&key, Format::Postcard, out)?;
         }
     }
     Ok(())
@@ -215,7 +215,7 @@ pub(crate) fn has_fixed_order<K: Wire>(key: &K) -> bool {
 
 fn with_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
     let mut named = Vec::new();
-    codec::encode_unchecked(key, Format::Cbor, &mut named).map(|()| named)
+    codec::encode_into(key, Format::Cbor, &mut named).map(|()| named)
 }
 
 #[cfg(test)]

@@ -168,9 +168,20 @@ impl SupervisorTask {
         }
         let (owner, name) = (&self.owner, Arc::clone(&slot.child.name));
         match &end {
-            Ok(()) => tracing::debug!(plugin = %owner, child = %name, "a child came to its end"),
+            Ok(()) => tracing::debug!(
+                target: "nebula::service::children::driver",
+                plugin = %owner,
+                child = %name,
+                "a child came to its end"
+            ),
             Err(why) => {
-                tracing::warn!(plugin = %owner, child = %name, "a child failed: {}", Safe(why));
+                tracing::warn!(
+                    target: "nebula::service::children::driver",
+                    plugin = %owner,
+                    child = %name,
+                    "a child failed: {}",
+                    Safe(why)
+                );
             }
         }
         match self.supervisor.ended(position, &end, Instant::now()) {
@@ -181,7 +192,11 @@ impl SupervisorTask {
                 }
             }
             ChildEndReaction::GiveUp(why) => {
-                tracing::error!(plugin = %owner, "its children are given up: {why}");
+                tracing::error!(
+                    target: "nebula::service::children::driver",
+                    plugin = %owner,
+                    "its children are given up: {why}"
+                );
                 if let Some(owner) = self.gave_up.take() {
                     owner(why);
                 }
@@ -201,11 +216,21 @@ impl SupervisorTask {
             return;
         }
         let owner = &self.owner;
-        tracing::warn!(plugin = %owner, child = %name, "aborted, since it did not end in {grace:?}");
+        tracing::warn!(
+            target: "nebula::service::children::driver",
+            plugin = %owner,
+            child = %name,
+            "aborted, since it did not end in {grace:?}"
+        );
         abort.abort();
         if timeout(ABORT_TIMEOUT, self.end_of(position, run)).await.is_err() {
             let owner = &self.owner;
-            tracing::error!(plugin = %owner, child = %name, "left behind: it blocks its thread");
+            tracing::error!(
+                target: "nebula::service::children::driver",
+                plugin = %owner,
+                child = %name,
+                "left behind: it blocks its thread"
+            );
         }
     }
 

@@ -52,7 +52,7 @@ impl ConfigCell {
     pub(crate) fn commit(&self, plan: ConfigPlan) -> Result<ConfigPlan, ConfigError> {
         self.swap(&plan.before, &plan.after)?;
         for key in &plan.unused {
-            tracing::warn!(key = %key.key, "{key}");
+            tracing::warn!(target: "nebula::service::config::cell", key = %key.key, "{key}");
         }
         Ok(plan)
     }

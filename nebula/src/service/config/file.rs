@@ -47,7 +47,11 @@ fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
         Ok(text) => LayerValues::file(path, &text).inspect_err(|error| {
             // This error has no field for the path.
             if let ConfigError::TooMany { .. } = error {
-                tracing::warn!(file = %Safe(&path.to_string_lossy()), "{error}");
+                tracing::warn!(
+                    target: "nebula::service::config::file",
+                    file = %Safe(&path.to_string_lossy()),
+                    "{error}"
+                );
             }
         }),
         Err(source) => {

@@ -99,7 +99,13 @@ impl InstalledPlugin {
             Ok(Err(error)) => format!("{error:#}"),
             Err(why) => why,
         };
-        tracing::warn!(service = host.service(), plugin = %self.name(), %reason, "a plugin did not stop well");
+        tracing::warn!(
+            target: "nebula::service::instance::installed_plugin",
+            service = host.service(),
+            plugin = %self.name(),
+            %reason,
+            "a plugin did not stop well"
+        );
     }
 
     pub(super) fn is_up(&self) -> bool {

@@ -130,6 +130,7 @@ impl Service {
         let ServiceInstance { version, class, metadata, .. } = &instance.profile;
         if !version.is_empty() && !is_version(version) {
             tracing::warn!(
+                target: "nebula::service::instance::launch",
                 service = %name, version = %Safe(version),
                 "this version has not three numbers, as `1.4.0` has: clients that require a version \
                  do not ask this service"

@@ -274,7 +274,8 @@ impl ManagedService for Instance {
                 let hook = async { plugin.status_changed(host, &old, &new).await };
                 // A failed hook does not keep the other hooks from being called.
                 if let Err(why) = self.hook_scope().call(limit, hook).await {
-                    tracing::error!(service = %self.name, plugin = %entry.name(),
+                    tracing::error!(target: "nebula::service::instance",
+                        service = %self.name, plugin = %entry.name(),
                         "a status hook did not end: {why}");
                 }
             }
@@ -333,7 +334,12 @@ impl Instance {
             return;
         }
         if let Err(error) = node.mesh.set_advertised(&self.name, takes_calls) {
-            tracing::error!(service = %self.name, %error, "others are not told of a service");
+            tracing::error!(
+                target: "nebula::service::instance",
+                service = %self.name,
+                %error,
+                "others are not told of a service"
+            );
         }
     }
 }

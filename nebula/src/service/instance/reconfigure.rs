@@ -92,7 +92,8 @@ impl Instance {
                 Ok(Updated::Restart) if asked.is_none() => again.push(Arc::clone(entry)),
                 Ok(_) => {}
                 Err(message) => {
-                    tracing::error!(service = %self.name, plugin = %entry.name(), %message,
+                    tracing::error!(target: "nebula::service::instance::reconfigure",
+                        service = %self.name, plugin = %entry.name(), %message,
                         "a plugin does not take its former configuration");
                 }
             }

@@ -192,7 +192,11 @@ impl<F> Drop for CatchPanicOnDrop<F> {
 /// Calls a function, and logs its panic.
 pub(crate) fn log_panic(what: &str, work: impl FnOnce()) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
-        tracing::error!("to {what} panicked: {}", panic_message(panic));
+        tracing::error!(
+            target: "nebula::service::lifecycle::managed",
+            "to {what} panicked: {}",
+            panic_message(panic)
+        );
     }
 }
 

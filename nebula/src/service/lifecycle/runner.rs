@@ -35,13 +35,25 @@ impl HookRunner {
     pub(super) async fn announce(&self, old: &ServiceStatus, new: Arc<ServiceStatus>) {
         self.cell.set(Arc::clone(&new));
         if new.running == ServiceState::Failed {
-            tracing::error!(service = %self.name, "{new}");
+            tracing::error!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "{new}"
+            );
         } else {
-            tracing::info!(service = %self.name, "{new}");
+            tracing::info!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "{new}"
+            );
         }
         let hooks = async { self.managed.changed(old, &new, STATUS_LIMIT).await };
         if let Err(why) = self.cell.hook_scope().contain(hooks).await {
-            tracing::error!(service = %self.name, "a status hook did not end: {why}");
+            tracing::error!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "a status hook did not end: {why}"
+            );
         }
     }
 
@@ -62,13 +74,22 @@ impl HookRunner {
         // stopped. Each hook has its own.
         let hooks = async { self.managed.stop(STOP_LIMIT).await };
         if let Err(why) = self.cell.hook_scope().contain(hooks).await {
-            tracing::error!(service = %self.name, "a stop hook did not end: {why}");
+            tracing::error!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "a stop hook did not end: {why}"
+            );
         }
     }
 
     pub(super) async fn drain(&self) {
         if let Err(left) = drained(&*self.managed, self.cell.hook_scope(), self.grace).await {
-            tracing::warn!(service = %self.name, "stopped with work left: {}", NotReady::list(&left));
+            tracing::warn!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "stopped with work left: {}",
+                NotReady::list(&left)
+            );
         }
     }
 }
@@ -114,8 +135,17 @@ impl ReadinessPoller {
         self.asking = ask(hooks, Instant::now() + pause);
         if self.last.as_ref() != Some(&waiting) {
             match waiting.as_slice() {
-                [] => tracing::info!(service = %hooks.name, "ready"),
-                who => tracing::warn!(service = %hooks.name, "not ready: {}", NotReady::list(who)),
+                [] => tracing::info!(
+                    target: "nebula::service::lifecycle::runner",
+                    service = %hooks.name,
+                    "ready"
+                ),
+                who => tracing::warn!(
+                    target: "nebula::service::lifecycle::runner",
+                    service = %hooks.name,
+                    "not ready: {}",
+                    NotReady::list(who)
+                ),
             }
         }
         self.last = Some(waiting);

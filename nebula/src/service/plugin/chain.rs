@@ -196,7 +196,12 @@ impl AfterHooksGuard {
             let mut finished = Finished { method, cx, host, elapsed, ended, values };
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| plugin.after(&mut finished))) {
                 let (plugin, message) = (plugin.name(), panic_message(panic));
-                tracing::error!(%plugin, %message, "a plugin panicked after a call");
+                tracing::error!(
+                    target: "nebula::service::plugin::chain",
+                    %plugin,
+                    %message,
+                    "a plugin panicked after a call"
+                );
             }
         }
     }

@@ -57,7 +57,11 @@ pub(crate) fn drop_deep(value: Box<dyn Any + Send>) {
     match thread.spawn(drop_there) {
         // Wait, so that the process does not end before the value is dropped.
         Ok(thread) => drop(thread.join()),
-        Err(error) => tracing::warn!(%error, "a value that nests too deep stays in memory"),
+        Err(error) => tracing::warn!(
+            target: "nebula::service::values",
+            %error,
+            "a value that nests too deep stays in memory"
+        ),
     }
 }
 

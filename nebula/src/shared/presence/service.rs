@@ -54,7 +54,11 @@ impl PresenceExchange for PresenceService {
         let Some(caller) = cx.caller() else { return Answer::Unknown };
         let (answer, has_lost) = self.0.with(|state| state.receive(caller.id, message));
         if answer == Answer::Full {
-            tracing::error!(node = %caller.name, "there is no room for the entries of this node: a node keeps {MAX_RECEIVED_BYTES} bytes");
+            tracing::error!(
+                target: "nebula::shared::presence::service",
+                node = %caller.name,
+                "there is no room for the entries of this node: a node keeps {MAX_RECEIVED_BYTES} bytes"
+            );
         }
         if has_lost {
             self.0.notify_changed();

@@ -182,7 +182,10 @@ impl DiskCopy {
                 Ok(()) => {
                     pause = SAVE_EVERY;
                     if logged.take().is_some() {
-                        tracing::info!("shared state is stored again");
+                        tracing::info!(
+                            target: "nebula::shared::replicated::disk",
+                            "shared state is stored again"
+                        );
                     }
                 }
                 Err(_) if cfg!(mutant = "full_disk_ends_the_copy") => return,
@@ -190,7 +193,11 @@ impl DiskCopy {
                     pause = (2 * pause).min(MAX_PAUSE);
                     if logged.is_none_or(|logged| logged.elapsed() >= LOG_EVERY) {
                         logged = Some(began);
-                        tracing::error!(%error, "shared state is not stored; it is tried again");
+                        tracing::error!(
+                            target: "nebula::shared::replicated::disk",
+                            %error,
+                            "shared state is not stored; it is tried again"
+                        );
                     }
                 }
             }
@@ -200,7 +207,11 @@ impl DiskCopy {
             }
         }
         if let Err(error) = self.finish().await {
-            tracing::error!(%error, "the last changes of shared state are not stored");
+            tracing::error!(
+                target: "nebula::shared::replicated::disk",
+                %error,
+                "the last changes of shared state are not stored"
+            );
         }
     }
 }
@@ -310,7 +321,7 @@ impl StoredFile {
                 values.remove(&*key)?;
             } else {
                 let mut bytes = Vec::new();
-                codec::encode_unchecked(versions, Format::Cbor, &mut bytes)?;
+                codec::encode_into(versions, Format::Cbor, &mut bytes)?;
                 values.insert(&*key, &*bytes)?;
             }
         }

@@ -60,6 +60,7 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
     let client = ReplicaContractClient::new(&node);
     if timeout(START_TIMEOUT, fetch_at_start(&hub, &node, &client)).await.is_err() {
         tracing::warn!(
+            target: "nebula::shared::replicated::fetch",
             "this node starts without the shared state of others, since none has sent it"
         );
     }
@@ -79,7 +80,11 @@ pub(super) async fn keep_in_step(hub: Arc<ReplicatedHub>, node: Node) {
             None => compare(&hub, &node, &client).await,
         };
         if let Err(error) = result {
-            tracing::debug!(%error, "shared state was not fetched");
+            tracing::debug!(
+                target: "nebula::shared::replicated::fetch",
+                %error,
+                "shared state was not fetched"
+            );
             sleep(PAUSE).await;
         }
     }
@@ -113,7 +118,11 @@ async fn fetch_at_start(hub: &ReplicatedHub, node: &Node, client: &ReplicaContra
                 Ok(true) => return,
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::debug!(%error, "shared state was not fetched");
+                    tracing::debug!(
+                        target: "nebula::shared::replicated::fetch",
+                        %error,
+                        "shared state was not fetched"
+                    );
                     has_failed = true;
                     let has_more = !matches!(error, FetchError::Call(_));
                     hub.with(|state| state.sources.add(other, has_more));
@@ -244,11 +253,14 @@ pub(super) async fn first_piece(hub: &ReplicatedHub, to: NodeId, since: &Seen) -
     // It may be long.
     let encoded = spawn_blocking(move || {
         let mut bytes = Vec::new();
-        codec::encode_unchecked(&delta, Format::Cbor, &mut bytes).map(|()| Bytes::from(bytes))
+        codec::encode_into(&delta, Format::Cbor, &mut bytes).map(|()| Bytes::from(bytes))
     })
     .await;
     let Ok(Ok(bytes)) = encoded else {
-        tracing::error!("shared state cannot be encoded");
+        tracing::error!(
+            target: "nebula::shared::replicated::fetch",
+            "shared state cannot be encoded"
+        );
         return FirstPiece::default();
     };
     let length = bytes.len() as u64;

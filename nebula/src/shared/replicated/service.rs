@@ -229,7 +229,11 @@ async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
         }
         if last_progress.elapsed() > STALL_TIMEOUT || began.elapsed() > TIMEOUT {
             let nodes: Vec<_> = lacking.iter().map(ToString::to_string).collect();
-            tracing::warn!(?nodes, "these nodes have not got all shared state of this one");
+            tracing::warn!(
+                target: "nebula::shared::replicated::service",
+                ?nodes,
+                "these nodes have not got all shared state of this one"
+            );
             return;
         }
         sleep(PERIOD).await;

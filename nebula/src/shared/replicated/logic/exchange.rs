@@ -151,6 +151,7 @@ impl ReplicatedState {
     pub(crate) fn begin_merge(&mut self, merge: &Merge) -> Result<(), MergeError> {
         self.replica.begin_merge(merge).inspect_err(|_| {
             tracing::error!(
+                target: "nebula::shared::replicated::logic::exchange",
                 "there is no room for the shared state of other nodes: a node keeps {MAX_RECEIVED_BYTES} \
                  bytes and {MAX_COUNT} values"
             );
