@@ -458,7 +458,7 @@ pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Like [`time`], but any whole number of seconds, as in `88b674cd`.
+/// Like [`time`], but any whole number of seconds, as in 0.1.0-beta.
 fn wait(text: &str) -> Result<Duration, &'static str> {
     text.parse().map(Duration::from_secs).or_else(|_| time(text))
 }

@@ -180,7 +180,7 @@ async fn ask(
         CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
         CliCommand::Top if output == Output::Table => top::top(node).await,
         // Once, for scripts.
-        CliCommand::Top => inspect::nodes(node, false, output).await,
+        CliCommand::Top => inspect::nodes(node, ListScope::LiveAndLost, output).await,
         CliCommand::Dashboard(dashboard) => {
             dashboard::dashboard(node, &target.realm, dashboard).await
         }

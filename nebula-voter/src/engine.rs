@@ -239,7 +239,7 @@ impl VoterEngine {
         began == 0 || began == other.began
     }
 
-    /// Whether all voters know the commands that `88b674cd` does not. One that is away knows them if all have known them
+    /// Whether all voters know the commands that 0.1.0-beta does not. One that is away knows them if all have known them
     /// before. Until then, voters that are running and have no vote yet count too, since they may get one.
     pub(crate) fn all_know_new_commands(&self) -> bool {
         let have_known = self.state.borrow().table.has_new_commands();

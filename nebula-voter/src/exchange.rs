@@ -56,7 +56,7 @@ pub(crate) trait VoterExchange {
     #[api(timeout = "60s")]
     async fn change(&self, change: VoterChange) -> Result<(), ChangeRefused>;
 
-    /// Makes the voters with these ids the only ones: see [`recovery`](crate::change). Voters of the release `88b674cd`
+    /// Makes the voters with these ids the only ones: see [`recovery`](crate::change). Voters of 0.1.0-beta
     /// do not know this method.
     #[api(timeout = "30s")]
     async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused>;
@@ -334,7 +334,7 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
 /// The metadata of a voter's service with its id, in hexadecimal digits.
 const ID_METADATA: &str = "voter";
 
-/// The metadata of a voter that knows the commands which `88b674cd` does not.
+/// The metadata of a voter that knows the commands which 0.1.0-beta does not.
 const COMMANDS_METADATA: &str = "commands";
 
 /// The metadata that announces a voter.
@@ -342,7 +342,7 @@ pub(crate) fn metadata(id: u64) -> [(&'static str, String); 2] {
     [(ID_METADATA, format!("{id:x}")), (COMMANDS_METADATA, "2".to_owned())]
 }
 
-/// Whether a voter knows the commands that `88b674cd` does not.
+/// Whether a voter knows the commands that 0.1.0-beta does not.
 pub(crate) fn knows_new_commands(voter: &ServiceInstance) -> bool {
     voter.metadata.contains_key(COMMANDS_METADATA)
 }

@@ -17,7 +17,7 @@ use crate::exchange::{self, VoterExchangeClient, knows_new_commands, listed_vote
 use crate::table::{Command, LeaderId};
 use crate::writer::DISK_FULL;
 
-/// After this time, a leader writes the first command that `88b674cd` does not know. Voters of that release cannot be
+/// After this time, a leader writes the first command that 0.1.0-beta does not know. Voters of that release cannot be
 /// added afterwards, and one may be starting beside the first voter.
 pub(crate) const NEW_COMMANDS_AFTER: Duration = Duration::from_secs(60);
 
@@ -268,7 +268,7 @@ fn is_majority(part: &BTreeSet<u64>, voters: &BTreeSet<u64>) -> bool {
 // else. So the leader tells all voters that its successor stands for election in the next term. This ends what binds
 // them to the leader, and gives nobody a right: the successor leads only after it has been elected in the ordinary way,
 // with a log that has all that was agreed on. The message is a snapshot without content, which voters of all releases
-// understand. One of `88b674cd` does not stand for election at once, so it is not chosen as the successor.
+// understand. One of 0.1.0-beta does not stand for election at once, so it is not chosen as the successor.
 
 /// How long each step may take: the end of what is being written, and the answers of the others.
 const TIMEOUT: Duration = Duration::from_secs(1);

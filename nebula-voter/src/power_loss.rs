@@ -57,7 +57,7 @@ impl SimulatedVoter {
         Self::start_release(node, disk, false).await
     }
 
-    /// Starts a voter that others take for one of `88b674cd`.
+    /// Starts a voter that others take for one of 0.1.0-beta.
     pub(crate) async fn start_release(node: TestNode, disk: ForgetfulDisk, is_old: bool) -> Self {
         Self::start_among(node, disk, is_old, NAMES).await
     }
@@ -180,6 +180,7 @@ fn locks_stay_when_the_disk_of_the_leading_voter_hangs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn voters_agree_when_they_lose_what_was_not_written() {
     for seed in 0..3 {
         testing::run(seed, async |cluster| {

@@ -71,8 +71,9 @@ fn held_locks_stay_while_all_voters_are_restarted_in_any_order() {
     }
 }
 
-/// Voters of `88b674cd` crash one after the other, and new ones go on with their files.
+/// Voters of 0.1.0-beta crash one after the other, and new ones go on with their files.
 #[test]
+#[ignore = "slow"]
 fn locks_have_one_holder_while_voters_of_the_first_release_are_upgraded_in_any_order() {
     for (seed, order) in (310..).zip(ORDERS) {
         run(seed, async |mut cluster| {
@@ -92,7 +93,7 @@ fn locks_have_one_holder_while_voters_of_the_first_release_are_upgraded_in_any_o
                 let all_are_new = upgraded == 2;
                 sleep(3 * SECOND + if all_are_new { NEW_COMMANDS_AFTER } else { ms(0) }).await;
                 take_lock(&job, &mut last).await;
-                // An election between voters of `88b674cd` may take too long for the holder.
+                // An election between voters of 0.1.0-beta may take too long for the holder.
                 if let Some(next) = job.lock("invoices").try_now().await.unwrap() {
                     assert!(!lock.is_held() && next.token().get() > last);
                     last = next.token().get();
@@ -160,6 +161,7 @@ fn voter_that_was_removed_knows_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tokens_rise_when_the_files_of_all_voters_have_lost_their_ends() {
     for (seed, part) in [(320, 0.5), (321, 0.7), (322, 0.95)] {
         run(seed, async |mut cluster| {

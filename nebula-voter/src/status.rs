@@ -16,7 +16,7 @@ pub struct VoterStatus {
     /// Its role, or why it does not vote.
     pub state: VoterState,
     /// How many entries of the log it has fewer than the voter with the most. Like the following fields, it is `None` if
-    /// the voter does not answer or has the release `88b674cd`.
+    /// the voter does not answer or has 0.1.0-beta.
     pub behind: Option<u64>,
     /// The size of its file, in bytes. `None` for a voter in memory.
     pub file_bytes: Option<u64>,
@@ -36,7 +36,7 @@ pub enum VoterState {
     Follows,
     /// It votes, and hears no leader.
     NoLeader,
-    /// It votes. It has the release `88b674cd`, which does not say more.
+    /// It votes. It has 0.1.0-beta, which does not say more.
     Votes,
     /// No node runs it.
     Missing,

@@ -144,7 +144,7 @@ pub(crate) struct LockTable {
     token: u64,
     sessions: BTreeMap<SessionId, OpenSession>,
     locks: BTreeMap<String, HeldLock>,
-    /// Whether there was a command that `88b674cd` does not know.
+    /// Whether there was a command that 0.1.0-beta does not know.
     #[serde(deserialize_with = "missing_in_old_tables")]
     has_new_commands: bool,
     /// The last runs of jobs.
@@ -261,7 +261,7 @@ impl LockTable {
         self.began
     }
 
-    /// Whether all voters have known the commands that `88b674cd` does not.
+    /// Whether all voters have known the commands that 0.1.0-beta does not.
     pub(crate) fn has_new_commands(&self) -> bool {
         self.has_new_commands
     }
@@ -455,7 +455,7 @@ mod tests {
         }
     }
 
-    /// The table as `88b674cd` has it.
+    /// The table as 0.1.0-beta has it.
     #[derive(Debug, Deserialize, PartialEq, Serialize)]
     struct FirstTable {
         began: u64,

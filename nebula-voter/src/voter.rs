@@ -59,7 +59,7 @@ pub(crate) enum VoterStorage {
     #[cfg(test)]
     Simulated {
         disk: crate::journal::forgetful::ForgetfulDisk,
-        /// Whether it announces itself as `88b674cd` does.
+        /// Whether it announces itself as 0.1.0-beta does.
         is_old: bool,
     },
 }

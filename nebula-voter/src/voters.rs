@@ -94,7 +94,7 @@ impl Voters {
     ///
     /// # Errors
     ///
-    /// [`VoterError::NotChanged`] if a voter leads, or none is left that has a later release than `88b674cd`.
+    /// [`VoterError::NotChanged`] if a voter leads, or none is left that has a later release than 0.1.0-beta.
     /// [`VoterError::Unconfirmed`] if the answer is lost.
     pub async fn recover(&self) -> Result<Vec<String>, VoterError> {
         let listed = self.ask_all().await;
@@ -116,7 +116,7 @@ impl Voters {
         let places = listed_voters(&self.node);
         let Some(place) = longest.and_then(|(_, id)| places.get(&id)) else {
             let reason = "no voter that could go on has answered: it needs its directory, room on its disk, and a later \
-                          release than 88b674cd";
+                          release than 0.1.0-beta";
             return Err(VoterError::NotChanged(reason.to_owned()));
         };
         let kept: BTreeSet<_> = left.iter().map(|info| info.id).collect();

@@ -144,7 +144,7 @@ pub use macula::identity::NodeId;
 pub use macula::rpc::{HeaderError, Headers};
 pub use macula::{Io, Limits, Reach, RelayLimits};
 /// ```
-/// nebula::topology!(mod cluster = "tests/pass/cluster.toml");
+/// nebula::topology!(mod cluster = "tests/macros/accepted/cluster.toml");
 ///
 /// let replicas = cluster::tags::DB & !cluster::nodes::DB_2;
 /// assert_eq!(replicas, cluster::sel!(&db !@db-2));
@@ -154,7 +154,7 @@ pub use macula::{Io, Limits, Reach, RelayLimits};
 /// A tag that the file does not have is a compile error:
 ///
 /// ```compile_fail
-/// nebula::topology!(mod cluster = "tests/pass/cluster.toml");
+/// nebula::topology!(mod cluster = "tests/macros/accepted/cluster.toml");
 ///
 /// let unknown = cluster::sel!(&dbb);
 /// ```

@@ -1,7 +1,7 @@
-//! Programs that the macros must refuse, each with its error. Those that they must accept in the strictest
-//! crates is in `nebula/tests/ui/accepted`, as tests of their own.
+//! Programs that the macros must reject, each with its error. `nebula/tests/macros` has those that
+//! they must accept.
 //!
-//! After a change of a message: `TRYBUILD=overwrite cargo test -p ui`, and read the
+//! After changing a message, run `TRYBUILD=overwrite cargo test -p ui -- --ignored`, and read the
 //! diff as a user would.
 
 use std::path::Path;
@@ -18,6 +18,7 @@ const RUNS_CASES: &str = "UI_RUNS_CASES";
 /// Runs itself in a process whose environment has the flags, so that the dependencies are compiled
 /// once.
 #[test]
+#[ignore = "slow: compiles nebula again"]
 fn macros_say_what_is_wrong_when_they_refuse() {
     if env::var_os(RUNS_CASES).is_some() {
         place_topologies().unwrap();
@@ -25,12 +26,13 @@ fn macros_say_what_is_wrong_when_they_refuse() {
         cases.compile_fail("fail/*.rs");
         return;
     }
-    let status = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "macros_say_what_is_wrong_when_they_refuse", "--nocapture"])
+    let [program, args @ ..] = test_support::rerun_args();
+    let output = Command::new(program)
+        .args(args)
         .env(RUNS_CASES, "1")
         .env("CARGO_ENCODED_RUSTFLAGS", FLAGS.join("\x1f"))
-        .status();
-    assert!(status.unwrap().success(), "see the cases above");
+        .output();
+    test_support::assert_rerun_passed(&output.unwrap());
 }
 
 /// `topology!` reads files from the folder of the manifest, which trybuild keeps among what is
@@ -38,7 +40,7 @@ fn macros_say_what_is_wrong_when_they_refuse() {
 fn place_topologies() -> io::Result<()> {
     let manifest = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../tests/trybuild/ui");
     fs::create_dir_all(&manifest)?;
-    let topologies = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../nebula/tests/ui/topologies");
+    let topologies = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../nebula/tests/topologies");
     for file in fs::read_dir(topologies)? {
         let file = file?;
         fs::copy(file.path(), manifest.join(file.file_name()))?;

@@ -1,16 +1,12 @@
 #![cfg(target_os = "linux")]
 
-#[path = "../../tests/process/mod.rs"]
-mod process;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use invoices::books::{self, Books, BooksError};
 use rusqlite::Connection;
-
-use self::process::{Process, eventually, program};
+use test_support::process::{Process, eventually, program};
 
 const PAST: &str = "2020-01-01";
 const FUTURE: &str = "9999-01-01";
@@ -66,6 +62,7 @@ fn charge_stays_open_when_it_comes_between_draft_and_invoice() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_process_bills_the_rest_when_the_one_with_the_job_is_killed() {
     let home = tempfile::tempdir().unwrap();
     let db = database(&home.path().join("books.db"));

@@ -1,8 +1,5 @@
 #![cfg(target_os = "linux")]
 
-#[path = "../../tests/process/mod.rs"]
-mod process;
-
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
@@ -11,8 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use login::notes::NotesClient;
 use login::token::Key;
 use nebula::prelude::*;
-
-use self::process::{COOKIE, Process, eventually, program};
+use test_support::process::{COOKIE, Process, eventually, program};
 
 const SECRET: &str = "a secret that only this test uses";
 

@@ -1,10 +1,5 @@
 #![cfg(target_os = "linux")]
 
-#[path = "../../../nebula-jobs/tests/jobs/postgres.rs"]
-mod postgres;
-#[path = "../../tests/process/mod.rs"]
-mod process;
-
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::time::Duration;
@@ -14,9 +9,8 @@ use nebula::testing::Cluster;
 use orders::caller::{Outcome, place};
 use orders::contract::{Order, OrderError, Orders as _, OrdersClient};
 use orders::store::Store;
-
-use self::postgres::Postgres;
-use self::process::{COOKIE, Process, eventually, program};
+use test_support::postgres::Postgres;
+use test_support::process::{COOKIE, Process, eventually, program};
 
 fn tea(request_id: &str, count: u32) -> Order {
     Order { request_id: request_id.into(), item: "tea".into(), count }
@@ -89,11 +83,11 @@ fn program_gives_the_same_answer_when_the_server_was_killed_in_between() {
     server.stop();
 }
 
-/// `ORDERS_KILLS` sets the length.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Postgres"]
 async fn each_order_has_a_mail_and_each_mail_an_order_when_servers_are_killed() {
-    let Some(postgres) = Postgres::for_test() else { return };
-    let kills = std::env::var("ORDERS_KILLS").map_or(2, |kills| kills.parse().unwrap());
+    let postgres = Postgres::for_test();
+    let kills = test_support::by_profile(2, 2, 100);
     let home = tempfile::tempdir().unwrap();
     let (url, mails) = (postgres.url("postgres"), home.path().join("mails"));
     let printed = || fs::read_to_string(&mails).unwrap();

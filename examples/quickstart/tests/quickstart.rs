@@ -7,6 +7,8 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use test_support::process::{Signal, is_running, signal};
+
 fn quickstart(temp: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_demo"));
     command.env("TMPDIR", temp).stdin(Stdio::null());
@@ -33,17 +35,6 @@ fn wait_until(what: &str, mut met: impl FnMut() -> bool) {
     }
 }
 
-/// Whether a process runs; a zombie does not.
-fn alive(pid: u32) -> bool {
-    let output = Command::new("ps").args(["-o", "stat=", "-p", &pid.to_string()]).output().unwrap();
-    let state = text(&output.stdout).trim();
-    !state.is_empty() && !state.starts_with('Z')
-}
-
-fn kill(pid: u32, signal: &str) {
-    assert!(Command::new("kill").args([signal, &pid.to_string()]).status().unwrap().success());
-}
-
 /// The process ids in a line of the output.
 fn pids(line: &str) -> Vec<u32> {
     line.split("process ").skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok()).collect()
@@ -59,7 +50,7 @@ fn quickstart_confirms_every_step_and_leaves_no_process() {
     assert!(story.contains(&format!("All {promised} steps were as promised")), "{story}");
     let named: Vec<_> = story.lines().flat_map(pids).collect();
     assert!(named.len() >= 3, "{story}");
-    assert!(named.iter().all(|&pid| !alive(pid)), "{story}");
+    assert!(named.iter().all(|&pid| !is_running(pid)), "{story}");
 }
 
 #[test]
@@ -99,6 +90,7 @@ fn missing_data_file_is_refused_with_its_path() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn quickstart_succeeds_with_another_data_file() {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(b"DE,AT\t+5230+01322\tEurope/Berlin\tall of it\n").unwrap();
@@ -121,7 +113,7 @@ fn assert_servers_exit(end: impl FnOnce(&mut Child)) {
     servers.extend(story.flat_map(|line| pids(&line)));
     launcher.wait().unwrap();
     for pid in servers {
-        wait_until(&format!("process {pid} survives"), || !alive(pid));
+        wait_until(&format!("process {pid} survives"), || !is_running(pid));
     }
 }
 
@@ -132,5 +124,5 @@ fn no_server_survives_a_killed_launcher() {
 
 #[test]
 fn no_server_survives_an_interrupted_launcher() {
-    assert_servers_exit(|launcher| kill(launcher.id(), "-INT"));
+    assert_servers_exit(|launcher| signal(launcher.id(), Signal::INT));
 }

@@ -1,12 +1,8 @@
 #![cfg(target_os = "linux")]
 
-#[path = "../../tests/process/mod.rs"]
-mod process;
-
 use nebula::testing::{Cluster, assert_contract};
+use test_support::process::{Process, program};
 use upgrade::{v1, v2};
-
-use self::process::{Process, program};
 
 #[test]
 fn version_2_fits_the_contract_that_is_in_production() {

@@ -32,7 +32,7 @@ use super::{NodeId, SecretKey};
 
 /// The protocol and its version that both sides must support (ALPN).
 const ALPN: &[u8] = b"macula/1";
-/// The ALPN protocol between a member and a hidden node. Nodes of `ec25fa9` do not support it.
+/// The ALPN protocol between a member and a hidden node. Nodes of 0.1.0-alpha do not support it.
 const HIDDEN_ALPN: &[u8] = b"macula-hidden/1";
 /// The domain of every server name, and the label for any node.
 const DOMAIN: &str = "macula";

@@ -62,7 +62,7 @@ impl Headers {
     }
 
     /// Whether they exceed [`MAX_HEADER_VALUE_BYTES`] or [`MAX_HEADERS_BYTES`]. Such headers are not
-    /// sent to nodes of the releases `ec25fa9` and `88b674cd`: a call of one fails and does not run.
+    /// sent to nodes of 0.1.0-alpha and 0.1.0-beta: a call of one fails and does not run.
     pub fn is_long(&self) -> bool {
         self.block().len() > MAX_HEADERS_BYTES
             || self.iter().any(|(_, value)| value.len() > MAX_HEADER_VALUE_BYTES)

@@ -1,7 +1,7 @@
 //! Frames of members, built byte by byte.
 
-use crate::rude::FrameStream;
-use crate::victim::KEY;
+use crate::fixture::KEY;
+use crate::raw_client::FrameStream;
 
 pub(crate) const REQUEST: u8 = 1;
 pub(crate) const REPLY: u8 = 2;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::rude::RawPeer;
+use crate::raw_client::RawPeer;
 
 /// One generation of a node: its id, its address and its generation number.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -7,9 +7,9 @@ use macula::identity::SecretKey;
 use macula::rpc::{DeadlineBudget, Headers, Phase, Request, RpcError};
 use tokio::time::{Instant, sleep};
 
+use crate::fixture::{ECHO, HANG, KEY, REALM, Victim};
 pub(crate) use crate::frames::*;
-use crate::rude::{RawPeer, tag};
-use crate::victim::{ECHO, HANG, KEY, REALM, Victim};
+use crate::raw_client::{RawPeer, tag};
 
 /// The close code for protocol violations.
 const VIOLATION: u64 = 2;

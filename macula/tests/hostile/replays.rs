@@ -5,9 +5,9 @@ use std::time::Duration;
 use macula::directory::NodeRecord;
 use tokio::time::sleep;
 
+use crate::fixture::{REALM, Victim};
 use crate::members::{expect_open, sealed};
-use crate::rude::RawPeer;
-use crate::victim::{REALM, Victim};
+use crate::raw_client::RawPeer;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -17,7 +17,7 @@ use macula::rpc::{
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{Instant, timeout};
 
-use crate::common::{KEY, PATIENCE, Site, request, until};
+use crate::fixture::{KEY, PATIENCE, Site, request, until};
 
 const HANG: u64 = 1;
 /// Less time than membership needs to declare a node dead, which only a timeout can tell from a bad

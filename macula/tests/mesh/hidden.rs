@@ -11,7 +11,7 @@ use macula::{
 use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::TryRecvError;
 
-use crate::common::{PATIENCE, Site, request, until};
+use crate::fixture::{PATIENCE, Site, request, until};
 use crate::{ECHO, HANG, LATER, failure};
 
 /// The time in which the cluster would learn of a new node.

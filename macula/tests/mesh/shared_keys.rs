@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use macula::identity::{KeyError, SecretKey};
 use macula::{MemoryNetwork, Mesh, StartError};
+use test_support::CapturedLog;
 use tokio::time::{sleep, timeout};
 
-use crate::captured_log::CapturedLog;
-use crate::common::{PATIENCE, Site};
+use crate::fixture::{PATIENCE, Site};
 
 fn addr(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 1))
@@ -16,6 +16,7 @@ fn addr(host: u8) -> SocketAddr {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_with_the_same_key_log_the_name_and_address_of_each_other() {
+    test_support::isolate!();
     let log = CapturedLog::default();
     let to = tracing_subscriber::fmt().with_writer(log.clone()).with_ansi(false).finish();
     let _logged = tracing::subscriber::set_default(to);

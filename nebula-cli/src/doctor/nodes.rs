@@ -35,7 +35,7 @@ pub(super) fn check_answers(survey: &Survey) -> Vec<Finding> {
     }
     let mut findings = Vec::from_iter(silent.into_iter().map(|(host, (names, error))| {
         let remedy = "look at that machine: the process may stand still, or the machine may be down or cut off. Nodes \
-                      of the release ec25fa9 never answer tools";
+                      of 0.1.0-alpha never answer tools";
         problem("reach", format!("no answer from {} on {host}: {error}", some_of(&names, 8)), remedy)
     }));
     if !behind_nat.is_empty() {
@@ -94,7 +94,7 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
         findings.push(notice("lost", text, remedy));
     }
     if !survey.knows_departures {
-        let remedy = "try again, or upgrade: nodes of the release 88b674cd do not remember it";
+        let remedy = "try again, or upgrade: nodes of 0.1.0-beta do not remember it";
         findings.push(notice("lost", "no node has told whether others are lost", remedy));
     } else if findings.is_empty() {
         findings.push(fine("lost", "no node is missed"));

@@ -120,7 +120,7 @@ fn judge(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     Some(Finding { is_problem, ..finding })
 }
 
-/// Nodes of `88b674cd` do not say when they have refused somebody.
+/// Nodes of 0.1.0-beta do not say when they have refused somebody.
 fn refusals_without_time(survey: &Survey) -> Option<Finding> {
     let reports = reports(&survey.answers);
     let old = reports.iter().filter(|(_, report)| report.incidents.is_none());

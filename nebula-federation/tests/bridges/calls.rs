@@ -6,7 +6,7 @@ use nebula::Service;
 use nebula::prelude::*;
 use tokio::time::Instant;
 
-use crate::world::{SECOND, Shelf, Shop, StockClient, World, offered, until};
+use crate::fixture::{SECOND, Shelf, Shop, StockClient, World, offered, until};
 
 #[tokio::test(start_paused = true)]
 async fn call_goes_far_only_when_no_near_node_is_left() {

@@ -7,7 +7,7 @@ use nebula_federation::Bridge;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::world::{SECOND, World, offered, until, with_id_of};
+use crate::fixture::{SECOND, World, offered, until, with_id_of};
 
 #[event(key = item)]
 #[derive(Debug, Deserialize, Serialize)]

@@ -7,7 +7,7 @@ use nebula::diagnostics::IncidentKind;
 use nebula::prelude::*;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{SECOND, Shop, offered, until};
+use crate::fixture::{SECOND, Shop, offered, until};
 
 /// Makes calls in 16 loops until `change` and three more seconds are over. None may fail.
 async fn under_load(shop: &Shop, is_idempotent: bool, change: impl Future<Output = ()>) -> u32 {

@@ -7,7 +7,7 @@ use nebula::prelude::*;
 use nebula_federation::Bridge;
 use tokio::time::sleep;
 
-use crate::world::{SECOND, World, offered};
+use crate::fixture::{SECOND, World, offered};
 
 #[service(global, keyed)]
 trait Cart {

@@ -3,8 +3,8 @@
 mod calls;
 mod events;
 mod failures;
+mod fixture;
 mod keyed;
 mod streams;
 mod trust;
 mod types;
-mod world;

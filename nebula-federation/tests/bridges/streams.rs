@@ -11,7 +11,7 @@ use nebula::prelude::*;
 use nebula::stream;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{SECOND, Shop, offered, until};
+use crate::fixture::{SECOND, Shop, offered, until};
 
 #[tokio::test(start_paused = true)]
 async fn items_arrive_in_order_in_both_directions() {

@@ -10,7 +10,7 @@ use nebula::prelude::*;
 use nebula_federation::{Bridge, BridgeError, Quota};
 use tokio::time::{Instant, sleep};
 
-use crate::world::{OUTER, SECOND, Shop, StockClient, World, offered, until, with_id_of};
+use crate::fixture::{OUTER, SECOND, Shop, StockClient, World, offered, until, with_id_of};
 
 #[service(global)]
 trait Payroll {

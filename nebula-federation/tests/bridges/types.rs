@@ -7,7 +7,7 @@ use nebula::prelude::*;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::world::{SECOND, Shop, World, offered};
+use crate::fixture::{SECOND, Shop, World, offered};
 
 /// A release of the contract whose `Price` has these fields.
 macro_rules! release {

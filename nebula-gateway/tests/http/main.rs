@@ -1,19 +1,18 @@
 //! What clients and proxies see of a gateway: streams, events, and a server that stops.
 
-mod document;
-mod ends;
 mod events;
 mod gzip;
 mod keys;
 mod mcp;
-#[cfg(unix)]
-mod nginx;
+mod openapi;
 #[cfg(unix)]
 mod proxy;
 mod requests;
+mod routes;
 mod server;
 mod slow_schemas;
 mod streams;
+mod termination;
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Two gateways behind nginx as it is configured by default. Without nginx, these tests say so and test nothing.
+//! Two gateways behind nginx as it is configured by default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ use nebula::testing::TestRealm;
 use nebula_gateway::{Gateway, serve};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use test_support::nginx::{Nginx, reserve_address};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::nginx::{Nginx, reserve_address};
 use super::{PATIENCE, Recorder, post};
 
 #[event(key = room)]
@@ -73,12 +73,13 @@ fn play(script: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nginx"]
 async fn nginx_passes_items_and_events_on_at_once_and_shows_what_was_cut() {
     let realm = TestRealm::new();
     let server = realm.node("server").serve(Recorder).start().await.unwrap();
     let reserved = NAMES.map(|_| reserve_address());
     let addresses = reserved.each_ref().map(|(at, _)| *at);
-    let Some(nginx) = Nginx::start("streams", &addresses).await else { return };
+    let nginx = Nginx::start("streams", &addresses).await;
     let one = RunningGateway::start(&realm, NAMES[0], addresses[0]).await;
     let two = RunningGateway::start(&realm, NAMES[1], addresses[1]).await;
     // nginx takes the gateways in turn.
@@ -134,12 +135,13 @@ async fn read_until(connection: &mut UnixStream, expected: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs nginx"]
 async fn restarts_of_gateways_behind_nginx_lose_no_request() {
     let realm = TestRealm::new();
     let server = realm.node("server").serve(Recorder).start().await.unwrap();
     let reserved = NAMES.map(|_| reserve_address());
     let addresses = reserved.each_ref().map(|(at, _)| *at);
-    let Some(nginx) = Nginx::start("restarts", &addresses).await.map(Arc::new) else { return };
+    let nginx = Arc::new(Nginx::start("restarts", &addresses).await);
     let mut gateways = BTreeMap::new();
     for (name, at) in NAMES.into_iter().zip(addresses) {
         gateways.insert(name, RunningGateway::start(&realm, name, at).await);

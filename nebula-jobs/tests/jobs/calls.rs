@@ -10,7 +10,7 @@ use nebula::prelude::*;
 use nebula::testing::Cluster;
 use serde::{Deserialize, Serialize};
 
-use crate::site::{HOUR, Runs, WorkClient};
+use crate::fixture::{HOUR, Runs, WorkClient};
 
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 #[serde(untagged)]

@@ -7,15 +7,16 @@ use futures_util::future::join_all;
 use nebula_jobs::admin::JobState;
 use nebula_jobs::{Jobs, JobsError};
 use rustls::pki_types::CertificateDer;
+use test_support::postgres::Postgres;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::postgres::Postgres;
-use crate::site::{HOUR, PATIENCE, Site, eventually, outcomes, shared_server};
+use crate::fixture::{HOUR, PATIENCE, Site, eventually, outcomes, shared_server};
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn table_is_created_once_when_many_nodes_start_together() {
-    let Some(site) = Site::new("first_start").await else { return };
-    let server = shared_server().unwrap();
+    let site = Site::new("first_start").await;
+    let server = shared_server();
     let url = server.database("together");
     for jobs in join_all((0..16).map(|_| Jobs::connect(&site.node, &url).into_future())).await {
         jobs.unwrap().add(site.work.step("a".into())).await.unwrap();
@@ -25,9 +26,10 @@ async fn table_is_created_once_when_many_nodes_start_together() {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn table_is_used_without_the_right_to_create_unless_its_format_is_too_late() {
-    let Some(site) = Site::new("formats").await else { return };
-    let sql = |sql| shared_server().unwrap().sql("formats", sql);
+    let site = Site::new("formats").await;
+    let sql = |sql| shared_server().sql("formats", sql);
     sql("create role app login; revoke create on schema public from public;
          grant select, insert, update, delete on nebula_jobs to app;
          grant select on nebula_jobs_format to app;
@@ -43,9 +45,10 @@ async fn table_is_used_without_the_right_to_create_unless_its_format_is_too_late
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn database_is_refused_when_it_cannot_store_all_text() {
-    let Some(site) = Site::new("encodings").await else { return };
-    let server = shared_server().unwrap();
+    let site = Site::new("encodings").await;
+    let server = shared_server();
     server.sql("postgres", "create database latin encoding 'LATIN1' template template0");
     let refused = Jobs::connect(&site.node, server.url("latin")).await;
     assert!(
@@ -55,8 +58,9 @@ async fn database_is_refused_when_it_cannot_store_all_text() {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn add_fails_and_ends_are_stored_later_when_the_database_is_stopped() {
-    let Some(server) = Postgres::for_test() else { return };
+    let server = Postgres::for_test();
     let site = Site::at(server.url("postgres"), |jobs| jobs).await;
     site.jobs.run().await.unwrap();
     site.add("running").await.unwrap();
@@ -79,8 +83,9 @@ async fn add_fails_and_ends_are_stored_later_when_the_database_is_stopped() {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn add_fails_and_nothing_is_lost_when_the_database_is_full() {
-    let Some(server) = Postgres::create(&["--wal-segsize=1"]) else { return };
+    let server = Postgres::create(&["--wal-segsize=1"]);
     server.set("fsync = off\nshared_buffers = 1MB\ndynamic_shared_memory_type = sysv");
     // No file can have more than 1.5 MiB.
     assert!(server.start_with_file_limit(Some(3072)));
@@ -108,9 +113,10 @@ async fn add_fails_and_nothing_is_lost_when_the_database_is_full() {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_restored() {
-    let Some(site) = Site::new("restored").await else { return };
-    let server = shared_server().unwrap();
+    let site = Site::new("restored").await;
+    let server = shared_server();
     site.add("in the backup").await.unwrap();
     server.run("pg_dump", &["-d", &site.url, "-f", "backup.sql"]);
     // With two calls it is full, and takes nothing from the restored table.
@@ -159,8 +165,9 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres and openssl"]
 async fn connections_are_encrypted_when_a_connector_is_given() {
-    let Some(mut server) = Postgres::create(&[]) else { return };
+    let mut server = Postgres::create(&[]);
     let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 \
         -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE \
         -keyout data/server.key -out data/server.crt && chmod 600 data/server.key && \
@@ -194,8 +201,9 @@ async fn connections_are_encrypted_when_a_connector_is_given() {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn error_names_the_server_and_no_password_when_there_is_no_connection() {
-    let Some(server) = Postgres::for_test() else { return };
+    let server = Postgres::for_test();
     let site = Site::at(server.url("postgres"), |jobs| jobs).await;
     let error = async |url: &str| Jobs::connect(&site.node, url).await.unwrap_err().to_string();
     let refused = error(&server.url("shop")).await;

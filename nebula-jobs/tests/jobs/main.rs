@@ -1,16 +1,14 @@
-//! Tests with a real Postgres, which they start themselves. Without one, they say that they tested
-//! nothing.
+//! Background jobs. Most tests start a real Postgres server in a temporary folder.
 
 #![cfg(target_os = "linux")]
 
 mod calls;
 mod database;
+mod fixture;
 mod keys;
 mod metrics;
 mod objects;
-mod postgres;
 mod processes;
 mod queue;
 mod releases;
-mod site;
 mod transactions;

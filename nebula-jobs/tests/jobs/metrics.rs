@@ -8,7 +8,7 @@ use metrics::atomics::AtomicU64;
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use nebula_jobs::admin::JobState;
 
-use crate::site::{Site, eventually, shared_server};
+use crate::fixture::{Site, eventually, shared_server};
 
 /// Counters and gauges by their name and the values of their labels.
 #[derive(Default)]
@@ -51,10 +51,11 @@ impl Recorder for Figures {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn metrics_count_jobs_and_attempts_when_a_job_fails() {
     let figures = Figures::default();
     let _installed = metrics::set_default_local_recorder(&figures);
-    let Some(site) = Site::new("shop").await else { return };
+    let site = Site::new("shop").await;
     let runner = site.jobs.run().await.unwrap();
     let id = site.add("a").attempts(2).await.unwrap();
     site.runs.next().await.fail("no");
@@ -71,11 +72,12 @@ async fn metrics_count_jobs_and_attempts_when_a_job_fails() {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn runner_goes_on_when_the_recorder_panics_before_and_after_a_call() {
     let panics_at = Mutex::new(vec!["nebula_jobs_attempts_total", "nebula_jobs_delay_seconds"]);
     let figures = Figures { panics_at, ..Figures::default() };
     let _installed = metrics::set_default_local_recorder(&figures);
-    let Some(server) = shared_server() else { return };
+    let server = shared_server();
     let site = Site::at(server.database("recorder"), |jobs| jobs.concurrency(1)).await;
     site.add("a").await.unwrap();
     site.add("b").await.unwrap();

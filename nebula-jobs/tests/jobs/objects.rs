@@ -11,14 +11,14 @@ use nebula_jobs::Jobs;
 use tokio::sync::mpsc;
 
 use crate::calls::stored;
-use crate::site::{HOUR, Runs, Site, WorkClient, shared_server};
+use crate::fixture::{HOUR, Runs, Site, WorkClient, shared_server};
 
 #[service(global, keyed)]
 trait Cart {
     /// Counts its calls.
     #[api(idempotent)]
     async fn remind(&mut self) -> u32;
-    /// Stores a call of its own `remind`, and one of [`Work`](crate::site::Work). With a key, it lets that object do so.
+    /// Stores a call of its own `remind`, and one of [`Work`](crate::fixture::Work). With a key, it lets that object do so.
     #[api(timeout = "10m")]
     async fn plan(&mut self, other: Option<String>);
 }
@@ -107,8 +107,9 @@ async fn stored_call_goes_to_its_object_and_has_nothing_of_the_objects_that_stor
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn timer_calls_its_object_when_that_has_added_it() {
-    let Some(server) = shared_server() else { return };
+    let server = shared_server();
     let site = Site::at(server.database("timers"), |jobs| jobs).await;
     serve(&site.node, Store::Queue(site.jobs.clone())).await;
     site.jobs.run().await.unwrap();

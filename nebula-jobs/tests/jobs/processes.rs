@@ -1,7 +1,7 @@
 //! Runners as processes, which are killed or stand still.
 //!
-//! `JOBS_KILLS`, `JOBS_NODES` and `JOBS_CALLS` set the length. Each handler appends a line to one
-//! file when it begins and ends, so the order of the lines is that of the events.
+//! Each handler appends a line to one file when it begins and ends, so the order of the lines is
+//! that of the events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -13,9 +13,11 @@ use std::time::Duration;
 use nebula::prelude::*;
 use nebula_jobs::Jobs;
 use nebula_jobs::admin::JobState;
+use test_support::process::{Signal, signal};
+use test_support::{by_profile, rerun_args};
 use tokio::time::{interval, sleep};
 
-use crate::site::{HOUR, Site, eventually, outcomes, shared_server};
+use crate::fixture::{HOUR, Site, eventually, outcomes, shared_server};
 
 /// 400 jobs a second.
 const ADD_PERIOD: Duration = Duration::from_micros(2500);
@@ -89,17 +91,12 @@ struct Runner(Child);
 impl Runner {
     /// Starts this program again, with only the present test.
     fn start(home: &Path, url: &str) -> Self {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", std::thread::current().name().unwrap(), "--nocapture"]);
-        command.current_dir(home).env_clear().env("JOBS_RUNNER_OF", url);
+        let [program, args @ ..] = rerun_args();
+        let mut command = Command::new(program);
+        command.args(args).current_dir(home).env_clear().env("JOBS_RUNNER_OF", url);
         command.env("MACULA_RUNTIME_DIR", home.join("run")).env("MACULA_COOKIE", "of a test");
         command.env("MACULA_CONFIG_DIR", home.join("config"));
         Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap())
-    }
-
-    fn signal(&self, name: &str) {
-        let kill = Command::new("kill").args(["-s", name, &self.0.id().to_string()]).status();
-        assert!(kill.unwrap().success());
     }
 
     async fn until_noted(&self, home: &Path, what: &str) {
@@ -113,10 +110,6 @@ impl Drop for Runner {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|value| value.parse().unwrap())
 }
 
 fn key_of(job: u64) -> Option<u64> {
@@ -159,17 +152,18 @@ fn judge(journal: &[(String, u32, u64)]) -> Verdict {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
     if has_been_runner().await {
         return;
     }
-    let Some(server) = shared_server() else { return };
-    let (kills, calls) = (setting("JOBS_KILLS").unwrap_or(4), setting("JOBS_CALLS").unwrap_or(800));
+    let server = shared_server();
+    let (kills, calls): (u64, u64) = (by_profile(4, 4, 100), by_profile(800, 800, 20_000));
     let (site, home) =
         (Site::at(server.database("kills"), |it| it).await, tempfile::tempdir().unwrap());
     let (home, mail, mut ticks) = (home.path(), MailClient::new(&site.node), interval(ADD_PERIOD));
     let start = || Runner::start(home, &site.url);
-    let mut runners = Vec::from_iter((0..setting("JOBS_NODES").unwrap_or(3)).map(|_| start()));
+    let mut runners = Vec::from_iter((0..by_profile(3, 3, 5)).map(|_| start()));
     let journal = Journal::open(home);
 
     for round in 0..kills {
@@ -194,16 +188,17 @@ async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
     let Verdict { completed, cut_off, twice } = judge(&Journal::read(home));
     println!("{kills} kills, {calls} calls: {cut_off} cut off, {twice} completed twice");
     assert_eq!(completed, (0..calls).collect());
-    // How many ends a kill catches depends on the load of the machine.
-    assert!(setting("JOBS_KILLS").is_none() || twice <= 2 * kills && cut_off >= kills);
+    // How many results a kill catches depends on the load of the machine, so only many kills are judged.
+    assert!(kills < 100 || twice <= 2 * kills && cut_off >= kills);
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() {
     if has_been_runner().await {
         return;
     }
-    let Some(server) = shared_server() else { return };
+    let server = shared_server();
     let (site, home) =
         (Site::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
     let home = home.path();
@@ -212,11 +207,11 @@ async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() 
     let id = site.jobs.add(mail.send(1, HOUR).timeout(Duration::from_secs(9))).await.unwrap();
     let mut still = Runner::start(home, &site.url);
     still.until_noted(home, "began").await;
-    still.signal("STOP");
+    signal(still.0.id(), Signal::STOP);
     let other = Runner::start(home, &site.url);
     tokio::join!(sleep(Duration::from_secs(10)), other.until_noted(home, "began"));
 
-    still.signal("CONT");
+    signal(still.0.id(), Signal::CONT);
     still.until_noted(home, "dropped").await;
     // It stores its ends before it stops.
     drop(still.0.stdin.take());

@@ -10,7 +10,7 @@ use nebula_jobs::admin::{Change, JobFilter, JobState};
 use tokio::sync::mpsc;
 
 use crate::calls::stored;
-use crate::site::{HOUR, Site, eventually, outcomes, shared_server};
+use crate::fixture::{HOUR, Site, eventually, outcomes, shared_server};
 
 mod old {
     use nebula::prelude::*;
@@ -114,7 +114,7 @@ async fn call_runs_in_another_release_unless_its_contract_breaks() {
 }
 
 async fn write_sample(path: &str) {
-    let site = Site::new("sample_source").await.unwrap();
+    let site = Site::new("sample_source").await;
     site.node.serve(old::Office).await.unwrap();
     let (jobs, mail) = (&site.jobs, old::MailClient::new(&site.node));
     let send = |to: &str| mail.send(to.into(), letter());
@@ -122,7 +122,7 @@ async fn write_sample(path: &str) {
     site.job_in(jobs.add(send("failed")).attempts(1).await.unwrap(), JobState::Failed).await;
     runner.stop().await.unwrap();
     jobs.add(send("lost")).await.unwrap();
-    let server = shared_server().unwrap();
+    let server = shared_server();
     server.sql("sample_source", "select id from nebula_jobs_take(1, 7, 'gone', -600000)");
     jobs.change(Change::Hold, &[jobs.add(send("held")).await.unwrap()]).await.unwrap();
     jobs.add(send("later")).after(100 * 8760 * HOUR).await.unwrap();
@@ -140,11 +140,12 @@ async fn write_sample(path: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn stored_jobs_of_format_1_run_with_a_later_contract() {
     if let Ok(path) = std::env::var("JOBS_SAMPLE") {
         return write_sample(&path).await;
     }
-    let Some(server) = shared_server() else { return };
+    let server = shared_server();
     let url = server.database("sample");
     server.sql("sample", include_str!("../stored/jobs-1.sql"));
     // Whatever the clock of this machine says.

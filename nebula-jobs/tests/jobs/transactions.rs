@@ -3,7 +3,7 @@
 use nebula_jobs::{Jobs, JobsError};
 use sqlx::Connection as _;
 
-use crate::site::{Site, client, eventually, node_in};
+use crate::fixture::{Site, client, eventually, node_in};
 
 /// Returns when the runner has looked at the table after all that was added so far.
 async fn pass_the_runner(site: &Site) {
@@ -13,8 +13,9 @@ async fn pass_the_runner(site: &Site) {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn job_runs_at_the_commit_and_never_after_a_rollback_of_tokio_postgres() {
-    let Some(site) = Site::new("tokio_postgres").await else { return };
+    let site = Site::new("tokio_postgres").await;
     site.jobs.run().await.unwrap();
     let mut db = client(&site.url).await;
     let transaction = db.transaction().await.unwrap();
@@ -38,8 +39,9 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_tokio_postgres() {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn job_runs_at_the_commit_and_never_after_a_rollback_of_sqlx() {
-    let Some(site) = Site::new("sqlx").await else { return };
+    let site = Site::new("sqlx").await;
     site.jobs.run().await.unwrap();
     let mut db = sqlx::PgConnection::connect(&site.url).await.unwrap();
     let mut transaction = db.begin().await.unwrap();
@@ -63,8 +65,9 @@ async fn job_runs_at_the_commit_and_never_after_a_rollback_of_sqlx() {
 }
 
 #[tokio::test]
+#[ignore = "needs Postgres"]
 async fn runner_hears_of_a_commit_when_another_node_has_added_the_job() {
-    let Some(site) = Site::new("other_node").await else { return };
+    let site = Site::new("other_node").await;
     site.jobs.run().await.unwrap();
     pass_the_runner(&site).await;
     let web = node_in(&site.network, 2).start().await.unwrap();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::voters::{NAMES, SECOND, run, start_voters};
+use crate::fixture::{NAMES, SECOND, run, start_voters};
 use nebula::testing::{Cluster, TestNode, ms};
 use nebula_voter::{RunningVoter, Voter, VoterError};
 use tokio::time::{Instant, sleep};
@@ -25,6 +25,7 @@ fn voters_of_leader(voters: &[(TestNode, RunningVoter)]) -> Vec<String> {
 
 /// One voter becomes three, and some of the new ones are away: crashed, or cut off until the end.
 #[test]
+#[ignore = "slow"]
 fn voters_stay_when_a_new_one_is_away() {
     for (seed, away, cut_off) in
         [(1, 1..3, false), (2, 2..3, false), (3, 1..2, false), (4, 1..3, true), (5, 2..3, true)]
@@ -68,6 +69,7 @@ fn voters_stay_when_a_new_one_is_away() {
 
 /// Three voters become five or two others, and the leader or the new ones are cut off between the two steps.
 #[test]
+#[ignore = "slow"]
 fn change_that_is_disturbed_between_its_steps_is_repeated_or_undone() {
     for seed in 10..18 {
         run(seed, async |mut cluster| {

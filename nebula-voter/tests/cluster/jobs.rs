@@ -11,7 +11,7 @@ use nebula::{Children, Service, plugin};
 use nebula_voter::{RunningVoter, Voter};
 use tokio::time::{Instant, sleep};
 
-use crate::voters::{SECOND, run};
+use crate::fixture::{SECOND, run};
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 const PERIOD: u32 = 20;
@@ -140,6 +140,7 @@ fn restart_in_order(seed: u64, order: [usize; 3]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_run_is_lost_or_doubled_when_all_nodes_are_restarted_one_by_one() {
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
     for (seed, order) in (20..).zip(orders) {

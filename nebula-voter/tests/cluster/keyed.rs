@@ -10,7 +10,7 @@ use nebula::{CallError, Service};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
-use crate::voters::{SECOND, run, start_voters};
+use crate::fixture::{SECOND, run, start_voters};
 
 #[service(global, keyed, timeout = "15s")]
 trait Account {

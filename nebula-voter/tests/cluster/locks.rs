@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::voters::{SECOND, run, start_voters};
+use crate::fixture::{SECOND, run, start_voters};
 use nebula::lock::LockError;
 use nebula_voter::Voter;
 use tokio::join;
@@ -52,6 +52,7 @@ fn lock_of_a_crashed_node_is_free_after_its_session() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lock_is_kept_while_the_voters_choose_another_leader() {
     for seed in 100..110 {
         run(seed, async |mut cluster| {

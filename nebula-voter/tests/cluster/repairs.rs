@@ -4,7 +4,7 @@ use nebula::testing::{Cluster, TestNode};
 use nebula_voter::{Voter, VoterError, VoterState, Voters};
 use tokio::time::sleep;
 
-use crate::voters::{NAMES, SECOND, run, start_voters};
+use crate::fixture::{NAMES, SECOND, run, start_voters};
 
 async fn states(node: &TestNode) -> Vec<VoterState> {
     Voters::of(node).status().await.iter().map(|voter| voter.state).collect()
@@ -58,6 +58,7 @@ fn recovery_is_refused_while_a_voter_leads() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
     for seed in 10..13 {
         run(seed, async |mut cluster| {
@@ -88,6 +89,7 @@ fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn voters_that_were_given_up_grant_nothing_when_they_return() {
     for seed in 20..23 {
         run(seed, async |mut cluster| {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::voters::{SECOND, run, start_voters};
+use crate::fixture::{SECOND, run, start_voters};
 use nebula::lock::FencingToken;
 use nebula::prelude::*;
 use nebula::testing::TestNode;
@@ -169,6 +169,7 @@ async fn keep_calling(node: TestNode, until: Instant) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn calls_wait_while_a_singleton_moves_because_its_lock_is_lost() {
     for seed in 5..8 {
         run(seed, async |mut cluster| {

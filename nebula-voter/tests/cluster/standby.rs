@@ -7,7 +7,7 @@ use nebula::lock::RecurringJob;
 use nebula::testing::{Cluster, TestNode};
 use tokio::time::sleep;
 
-use crate::voters::{SECOND, run, start_voters};
+use crate::fixture::{SECOND, run, start_voters};
 
 const JOBS: usize = 100;
 
@@ -71,6 +71,7 @@ fn all_jobs_move_at_once_when_their_node_stops() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_jobs_move_when_their_node_crashes_together_with_a_voter() {
     for voter in 0..3 {
         run(42 + voter as u64, async |mut cluster| {

@@ -26,7 +26,7 @@ pub(crate) trait NodeDiagnostics {
     #[api(timeout = "5s", max_concurrent = 48)]
     async fn events(&self, name: String, key: Option<String>) -> impl Stream<Item = TappedEvent>;
 
-    /// The same for all keys, after the last event of each key if the type keeps them. Nodes of the release `88b674cd` know
+    /// The same for all keys, after the last event of each key if the type keeps them. Nodes of 0.1.0-beta know
     /// neither this method nor the following ones.
     #[api(timeout = "5s", max_concurrent = 48)]
     async fn last_events(&self, name: String) -> impl Stream<Item = TimedEvent>;

@@ -136,7 +136,7 @@ async fn follow(
             false => None,
         };
         match last {
-            // Nodes of the release `88b674cd` send only what they publish from now on.
+            // Nodes of 0.1.0-beta send only what they publish from now on.
             None | Some(Err(CallError::NoProvider(_) | CallError::Incompatible { .. })) => {
                 let events = client.events(name, key).to(publisher.id).await?;
                 events.map(|event| event.map(|event| TimedEvent { event, time: None })).boxed()

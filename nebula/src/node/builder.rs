@@ -146,7 +146,7 @@ impl NodeBuilder {
     /// other node lists it, calls it, or logs that it comes and goes. For tools and scripts. The default is false.
     ///
     /// A hidden node serves nothing, so it can neither publish nor subscribe to events, nor use shared state. Services see it as a
-    /// caller without a name or tags. It creates no cookie: one of the realm must exist. Nodes of the release `ec25fa9` do
+    /// caller without a name or tags. It creates no cookie: one of the realm must exist. Nodes of 0.1.0-alpha do
     /// not accept it.
     ///
     /// ```no_run

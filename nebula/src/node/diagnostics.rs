@@ -49,13 +49,13 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. Nodes of the release `ec25fa9` do not answer.
+    /// Returns the errors of any call. Nodes of 0.1.0-alpha do not answer.
     pub async fn report(self, node: NodeId) -> Result<NodeReport, CallError> {
         ask::report(self.0, node).await
     }
 
     /// Returns which nodes came, left and were lost in the last day, as this node and up to three others know it. Those
-    /// that do not answer within 5 s, or have the release `88b674cd` or an older one, add nothing.
+    /// that do not answer within 5 s, or have 0.1.0-beta or an older one, add nothing.
     ///
     /// ```no_run
     /// # async fn example(node: &nebula::Node) {
@@ -96,7 +96,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. Nodes of the release `88b674cd` and older ones do not answer.
+    /// Returns the errors of any call. Nodes of 0.1.0-beta and older ones do not answer.
     pub async fn figures(
         self,
         node: NodeId,
@@ -151,7 +151,7 @@ impl ClusterHandle<'_> {
     ///
     /// # Errors
     ///
-    /// Returns the errors of any call. Nodes of the release `88b674cd` and older ones cannot be drained.
+    /// Returns the errors of any call. Nodes of 0.1.0-beta and older ones cannot be drained.
     pub async fn drain(self, node: NodeId, within: Duration) -> Result<Vec<String>, CallError> {
         self.0.on_own_runtime(ask::drain(self.0, node, within).boxed()).await
     }
@@ -166,7 +166,7 @@ impl ClusterHandle<'_> {
     }
 
     /// The [JSON schema](crate::codec::json_schema) of the events of this name, in the highest version that the first node
-    /// to answer knows. `None` until a running node has published such an event or subscribed to it. Nodes of `88b674cd`
+    /// to answer knows. `None` until a running node has published such an event or subscribed to it. Nodes of 0.1.0-beta
     /// do not answer. Needs the feature `json`, also on those nodes.
     ///
     /// ```no_run
@@ -200,7 +200,7 @@ impl ClusterHandle<'_> {
 
     /// Like [`watch_events`](Self::watch_events) for all keys, but begins with the last event of each key if the type
     /// [keeps](crate::pubsub::EventInfo::keep_last) them. If several nodes have published events of a key, each sends its
-    /// last one, in any order. Nodes of the release `88b674cd` send none of them.
+    /// last one, in any order. Nodes of 0.1.0-beta send none of them.
     #[cfg(feature = "json")]
     pub fn watch_last_events(self, name: impl Into<String>) -> EventWatch {
         EventWatch::new(self.0, name.into(), None, true)

@@ -52,7 +52,7 @@ pub(super) struct KeptEvents {
     /// Encoded as [`frames`](super::logic::frames).
     pub(super) events: Bytes,
     /// How many of the wanted keys are not among them, because the node has published too many. Nodes of the
-    /// release `88b674cd` do not tell.
+    /// release 0.1.0-beta do not tell.
     #[serde(default)]
     pub(super) forgotten: u64,
 }

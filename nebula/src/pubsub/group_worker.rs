@@ -28,15 +28,15 @@ use super::subscription::Received;
 use crate::builtin::{StopHook, in_runtime};
 
 /// The key in the metadata of a worker for the number of events that it handles at once. Workers of the release
-/// `88b674cd` have none, and do not say at once that they are busy.
+/// 0.1.0-beta have none, and do not say at once that they are busy.
 pub(super) const CONCURRENCY_METADATA: &str = "concurrency";
 /// What is sent to a worker in place of an event, to ask whether it is free. It is no value in CBOR. So a worker of
-/// the release `88b674cd` answers that it cannot read it, as soon as it has room for an event.
+/// 0.1.0-beta answers that it cannot read it, as soon as it has room for an event.
 pub(super) const ARE_YOU_FREE: &[u8] = &[0xff];
 
 /// How often a worker checks the time that is left for a running handler.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
-/// Publishers of the release `88b674cd` give a handler this time, and let it extend it.
+/// Publishers of 0.1.0-beta give a handler this time, and let it extend it.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The membership in a group of workers, before it begins: see

@@ -342,7 +342,7 @@ impl SubscriptionGuard {
         for (key, (time, _)) in newest.iter().filter(|(_, (time, _))| *time > 0) {
             self.topic.newest.lock().add(key, *time);
         }
-        // Nodes of the release `88b674cd` do not tell when they published an event.
+        // Nodes of 0.1.0-beta do not tell when they published an event.
         last.retain(|(time, key, _)| time.0 == 0 || newest.get(key) == Some(time));
         last.sort_by_key(|(time, ..)| *time);
         let last = last.into_iter().map(|((time, _), _, event)| (time, event)).collect();

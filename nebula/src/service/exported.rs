@@ -205,7 +205,7 @@ fn named_answer(body: Bytes, mut headers: Headers) -> Result<rpc::Answer, Handle
 enum CallEncoding {
     /// By position. The caller has the same types, and also decodes a reply with names.
     SameTypes,
-    /// By position. The caller has the release `ec25fa9`, which decodes replies by position only.
+    /// By position. The caller has 0.1.0-alpha, which decodes replies by position only.
     OldRelease,
     /// With names, or in JSON.
     Other(CallCodec),

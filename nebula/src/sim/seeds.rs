@@ -1,6 +1,6 @@
 //! Selects the seeds of a scenario, and reports failures.
 
-use std::env;
+use test_support::{by_profile, env_number};
 
 /// Runs the scenario `name`, the path of a test, with `usual` seeds or those that the environment
 /// selects, each with its own clock. Returns the measurements of each run.
@@ -12,10 +12,10 @@ pub(super) fn each<T>(
     usual: u64,
     scenario: impl Fn(u64) -> Result<T, String>,
 ) -> Vec<T> {
-    let seeds = match (number("SEED"), number("SIM_SEEDS")) {
+    let seeds = match (env_number("SEED"), env_number("SIM_SEEDS")) {
         (Some(seed), _) => seed..seed + 1,
         (None, Some(seeds)) => 0..seeds,
-        (None, None) => 0..usual,
+        (None, None) => 0..by_profile(usual, usual, 3000),
     };
     seeds
         .map(|seed| {
@@ -28,7 +28,7 @@ pub(super) fn each<T>(
 
 /// Whether many seeds run: some assertions only hold for their sum.
 pub(super) fn are_many() -> bool {
-    number("SEED").is_none() && number("SIM_SEEDS").is_none_or(|seeds| seeds >= 20)
+    env_number("SEED").is_none() && env_number("SIM_SEEDS").is_none_or(|seeds| seeds >= 20)
 }
 
 /// Runs a function with a clock that only the simulation advances.
@@ -37,13 +37,4 @@ pub(super) fn in_paused_time<T>(what: impl FnOnce() -> T) -> T {
     let runtime = builder.enable_time().start_paused(true).build().unwrap();
     let _entered = runtime.enter();
     what()
-}
-
-/// A number from the environment.
-///
-/// # Panics
-/// If it is none.
-fn number(name: &str) -> Option<u64> {
-    let text = env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number of seeds")))
 }

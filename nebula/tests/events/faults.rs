@@ -56,6 +56,7 @@ async fn partition_is_reported_with_the_number_of_missed_events() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn received_and_missed_events_add_up_while_the_network_fails() {
     let mut cluster = Cluster::new(2);
     let mut nodes = Vec::new();

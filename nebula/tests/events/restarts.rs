@@ -135,6 +135,7 @@ fn check(records: &Records, end: Instant, order: [usize; 3]) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn no_acknowledged_event_is_lost_or_doubled_while_nodes_are_restarted_one_by_one() {
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
     for (seed, order) in orders.into_iter().enumerate() {

@@ -11,7 +11,7 @@ use nebula::{CallError, Executed, Incoming, Service, ServiceError, plugin, strea
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::site::{CounterClient, Database, SECOND, home, run, start};
+use crate::fixture::{CounterClient, Database, SECOND, home, run, start};
 
 #[test]
 fn calls_of_a_key_run_one_at_a_time_in_order_when_those_of_other_keys_run_beside_them() {

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use nebula::testing::{Cluster, TestNode, ms};
 use tokio::time::Instant;
 
-use crate::notes::{Book, NotesClient};
+use crate::fixture::{Book, NotesClient};
 
 /// Starts a server, a client and a third node. With two nodes only, no other node could confirm
 /// that a member is alive, and a bad link would sometimes end the membership.

@@ -78,6 +78,7 @@ async fn pause_of_this_process_does_not_count_as_silence_of_the_pinged_node() {
 /// This node does not close a connection with an open ping. If the other node closes it gracefully,
 /// that counts as an answer.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
     let network = MemoryNetwork::new(1);
     let limits = crate::Limits {

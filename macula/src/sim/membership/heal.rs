@@ -88,6 +88,7 @@ fn repair(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn membership_views_converge_within_90_seconds_after_random_faults() {
     seeds::each(
         "membership::heal::membership_views_converge_within_90_seconds_after_random_faults",

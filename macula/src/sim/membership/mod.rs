@@ -10,3 +10,4 @@ mod measure;
 mod node;
 mod records;
 mod targets;
+mod verdicts;

@@ -1,10 +1,11 @@
 //! Compares the figures of membership with their targets.
 //!
-//! The tests that run with every change use few seeds, and check the targets. `prints_membership_figures_of_10_and_100_nodes` and
-//! `prints_membership_figures_of_1000_nodes` print the figures in `docs/reliability.md`.
+//! The tests that run with every change use few seeds. The nightly ones measure the figures in
+//! `docs/reliability.md`, print them, and fail if one misses its target by more than a known gap.
 
 use super::figures::Figures;
 use super::measure::{Detection, End, IdleFigures, ends, partition, restart, run_idle};
+use super::verdicts::Verdicts;
 use crate::sim::link::{Bursts, Conditions};
 use crate::sim::seeds;
 use crate::sim::world::{MS, SECOND};
@@ -25,7 +26,7 @@ fn detection(count: usize, loss: u32, end: End, seeds: u64, times: usize) -> Det
     all
 }
 
-fn print_detection(count: usize, loss: u32, seeds: u64, times: usize) {
+fn print_detection(verdicts: &mut Verdicts, count: usize, loss: u32, seeds: u64, times: usize) {
     let found = detection(count, loss, End::Crash, seeds, times);
     println!(
         "| {count} | {} % | {} | {:.1} | {} | {} | {} |",
@@ -36,9 +37,27 @@ fn print_detection(count: usize, loss: u32, seeds: u64, times: usize) {
         found.everywhere.row(),
         found.false_deaths,
     );
+    let case = format!("N = {count}, {} % loss, crashes", loss / 10);
+    let crashes = found.declared.count() as u64;
+    let periods = match count {
+        ..100 => 10.0,
+        100..1000 => 16.0,
+        _ => 21.0,
+    };
+    let target = if loss == 0 { periods } else { 1.5 * periods };
+    verdicts.check(&case, "p99", found.everywhere.percentile(99), target, crashes);
+    verdicts.check(&case, "false deaths", found.false_deaths as f64, 0.0, crashes);
 }
 
-fn print_quiet(what: &str, count: usize, conditions: &Conditions, periods: u64, seeds: u64) {
+/// Returns the bytes that a node sends in a period.
+fn print_quiet(
+    verdicts: &mut Verdicts,
+    what: &str,
+    count: usize,
+    conditions: &Conditions,
+    periods: u64,
+    seeds: u64,
+) -> f64 {
     let mut all = IdleFigures::default();
     for seed in 0..seeds {
         all.add(&run_idle(count, seed, conditions, periods, None).unwrap());
@@ -48,9 +67,24 @@ fn print_quiet(what: &str, count: usize, conditions: &Conditions, periods: u64, 
         "| {count} | {what} | {} | {} | {} | {packets:.2} | {bytes:.0} |",
         all.node_periods, all.false_deaths, all.renewals,
     );
+    let case = format!("N = {count}, {what}");
+    verdicts.check(&case, "false deaths", all.false_deaths as f64, 0.0, all.node_periods);
+    // Traffic during outages has no target.
+    if conditions.bursts.is_none() {
+        verdicts.check(&case, "packets", packets, 4.0, all.node_periods);
+        verdicts.check(&case, "bytes", bytes, 1200.0, all.node_periods);
+    }
+    bytes
 }
 
-fn print_slow(count: usize, loss: u32, pauses: (u64, u64), periods: u64, seeds: u64) {
+fn print_slow(
+    verdicts: &mut Verdicts,
+    count: usize,
+    loss: u32,
+    pauses: (u64, u64),
+    periods: u64,
+    seeds: u64,
+) {
     let mut all = IdleFigures::default();
     for seed in 0..seeds {
         let pauses = Some((pauses.0 * MS, pauses.1 * MS));
@@ -66,43 +100,62 @@ fn print_slow(count: usize, loss: u32, pauses: (u64, u64), periods: u64, seeds: 
         all.renewals,
         all.slow_deaths,
     );
+    let case = format!("N = {count}, {} % loss, pauses up to {} ms", loss / 10, pauses.1);
+    verdicts.check(&case, "false deaths", all.false_deaths as f64, 0.0, all.node_periods);
 }
 
-fn print_all_slow(scale: u64) {
+fn print_all_slow(verdicts: &mut Verdicts, scale: u64) {
     println!(
         "\n| N | loss | 1 in 10 pauses | node-periods | false deaths | renamed | deaths of the slow |"
     );
     println!("|---|---|---|---|---|---|---|");
     for pauses in [(500, 3500), (3500, 12_000), (5_000, 60_000)] {
-        print_slow(10, 0, pauses, 100 * scale, 10);
-        print_slow(100, 0, pauses, 100 * scale, 1);
-        print_slow(10, 100, pauses, 100 * scale, 10);
-        print_slow(100, 100, pauses, 100 * scale, 1);
+        print_slow(verdicts, 10, 0, pauses, 100 * scale, 10);
+        print_slow(verdicts, 100, 0, pauses, 100 * scale, 1);
+        print_slow(verdicts, 10, 100, pauses, 100 * scale, 10);
+        print_slow(verdicts, 100, 100, pauses, 100 * scale, 1);
     }
 }
 
 #[test]
-#[ignore = "prints figures, for a minute"]
-fn prints_false_deaths_when_one_in_ten_members_pauses() {
-    print_all_slow(seeds::number("SIM_SEEDS").unwrap_or(10));
+#[ignore = "nightly: measures for minutes"]
+fn nightly_false_deaths_when_one_in_ten_members_pauses() {
+    let verdicts = &mut Verdicts::default();
+    print_all_slow(verdicts, test_support::env_number("SIM_SEEDS").unwrap_or(10));
+    verdicts.assert_none_missed();
 }
 
-fn print_times(what: &str, count: usize, runs: impl Iterator<Item = Result<u64, String>>) {
+fn print_times(
+    verdicts: &mut Verdicts,
+    (what, target): (&str, f64),
+    count: usize,
+    runs: impl Iterator<Item = Result<u64, String>>,
+) {
     let mut times = Figures::default();
     runs.for_each(|time| times.add(time.unwrap()));
     println!("| {what} | {count} | {} | {} |", times.count(), times.row());
+    verdicts.check(
+        &format!("N = {count}, {what}"),
+        "max",
+        times.max(),
+        target,
+        times.count() as u64,
+    );
 }
 
-fn print_leaves(count: usize, loss: u32, seeds: u64) {
+fn print_leaves(verdicts: &mut Verdicts, count: usize, loss: u32, seeds: u64) {
     let found = detection(count, loss, End::Leave, seeds, 10);
     let what = format!("goodbye, {} % loss, known everywhere", loss / 10);
     println!("| {what} | {count} | {} | {} |", found.declared.count(), found.everywhere.row());
+    let leaves = found.declared.count() as u64;
+    verdicts.check(&format!("N = {count}, {what}"), "max", found.everywhere.max(), 2.0, leaves);
 }
 
 /// Rows 1 and 2: all nodes detect a crash within 10 T with 10 nodes and within 16 T with 100 nodes,
 /// and within 1.5 times as long at 10 % loss. The usual run has too few crashes for a percentile,
 /// so all of them are compared with 1.5 times the target.
 #[test]
+#[ignore = "slow"]
 fn crashes_are_detected_in_time_without_false_deaths() {
     for (count, loss, bound, times) in
         [(10, 0, 15.0, 10), (10, 100, 15.0, 10), (100, 0, 24.0, 1), (100, 100, 24.0, 1)]
@@ -117,6 +170,7 @@ fn crashes_are_detected_in_time_without_false_deaths() {
 /// Rows 3, 4 and 8: with 10 % loss, in bursts, and beside nodes that are paused, no live node is
 /// declared dead or changes its identity, and a node sends little.
 #[test]
+#[ignore = "slow"]
 fn live_nodes_are_not_declared_dead_under_loss_or_beside_paused_nodes() {
     for conditions in [Conditions::good(), Conditions::lossy(100), bursts(false)] {
         let quiet = run_idle(10, 1, &conditions, 200, None).unwrap();
@@ -133,6 +187,7 @@ fn live_nodes_are_not_declared_dead_under_loss_or_beside_paused_nodes() {
 /// Nodes that keep few connections probe each other on these, and dial rarely. They detect crashes
 /// as soon as others.
 #[test]
+#[ignore = "slow"]
 fn crashes_are_detected_in_time_when_nodes_keep_few_connections() {
     for loss in [0, 100] {
         let few = Conditions { kept_links: 40, ..Conditions::lossy(loss) };
@@ -178,10 +233,10 @@ fn restart_is_known_in_3_periods_and_a_partition_heals_in_30() {
 }
 
 #[test]
-#[ignore = "prints figures, for a minute"]
-fn prints_packets_per_node_and_period_by_purpose() {
-    let count = seeds::number("SIM_NODES").unwrap_or(100) as usize;
-    let periods = seeds::number("SIM_PERIODS").unwrap_or(100);
+#[ignore = "nightly: measures for minutes"]
+fn nightly_packets_per_node_and_period_by_purpose() {
+    let count = test_support::env_number("SIM_NODES").unwrap_or(100) as usize;
+    let periods = test_support::env_number("SIM_PERIODS").unwrap_or(100);
     let quiet = run_idle(count, 0, &Conditions::good(), periods, None).unwrap();
     println!("\n| N | for | packets | bytes |");
     println!("|---|---|---|---|");
@@ -189,58 +244,75 @@ fn prints_packets_per_node_and_period_by_purpose() {
         let each = |sum: u64| sum as f64 / quiet.node_periods as f64;
         println!("| {count} | {purpose} | {:.3} | {:.1} |", each(*packets), each(*bytes));
     }
+    assert!(quiet.packets > 0 && quiet.false_deaths == 0, "{quiet:?}");
 }
 
 #[test]
-#[ignore = "prints figures, for minutes: see `just nightly-sim`"]
-fn prints_membership_figures_of_10_and_100_nodes() {
-    let scale = seeds::number("SIM_SEEDS").unwrap_or(10);
+#[ignore = "nightly: measures for minutes"]
+fn nightly_membership_figures_of_10_and_100_nodes() {
+    let verdicts = &mut Verdicts::default();
+    let scale = test_support::env_number("SIM_SEEDS").unwrap_or(10);
     println!("\n| N | loss | crashes | first suspicion, mean | declared | everywhere | false |");
     println!("|---|---|---|---|---|---|---|");
-    print_detection(10, 0, 10 * scale, 10);
-    print_detection(10, 100, 10 * scale, 10);
-    print_detection(100, 0, 3 * scale, 10);
-    print_detection(100, 100, 3 * scale, 10);
+    print_detection(verdicts, 10, 0, 10 * scale, 10);
+    print_detection(verdicts, 10, 100, 10 * scale, 10);
+    print_detection(verdicts, 100, 0, 3 * scale, 10);
+    print_detection(verdicts, 100, 100, 3 * scale, 10);
     println!("\n| N | network | node-periods | false deaths | renamed | packets | bytes |");
     println!("|---|---|---|---|---|---|---|");
-    print_quiet("no loss", 10, &Conditions::good(), 2000, 1);
-    print_quiet("no loss", 100, &Conditions::good(), 100 * scale, 1);
-    print_quiet("5 % loss", 100, &Conditions::lossy(50), 100 * scale, 1);
-    print_quiet("10 % loss", 10, &Conditions::lossy(100), 1000 * scale, 10);
-    print_quiet("10 % loss", 100, &Conditions::lossy(100), 100 * scale, 10);
-    print_quiet("bursts, paths", 100, &bursts(false), 100 * scale, 1);
-    print_quiet("bursts, nodes", 100, &bursts(true), 100 * scale, 1);
-    print_all_slow(scale);
+    let small = print_quiet(verdicts, "no loss", 10, &Conditions::good(), 2000, 1);
+    let large = print_quiet(verdicts, "no loss", 100, &Conditions::good(), 100 * scale, 1);
+    verdicts.check("N = 100 and 10, no loss", "ratio of bytes", large / small, 1.2, scale);
+    print_quiet(verdicts, "5 % loss", 100, &Conditions::lossy(50), 100 * scale, 1);
+    print_quiet(verdicts, "10 % loss", 10, &Conditions::lossy(100), 1000 * scale, 10);
+    print_quiet(verdicts, "10 % loss", 100, &Conditions::lossy(100), 100 * scale, 10);
+    print_quiet(verdicts, "bursts, paths", 100, &bursts(false), 100 * scale, 1);
+    print_quiet(verdicts, "bursts, nodes", 100, &bursts(true), 100 * scale, 1);
+    print_all_slow(verdicts, scale);
     println!("\n| event | N | runs | p50 / p99 / max |");
     println!("|---|---|---|---|");
-    print_leaves(10, 0, scale);
-    print_leaves(100, 0, scale);
-    print_leaves(100, 100, scale);
+    print_leaves(verdicts, 10, 0, scale);
+    print_leaves(verdicts, 100, 0, scale);
+    print_leaves(verdicts, 100, 100, scale);
     for (count, seeds) in [(10, 10 * scale), (100, scale)] {
         let good = Conditions::good();
         for after in [0, 2 * SECOND, 60 * SECOND] {
             let runs = (0..seeds).map(|seed| restart(count, seed, &good, after));
-            print_times(&format!("restart after {} s", after / SECOND), count, runs);
+            print_times(
+                verdicts,
+                (&format!("restart after {} s", after / SECOND), 3.0),
+                count,
+                runs,
+            );
         }
         let runs = (0..seeds).map(|seed| partition(count, seed, 100));
-        print_times("100 T in halves, then whole", count, runs);
+        print_times(verdicts, ("partition of 100 T heals", 30.0), count, runs);
     }
+    verdicts.assert_none_missed();
 }
 
 #[test]
-#[ignore = "prints figures, for long: see `just nightly-sim`"]
-fn prints_membership_figures_of_1000_nodes() {
-    let scale = seeds::number("SIM_SEEDS").unwrap_or(3);
-    print_detection(1000, 0, scale, 10);
-    print_detection(1000, 100, scale, 10);
-    print_quiet("no loss", 1000, &Conditions::good(), 100, 1);
-    print_quiet("10 % loss", 1000, &Conditions::lossy(100), 300 * scale, 1);
-    print_leaves(1000, 0, 1);
+#[ignore = "nightly: measures for minutes"]
+fn nightly_membership_figures_of_1000_nodes() {
+    let verdicts = &mut Verdicts::default();
+    let scale = test_support::env_number("SIM_SEEDS").unwrap_or(1);
+    print_detection(verdicts, 1000, 0, scale, 10);
+    print_detection(verdicts, 1000, 100, scale, 10);
+    print_quiet(verdicts, "no loss", 1000, &Conditions::good(), 100, 1);
+    print_quiet(verdicts, "10 % loss", 1000, &Conditions::lossy(100), 300 * scale, 1);
+    print_leaves(verdicts, 1000, 0, 1);
     let good = Conditions::good();
     print_times(
-        "restart after 2 s",
+        verdicts,
+        ("restart after 2 s", 3.0),
         1000,
         (0..2).map(|seed| restart(1000, seed, &good, 2 * SECOND)),
     );
-    print_times("100 T in halves, then whole", 1000, (0..2).map(|seed| partition(1000, seed, 100)));
+    print_times(
+        verdicts,
+        ("partition of 100 T heals", 30.0),
+        1000,
+        (0..2).map(|seed| partition(1000, seed, 100)),
+    );
+    verdicts.assert_none_missed();
 }

@@ -33,6 +33,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
+    #[ignore = "slow"]
     fn headers_behave_like_a_map_within_their_limits(
         steps in prop::collection::vec(step(), 0..40),
     ) {

@@ -175,7 +175,7 @@ impl NegotiatedEncoding {
     }
 }
 
-/// The start of the error text of a node that does not know the encoding, as the release `ec25fa9`
+/// The start of the error text of a node that does not know the encoding, as 0.1.0-alpha
 /// writes it.
 const UNREAD: &str = "they are in the form `cbor`";
 

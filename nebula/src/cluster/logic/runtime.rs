@@ -60,7 +60,7 @@ pub struct Runtime {
     /// The time that 99 of 100 of these calls took at most.
     pub latency_p99: Duration,
     /// The name of the machine: the variable `NEBULA_MACHINE`, or else the host name, cut to 63 bytes or to the room that the
-    /// sample has left. Empty from nodes of the release `88b674cd` and older ones.
+    /// sample has left. Empty from nodes of 0.1.0-beta and older ones.
     pub machine: Box<str>,
     /// Whether an operator has [taken the node out of use](crate::ClusterHandle::drain).
     pub is_drained: bool,
@@ -107,7 +107,7 @@ impl Runtime {
             micros(self.latency_p50),
             micros(self.latency_p99),
         );
-        // `88b674cd` ends before these: at most 4 bytes.
+        // 0.1.0-beta ends before these: at most 4 bytes.
         let operator = (self.is_drained, self.departures_digest);
         let fields = (wire, tail, calls, operator);
         // Writing integers and strings into a vector cannot fail.

@@ -1,5 +1,5 @@
 //! Decides which node has the object of a key, and which call has its turn. It has no clock, task or socket, and
-//! `tests/keys` simulates it.
+//! `tests/sim-keyed` simulates it.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

@@ -8,7 +8,7 @@
 //! Integers are big endian. `number` is that of the event among those of its type and publisher.
 //! Bit 0 of the flags is set if the body is in CBOR instead of postcard, bit 1 if there is a trace, and
 //! bit 2 if that is sampled. Bit 3 is set if there is a time: when the event was published, in nanoseconds since
-//! the Unix epoch. Nodes of the release `88b674cd` refuse it. The key is always in postcard.
+//! the Unix epoch. Nodes of 0.1.0-beta refuse it. The key is always in postcard.
 
 use std::cell::Cell;
 

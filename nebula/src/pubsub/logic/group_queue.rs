@@ -252,7 +252,7 @@ impl JobQueue {
 // It may have up to [`MAX_WAITING`] more events than it handles at once, so that quick handlers need not wait for the
 // network.
 //
-// Workers of the release `88b674cd` take up to half a second to say that they are busy. So they are asked before
+// Workers of 0.1.0-beta take up to half a second to say that they are busy. So they are asked before
 // each event, unless they have just finished one.
 
 /// How many more events of this node a worker may have than it handles at once.

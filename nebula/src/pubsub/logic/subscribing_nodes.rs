@@ -10,7 +10,7 @@ use nebula::call::NodeRef;
 const PREFIX: &str = "event:";
 /// The key in the metadata of such a service for the types of its events.
 pub(crate) const TYPE_KEY_METADATA: &str = "types";
-/// The same for the type of their keys. Nodes of the release `88b674cd` have none.
+/// The same for the type of their keys. Nodes of 0.1.0-beta have none.
 pub(crate) const KEY_TYPE_METADATA: &str = "key";
 
 /// The [keys](nebula::codec::type_key) of the types of an event on a node; `None` if values need names.

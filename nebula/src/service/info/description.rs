@@ -58,14 +58,14 @@ pub struct MethodDescription {
     pub idempotent: bool,
     /// The timeout of a call that sets none.
     pub timeout: Duration,
-    /// The longest silence of its stream, if it sets one. Nodes of `88b674cd` do not say it.
+    /// The longest silence of its stream, if it sets one. Nodes of 0.1.0-beta do not say it.
     #[serde(default)]
     pub idle: Option<Duration>,
     /// Whether it takes a stream.
     pub takes_stream: bool,
     /// Whether it returns a stream.
     pub returns_stream: bool,
-    /// The JSON schemas of its types. Needs the feature `json`. Nodes without it, nodes of `88b674cd`
+    /// The JSON schemas of its types. Needs the feature `json`. Nodes without it, nodes of 0.1.0-beta
     /// and nebula's own services have none.
     #[cfg(feature = "json")]
     #[serde(default)]

@@ -354,7 +354,7 @@ pub const fn is_internal_service(name: &str) -> bool {
         || matches!(name.as_bytes().first_chunk(), Some(b"event:"))
 }
 
-/// The name of the service. Nodes of `ec25fa9`, the first release, do not serve it.
+/// The name of the service. Nodes of 0.1.0-alpha, the first release, do not serve it.
 pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
 
 #[cfg(test)]

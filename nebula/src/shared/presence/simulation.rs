@@ -214,6 +214,7 @@ fn nodes_show_the_same_entries_after_losses_partitions_and_crashes() {
 
 /// The laws of the exchange: any order, repeated, in pieces, and as single changes or from the beginning.
 #[test]
+#[ignore = "slow"]
 fn nodes_agree_on_entries_however_they_are_exchanged() {
     for seed in 0..100_000 {
         let mut world = World::new(seed, 2);

@@ -1,5 +1,5 @@
 //! The cases of Macula's tests for replicated data types, with their numbers in
-//! nebula/tests/conformance/macula.md.
+//! nebula/tests/docs/conformance/macula.md.
 //!
 //! The nodes here have no network. Each row says what the nodes do, and what a node shows that has merged what
 //! all of them have. This is checked for merging in every order, in every grouping, and repeatedly.

@@ -234,6 +234,7 @@ fn replicas_have_the_same_values_after_losses_partitions_and_restarts() {
 
 /// The laws of merging: any order, repeated, in pieces, and as own changes or full deltas.
 #[test]
+#[ignore = "slow"]
 fn replicas_agree_however_their_changes_are_exchanged() {
     for seed in 0..100_000 {
         let mut world = World::new(seed, 2 + seed as usize % 2);

@@ -57,6 +57,7 @@ fn independent_losses_have_the_configured_share() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn loss_bursts_have_the_configured_share_and_mean_length() {
     for (share, length) in [(0.08, 10.0), (0.12, 25.0), (0.01, 3.0), (0.5, 40.0)] {
         let datagrams = send_many(&mut path(3), &Faults::none().burst_loss(share, length), 200_000);

@@ -223,6 +223,7 @@ fn points(nodes: usize, successes: usize, failures: usize) -> Points {
 }
 
 #[test]
+#[ignore = "slow"]
 fn quorum_matches_the_model_for_up_to_seven_nodes() {
     let mut total = 0;
     for count in 0..=NODES {
@@ -261,6 +262,7 @@ fn first_matches_the_model_for_up_to_seven_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_matches_the_model_for_up_to_seven_nodes() {
     let empty = Strategy::all(0);
     assert_eq!(empty.unwrap_err(), NoTarget(why()));

@@ -1,0 +1,5 @@
+//! Tests of the examples in `src/bin`.
+
+mod deployment;
+mod partition;
+mod programs;

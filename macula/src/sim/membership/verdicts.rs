@@ -1,0 +1,78 @@
+//! Compares measured figures with their targets and with the known gaps.
+
+/// Case, metric and upper bound of each figure that is known to miss its target.
+/// `docs/reliability.md` gives the reasons.
+const KNOWN_GAPS: [(&str, &str, f64); 8] = [
+    ("N = 100, bursts, nodes", "false deaths", 160.0),
+    ("N = 1000, partition of 100 T heals", "max", 33.0),
+    ("N = 10, 10 % loss", "packets", 6.0),
+    ("N = 100, 5 % loss", "packets", 6.0),
+    ("N = 100, 10 % loss", "packets", 14.0),
+    ("N = 100, 10 % loss", "bytes", 2000.0),
+    ("N = 1000, 10 % loss", "packets", 24.0),
+    ("N = 1000, 10 % loss", "bytes", 14_000.0),
+];
+
+/// Collects the misses of a long run, so that one miss does not hide the figures after it.
+#[derive(Default)]
+pub(super) struct Verdicts {
+    misses: Vec<String>,
+}
+
+impl Verdicts {
+    /// Records a miss if the figure exceeds its target and any known gap, or was not measured.
+    pub(super) fn check(
+        &mut self,
+        case: &str,
+        metric: &str,
+        figure: f64,
+        target: f64,
+        samples: u64,
+    ) {
+        let gap = KNOWN_GAPS.iter().find(|gap| (gap.0, gap.1) == (case, metric));
+        let bound = gap.map_or(target, |gap| gap.2);
+        if samples == 0 || !(0.0..=bound).contains(&figure) {
+            self.misses
+                .push(format!("{case}: {metric} {figure} of {samples} samples, bound {bound}"));
+        }
+    }
+
+    #[track_caller]
+    pub(super) fn assert_none_missed(&self) {
+        assert!(self.misses.is_empty(), "missed targets: {:#?}", self.misses);
+    }
+}
+
+fn misses(case: &str, figure: f64, samples: u64) -> bool {
+    let mut verdicts = Verdicts::default();
+    verdicts.check(case, "packets", figure, 4.0, samples);
+    !verdicts.misses.is_empty()
+}
+
+#[test]
+fn figure_within_its_target_or_a_known_gap_passes() {
+    assert!(!misses("N = 10, no loss", 4.0, 1));
+    assert!(!misses("N = 10, 10 % loss", 6.0, 1));
+}
+
+#[test]
+fn figure_beyond_its_target_and_any_known_gap_is_a_miss() {
+    assert!(misses("N = 10, no loss", 4.1, 1));
+    assert!(misses("N = 10, 10 % loss", 6.1, 1));
+}
+
+#[test]
+fn invalid_figure_meets_no_target() {
+    for figure in [f64::NAN, f64::INFINITY, -1.0] {
+        assert!(misses("N = 10, no loss", figure, 1), "{figure}");
+    }
+    assert!(misses("N = 10, no loss", 2.0, 0));
+}
+
+#[test]
+#[should_panic = "N = 10, no loss: packets 5"]
+fn miss_fails_the_run() {
+    let mut verdicts = Verdicts::default();
+    verdicts.check("N = 10, no loss", "packets", 5.0, 4.0, 1);
+    verdicts.assert_none_missed();
+}

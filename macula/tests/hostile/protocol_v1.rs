@@ -1,0 +1,141 @@
+//! A member that speaks only version 1 of the protocol, as 0.1.0-alpha and 0.1.0-beta
+//! do. They close the connection at long headers, so it must never get any. The same holds for the status
+//! of an unknown outcome.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use macula::rpc::admission::Gate;
+use macula::rpc::{
+    Answer, DeadlineBudget, Executed, Handler, HandlerError, Headers, Incoming, Method, Request,
+    RpcError, Service, StopReason,
+};
+use tokio::time::{Instant, timeout};
+
+use crate::fixture::{ECHO, KEY, PATIENCE, Victim};
+use crate::frames::{PING, PONG, REPLY, expect_open, long_request};
+use crate::raw_client::{FrameStream, RawPeer};
+
+const REQUEST_WITH_HEADERS: u8 = 14;
+const REPLY_WITH_HEADERS: u8 = 15;
+const REPLY_UNWRITABLE: u8 = 12;
+const TOKEN: u64 = 77;
+
+/// Headers with values of these lengths.
+fn headers(lengths: &[usize]) -> Headers {
+    let mut headers = Headers::new();
+    for (at, length) in lengths.iter().enumerate() {
+        headers.insert(&format!("k{at}"), &"v".repeat(*length)).unwrap();
+    }
+    headers
+}
+
+fn request(lengths: &[usize], body: usize) -> Request {
+    Request {
+        method: ECHO,
+        key: KEY,
+        body: vec![7; body].into(),
+        term: DeadlineBudget::fixed(Instant::now() + PATIENCE),
+        headers: headers(lengths),
+        moved: None,
+        sent: None,
+        leave_if_silent: false,
+    }
+}
+
+/// Checks that no message with headers has come.
+async fn expect_no_headers(lane: &mut FrameStream) {
+    lane.send_frame(&[PING, 43]).await;
+    loop {
+        let frame = lane.frame().await.expect("the connection was closed");
+        assert!(![REQUEST_WITH_HEADERS, REPLY_WITH_HEADERS].contains(&frame[0]));
+        if frame == [PONG, 43] {
+            return;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn call_with_long_headers_is_not_sent_when_the_node_has_an_old_release() {
+    let victim = Victim::new().await;
+    let (old, mut lane) = RawPeer::member(&victim, 10).await;
+    expect_open(&mut lane).await;
+    let (mesh, to) = (&victim.mesh, old.key.id());
+    for lengths in [&[1025][..], &[3, 8192], &[900; 5]] {
+        for body in [0, 40 << 10] {
+            let plain = mesh.call_to(to, request(lengths, body));
+            for call in [plain, mesh.open_to(to, request(lengths, body), None)] {
+                let error = call.await.result.unwrap_err();
+                assert_eq!(error.executed(), Executed::No, "{lengths:?}: {error}");
+                assert!(error.to_string().contains("upgrade that node"), "{lengths:?}: {error}");
+            }
+        }
+    }
+    expect_no_headers(&mut lane).await;
+
+    let _short = tokio::spawn(mesh.call_to(to, request(&[1024, 1024], 0)));
+    let sent = timeout(PATIENCE, lane.frame_of(REQUEST_WITH_HEADERS)).await.unwrap();
+    assert!(sent.ends_with(&[b'v'; 1024]));
+}
+
+/// Replies with a long header, although it is told that the caller does not take it.
+struct LongReply;
+
+impl Handler for LongReply {
+    fn handle(
+        &self,
+        call: Incoming,
+    ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
+        let refused = call.lease.reply_header("token", &"t".repeat(3000));
+        assert_eq!(refused, Err(macula::rpc::HeaderError::OldRelease));
+        Box::pin(async { Ok(Answer { body: Bytes::new(), headers: headers(&[3000]) }) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reply_with_long_headers_becomes_an_error_when_the_caller_has_an_old_release() {
+    let victim = Victim::new().await;
+    let method = Method::new("token", TOKEN, KEY, Gate::new(1, 0));
+    victim.mesh.serve(Service::new("Tokens", [method], Arc::new(LongReply))).unwrap();
+    let (_old, mut lane) = RawPeer::member(&victim, 10).await;
+    lane.send_frame(&long_request(2, TOKEN)).await;
+    let reply = timeout(PATIENCE, lane.frame_of(REPLY)).await.unwrap();
+    // The kind, the number and the load come before the status.
+    assert_eq!(reply[4], REPLY_UNWRITABLE);
+    assert!(reply.ends_with(b"upgrade that node"));
+    expect_no_headers(&mut lane).await;
+}
+
+/// Has passed its call on to a node that was then lost. If it is `true`, items were flowing by then.
+struct LosesItsWay(bool);
+
+impl Handler for LosesItsWay {
+    fn handle(
+        &self,
+        call: Incoming,
+    ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
+        if self.0 {
+            call.lease.lift_deadline();
+        }
+        call.lease.set_stop_reason(StopReason::PassedOn(RpcError::Disconnected));
+        Box::pin(async { Err(HandlerError::Overran) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_release_is_told_that_a_method_began_only_when_that_is_known() {
+    const ABORTED: u8 = 11;
+    let victim = Victim::new().await;
+    for (name, id, has_begun) in [("Unknown", TOKEN, false), ("Begun", TOKEN + 1, true)] {
+        let method = Method::new("pass", id, KEY, Gate::new(1, 0));
+        victim.mesh.serve(Service::new(name, [method], Arc::new(LosesItsWay(has_begun)))).unwrap();
+    }
+    let (_old, mut lane) = RawPeer::member(&victim, 10).await;
+    lane.send_frame(&long_request(2, TOKEN)).await;
+    lane.send_frame(&long_request(4, TOKEN + 1)).await;
+    // Both handlers end at once, so a reply to the first request would come first.
+    let reply = timeout(PATIENCE, lane.frame_of(REPLY)).await.unwrap();
+    assert_eq!((reply[1], reply[4]), (4, ABORTED));
+    expect_open(&mut lane).await;
+}

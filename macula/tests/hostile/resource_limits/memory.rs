@@ -1,0 +1,94 @@
+//! Members that open, reset and cancel streams without end: the memory that remains, and the delay
+//! for other callers.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::fixture::{HANG, Victim};
+use crate::frames::{REQUEST, expect_open, long_request};
+use crate::raw_client::RawPeer;
+use crate::resource_limits::{in_use, many};
+
+/// The heap that may remain in use afterwards, at both ends of the connection.
+const REMAINS: isize = 32 << 10;
+/// The maximum duration of other callers' calls meanwhile. They take no time of the paused clock.
+const OTHERS: Duration = Duration::from_millis(5);
+
+async fn others_are_served(victim: &Victim) {
+    let asked = Instant::now();
+    victim.expect_healthy(0).await;
+    assert!(asked.elapsed() < OTHERS, "{:?}", asked.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn endless_streams_leave_no_memory_and_delay_no_other_caller() {
+    test_support::isolate!();
+    let victim = Victim::new().await;
+    let (rude, mut lane) = RawPeer::member(&victim, 10).await;
+    let streams = many(10_000);
+    let mut before = 0;
+    for round in 0..2 * streams {
+        if round == streams {
+            // The tables of the connection have reached their size.
+            expect_open(&mut lane).await;
+            before = in_use();
+        }
+        let mut one = rude.connection.open_uni().await.unwrap();
+        let head = [&40_000_u32.to_le_bytes()[..], &[REQUEST, 5]].concat();
+        one.write_all(&head[..round % 7]).await.unwrap();
+        match round % 3 {
+            0 => one.finish().unwrap(),
+            1 => one.reset(9_u32.into()).unwrap(),
+            _ => drop(one),
+        }
+        if round % 500 == 0 {
+            others_are_served(&victim).await;
+            expect_open(&mut lane).await;
+        }
+    }
+    expect_open(&mut lane).await;
+    let left = in_use() - before;
+    println!("{streams} streams leave {left} bytes");
+    assert!(left < REMAINS, "{left} bytes");
+    others_are_served(&victim).await;
+    assert!(rude.connection.close_reason().is_none(), "it is slow, and no fault");
+}
+
+#[tokio::test(start_paused = true)]
+async fn endless_cancellations_leave_no_memory_and_delay_no_other_caller() {
+    test_support::isolate!();
+    let victim = Victim::new().await;
+    let (rude, mut lane) = RawPeer::member(&victim, 10).await;
+    let cancels = many(20_000);
+    let (mut before, mut id) = (0, 0_u8);
+    for round in 0..2 * cancels {
+        if round == cancels {
+            expect_open(&mut lane).await;
+            victim.idle().await;
+            before = in_use();
+        }
+        id = (id + 1) % 128;
+        // A call and its cancellation, or the cancellation of a call that never existed, with odd
+        // and even numbers.
+        if round % 4 == 1 && id % 2 == 0 {
+            lane.send_frame(&long_request(id, HANG)).await;
+        }
+        lane.send_frame(&[3, id]).await;
+        if round % 1000 == 0 {
+            expect_open(&mut lane).await;
+            victim.idle().await;
+            assert_eq!(victim.mesh.serving(), 0);
+        }
+    }
+    expect_open(&mut lane).await;
+    victim.idle().await;
+    let left = in_use() - before;
+    println!("{cancels} cancellations leave {left} bytes");
+    assert!(left < REMAINS, "{left} bytes");
+    let asked = Instant::now();
+    let began = victim.began();
+    victim.expect_healthy(began).await;
+    assert!(asked.elapsed() < OTHERS, "{:?}", asked.elapsed());
+    assert!(began > 0 && rude.connection.close_reason().is_none());
+}

@@ -1,0 +1,108 @@
+//! Bodies of medium length, which use the lane while that delays no short message.
+
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use macula::rpc::admission::Gate;
+use macula::rpc::{Method, Service};
+use macula::{Faults, MemoryNetwork, Mesh};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::fixture::{KEY, request};
+use crate::services::{Echo, Served, two};
+
+/// It may use the lane.
+const MEDIUM: usize = 96 << 10;
+/// It always has a stream of its own.
+const LONG: usize = MEDIUM + 1;
+const MS: Duration = Duration::from_millis(1);
+
+/// Starts a server that takes a thousand calls at once, and a client.
+async fn echoing(network: &MemoryNetwork, echo: Arc<Echo>) -> (Mesh, Mesh) {
+    let method = Method::new("echo", 1, KEY, Gate::new(1000, 0));
+    two(network, Some(Service::new("Echo", [method], Arc::new(Served(echo))))).await
+}
+
+/// The mean time of a short call while `callers` others send bodies of this length.
+async fn short_call_beside(callers: usize, length: usize, path: Faults) -> Duration {
+    const CALLS: u32 = 20;
+    let network = MemoryNetwork::new(1);
+    let (server, client) = echoing(&network, Echo::new()).await;
+    let to = server.id();
+    network.faults(|_| path);
+    let mut others = JoinSet::new();
+    for _ in 0..callers {
+        let client = client.clone();
+        others.spawn(async move {
+            while client.call_to(to, request(1, vec![7; length])).await.result.is_ok() {}
+        });
+    }
+    let mut sum = Duration::ZERO;
+    for _ in 0..CALLS {
+        sleep(7 * MS).await;
+        let began = Instant::now();
+        client.call_to(to, request(1, "short")).await.result.unwrap();
+        sum += began.elapsed();
+    }
+    assert!(others.try_join_next().is_none(), "a long call has failed");
+    sum / CALLS
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_call_is_as_quick_beside_medium_bodies_as_beside_long_ones_when_the_path_is_slow() {
+    for (megabits, delay, callers) in [(100, 0, 1), (100, 0, 24), (10, 10, 1)] {
+        let path = Faults::none().bandwidth(megabits * 125_000).delay(delay * MS);
+        let long = short_call_beside(callers, LONG, path).await;
+        let medium = short_call_beside(callers, MEDIUM, path).await;
+        println!(
+            "{megabits} Mbit/s, {callers} callers: {medium:?} beside medium, {long:?} beside long"
+        );
+        assert!(
+            medium <= long * 5 / 4 + MS,
+            "{megabits} Mbit/s, {callers} callers: {medium:?}, {long:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn medium_body_uses_the_lane_only_when_the_path_is_fast() {
+    let slow = Faults::none().bandwidth(1_250_000).delay(10 * MS);
+    let cases =
+        [(MEDIUM, Faults::none(), true), (MEDIUM, slow, false), (LONG, Faults::none(), false)];
+    for (length, path, uses_lane) in cases {
+        let network = MemoryNetwork::new(1);
+        network.faults(|_| path);
+        let (server, client) = echoing(&network, Echo::new()).await;
+        let call = || {
+            client.call_now(server.id(), request(1, vec![7; length]), Instant::now(), Waker::noop())
+        };
+        // The congestion window grows first.
+        join_all((0..8).map(|_| call())).await;
+        let last = call();
+        // A request on the lane is sent at once.
+        assert_eq!(last.is_sent(), uses_lane, "{length} bytes, {path:?}");
+        assert_eq!(last.await.result.unwrap().len(), length);
+    }
+}
+
+/// Their replies are more than the lane holds.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn thousand_medium_replies_arrive_when_they_are_ready_at_the_same_moment() {
+    let (network, echo) = (MemoryNetwork::new(1), Echo::held());
+    let (server, client) = echoing(&network, echo.clone()).await;
+    let body = bytes::Bytes::from(vec![7; 90_000]);
+    let calls = join_all((0..1000).map(|_| client.call_to(server.id(), request(1, body.clone()))));
+    let release = async {
+        // Virtual time passes only when all requests have arrived.
+        sleep(Duration::from_secs(5)).await;
+        echo.may_end.add_permits(1000);
+    };
+    let (responses, ()) = tokio::join!(calls, release);
+    for response in responses {
+        assert!(response.result.unwrap() == body);
+    }
+}

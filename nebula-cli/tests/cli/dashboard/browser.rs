@@ -1,0 +1,176 @@
+//! A headless Chromium, which the WebDriver protocol controls.
+
+use std::io::{BufRead as _, BufReader, Read};
+use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use test_support::require;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The keys of WebDriver.
+pub(crate) const TAB: &str = "\u{e004}";
+pub(crate) const ENTER: &str = "\u{e007}";
+pub(crate) const ESCAPE: &str = "\u{e00c}";
+pub(crate) const LEFT: &str = "\u{e012}";
+
+/// A program that ends with the test.
+pub(crate) struct Server(Child);
+
+impl Server {
+    /// Starts it, and returns what follows `mark` in its output.
+    pub(crate) fn start(command: &mut Command, mark: &str) -> (Self, String) {
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let output: [Box<dyn Read + Send>; 2] =
+            [Box::new(child.stdout.take().unwrap()), Box::new(child.stderr.take().unwrap())];
+        let (sender, lines) = std::sync::mpsc::channel();
+        for stream in output {
+            let sender = sender.clone();
+            // The pipes are read to the end, so that the program never waits for them.
+            std::thread::spawn(move || {
+                BufReader::new(stream).lines().map_while(Result::ok).for_each(|line| {
+                    let _ = sender.send(line);
+                });
+            });
+        }
+        let server = Self(child);
+        loop {
+            let line = lines.recv_timeout(PATIENCE).expect("the program says where it is");
+            if let Some((_, rest)) = line.split_once(mark) {
+                return (server, rest.to_owned());
+            }
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A browser with one page.
+pub(crate) struct Browser {
+    session: String,
+    /// Ends after the session.
+    _driver: Server,
+}
+
+impl Browser {
+    pub(crate) fn start() -> Self {
+        let (driver, port) = Server::start(
+            Command::new(require("chromedriver")).arg("--port=0"),
+            "successfully on port ",
+        );
+        let base = format!("http://127.0.0.1:{}/session", port.trim_end_matches('.'));
+        let profile = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"];
+        // It asks nobody but the dashboard.
+        let quiet =
+            ["--disable-background-networking", "--disable-component-update", "--disable-sync"];
+        let args = [&profile[..], &quiet[..]].concat();
+        let options = json!({ "args": args });
+        let wanted =
+            json!({ "capabilities": { "alwaysMatch": { "goog:chromeOptions": options } } });
+        let session = send(&base, &wanted);
+        let id = session["sessionId"].as_str().expect("a session").to_owned();
+        Self { session: format!("{base}/{id}"), _driver: driver }
+    }
+
+    pub(crate) fn open(&self, url: &str) {
+        send(&format!("{}/url", self.session), &json!({ "url": url }));
+    }
+
+    /// The value of a JavaScript expression.
+    pub(crate) fn get(&self, expression: &str) -> Value {
+        let script = json!({ "script": format!("return {expression}"), "args": [] });
+        send(&format!("{}/execute/sync", self.session), &script)
+    }
+
+    /// Waits until an expression is true.
+    pub(crate) fn wait_for(&self, expression: &str) {
+        let began = Instant::now();
+        while self.get(expression) != true {
+            let page = self.get("document.body.innerText");
+            assert!(
+                began.elapsed() < PATIENCE,
+                "never: {expression}\n{}",
+                page.as_str().unwrap_or("")
+            );
+            sleep(Duration::from_millis(50));
+        }
+    }
+
+    pub(crate) fn press(&self, keys: &str) {
+        let steps = keys.chars().flat_map(|key| {
+            ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key.to_string() }))
+        });
+        let keyboard =
+            json!({ "type": "key", "id": "keyboard", "actions": steps.collect::<Vec<_>>() });
+        send(&format!("{}/actions", self.session), &json!({ "actions": [keyboard] }));
+    }
+
+    /// Waits until the element of a CSS selector shows a text.
+    pub(crate) fn wait_for_text(&self, selector: &str, text: &str) {
+        let (selector, text) = (json!(selector), json!(text));
+        self.wait_for(&format!("document.querySelector({selector})?.innerText.includes({text})"));
+    }
+
+    /// Waits until a CSS selector finds so many elements.
+    pub(crate) fn wait_for_count(&self, selector: &str, count: usize) {
+        let selector = json!(selector);
+        self.wait_for(&format!("document.querySelectorAll({selector}).length === {count}"));
+    }
+
+    /// Clicks on the first element of a CSS selector that shows a text, as soon as there is one.
+    pub(crate) fn click(&self, selector: &str, text: &str) {
+        let (selector, text) = (json!(selector), json!(text));
+        self.wait_for(&format!(
+            "[...document.querySelectorAll({selector})]
+                .some((one) => one.innerText.includes({text}) && (one.click(), true))"
+        ));
+    }
+
+    pub(crate) fn go_back(&self) {
+        send(&format!("{}/back", self.session), &json!({}));
+    }
+
+    pub(crate) fn reload(&self) {
+        send(&format!("{}/refresh", self.session), &json!({}));
+    }
+
+    pub(crate) fn set_width(&self, width: u32) {
+        // A window cannot be as narrow as a phone.
+        let size =
+            json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
+        self.tell_chromium("Emulation.setDeviceMetricsOverride", &size);
+    }
+
+    /// Runs a script in each page that is opened from now on, before the scripts of the page.
+    pub(crate) fn run_first(&self, script: &str) {
+        self.tell_chromium("Page.addScriptToEvaluateOnNewDocument", &json!({ "source": script }));
+    }
+
+    /// Sends a command of the DevTools protocol.
+    fn tell_chromium(&self, command: &str, parameters: &Value) {
+        let body = json!({ "cmd": command, "params": parameters });
+        send(&format!("{}/goog/cdp/execute", self.session), &body);
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        let _ = ureq::delete(&self.session).call();
+    }
+}
+
+/// Sends a command to the driver.
+fn send(url: &str, body: &Value) -> Value {
+    let agent = ureq::Agent::config_builder().http_status_as_error(false).build().new_agent();
+    let mut response = agent.post(url).send_json(body).expect("the driver answers");
+    let mut answer: Value = response.body_mut().read_json().expect("the answer is JSON");
+    assert!(response.status().is_success(), "{url}: {answer}");
+    answer["value"].take()
+}

@@ -1,0 +1,157 @@
+//! Nodes with a queue, and a service whose handlers end when the test says so.
+
+use std::net::SocketAddr;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use macula::MemoryNetwork;
+use nebula::NodeBuilder;
+use nebula::prelude::*;
+use nebula_jobs::admin::{JobDetails, JobFilter, JobState};
+use nebula_jobs::{JobId, Jobs, JobsBuilder};
+use test_support::postgres::Postgres;
+use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+/// Only a failure takes so long.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
+
+/// The server of the tests that do not disturb it.
+pub(crate) fn shared_server() -> &'static Postgres {
+    static SERVER: OnceLock<Postgres> = OnceLock::new();
+    SERVER.get_or_init(Postgres::for_test)
+}
+
+/// Asks until there is an answer.
+pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
+    let answer = async {
+        loop {
+            match ask().await {
+                Some(answer) => return answer,
+                None => sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    timeout(PATIENCE, answer).await.unwrap_or_else(|_| panic!("waited in vain for {what}"))
+}
+
+#[service(global)]
+pub(crate) trait Work {
+    #[api(idempotent, timeout = "10m")]
+    async fn step(&self, cx: &Context, name: String) -> Result<(), String>;
+}
+
+/// A handler that waits.
+pub(crate) struct Run {
+    pub(crate) name: String,
+    pub(crate) cx: Context,
+    pub(crate) reply: oneshot::Sender<Result<(), String>>,
+}
+
+impl Run {
+    pub(crate) fn succeed(self) {
+        self.reply.send(Ok(())).unwrap();
+    }
+
+    pub(crate) fn fail(self, error: &str) {
+        self.reply.send(Err(error.to_owned())).unwrap();
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Worker(mpsc::UnboundedSender<Run>);
+
+impl Work for Worker {
+    async fn step(&self, cx: &Context, name: String) -> Result<(), String> {
+        let (reply, result) = oneshot::channel();
+        let _ = self.0.send(Run { name, cx: cx.clone(), reply });
+        result.await.unwrap_or(Ok(()))
+    }
+}
+
+/// The handlers of a [`Worker`] that have begun.
+pub(crate) struct Runs(Mutex<mpsc::UnboundedReceiver<Run>>);
+
+impl Runs {
+    pub(crate) fn new() -> (Worker, Self) {
+        let (worker, runs) = mpsc::unbounded_channel();
+        (Worker(worker), Self(Mutex::new(runs)))
+    }
+
+    pub(crate) async fn next(&self) -> Run {
+        timeout(PATIENCE, self.0.lock().await.recv()).await.expect("no handler has begun").unwrap()
+    }
+
+    pub(crate) async fn expect(&self, name: &str) -> Run {
+        let run = self.next().await;
+        assert_eq!(run.name, name);
+        run
+    }
+
+    pub(crate) async fn has_next(&self) -> bool {
+        !self.0.lock().await.is_empty()
+    }
+}
+
+pub(crate) fn node_in(network: &MemoryNetwork, number: u8) -> NodeBuilder {
+    let node = Node::builder(format!("node-{number}")).cookie("of a test");
+    let node = node.memory(network.clone(), SocketAddr::from(([10, 0, 0, number], 1)));
+    if number == 1 { node } else { node.seed("10.0.0.1:1") }
+}
+
+/// A node that serves [`Work`] and has a queue, of which it is no runner yet.
+pub(crate) struct Site {
+    pub(crate) network: MemoryNetwork,
+    pub(crate) node: Node,
+    pub(crate) url: String,
+    pub(crate) jobs: Jobs,
+    pub(crate) work: WorkClient,
+    pub(crate) runs: Runs,
+}
+
+impl Site {
+    /// With a new database of the shared server. Its runner does not poll, so a job of which it is
+    /// not told never runs.
+    pub(crate) async fn new(database: &str) -> Self {
+        Self::at(shared_server().database(database), |jobs| jobs.poll_interval(HOUR)).await
+    }
+
+    pub(crate) async fn at(url: String, options: fn(JobsBuilder) -> JobsBuilder) -> Self {
+        let (network, (worker, runs)) = (MemoryNetwork::new(1), Runs::new());
+        let node = node_in(&network, 1).grace(PATIENCE).serve(worker).start().await.unwrap();
+        let jobs = Jobs::connect(&node, &url).first_pause(Duration::from_millis(1));
+        let jobs = options(jobs).await.unwrap();
+        Self { network, work: WorkClient::new(&node), node, url, jobs, runs }
+    }
+
+    pub(crate) fn add(&self, name: &str) -> nebula_jobs::AddJob<'_> {
+        self.jobs.add(self.work.step(name.into()))
+    }
+
+    /// Waits until a job is in this state.
+    pub(crate) async fn job_in(&self, id: JobId, state: JobState) -> JobDetails {
+        let show = async || self.jobs.show(id).await.ok()?.filter(|it| it.job.state == state);
+        eventually(&format!("job {id} to be {state}"), show).await
+    }
+
+    pub(crate) async fn ids(&self) -> Vec<JobId> {
+        self.jobs.list(&JobFilter::default()).await.unwrap().iter().map(|job| job.id).collect()
+    }
+
+    pub(crate) async fn until_empty(&self) {
+        let is_empty = async || self.jobs.counts().await.ok()?.is_empty().then_some(());
+        eventually("an empty table", is_empty).await;
+    }
+}
+
+/// The outcomes in the log of a job, the newest first.
+pub(crate) fn outcomes(details: &JobDetails) -> Vec<&str> {
+    details.log.iter().map(|entry| entry.outcome.as_str()).collect()
+}
+
+pub(crate) async fn client(url: &str) -> tokio_postgres::Client {
+    let (client, io) = tokio_postgres::connect(url, tokio_postgres::NoTls).await.unwrap();
+    tokio::spawn(io);
+    client
+}

@@ -1,0 +1,117 @@
+//! Duplicate and invalid names.
+
+use nebula::call::QuorumError;
+use nebula::nodes::Topology;
+use nebula::prelude::*;
+
+use crate::failures::fixture::{Site, met};
+use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
+
+#[test]
+fn topology_with_a_duplicate_name_is_refused() {
+    let twice = Topology::new().node("db@h1", ["db"]).unwrap().node("db@h1", ["db"]);
+    assert_eq!(twice.unwrap_err().to_string(), "the node `db@h1` is declared twice");
+    let error = Topology::from_toml("[nodes]\n\"db@h1\" = \"db\"\n\"db@h1\" = \"web\"\n");
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("line 3") && error.contains("db@h1"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_live_nodes_with_one_name_have_one_vote() {
+    let site = Site::new();
+    let [one, two, other] =
+        ["one", "two", "other"].map(|label| TestHandler::new(label, Behavior::Answer));
+    let first = site.serve("db", &one).await;
+    let second = site.serve("db", &two).await;
+    let client = site.client().await;
+    met(&[&first, &second, &client]).await;
+    let desk = DeskClient::new(&client);
+
+    let error = desk.write().quorum(at_least(2)).await.unwrap_err();
+    assert!(
+        matches!(error, QuorumError::Unreachable { workers: 1, required: 2 }),
+        "two nodes, one name: {error:?}"
+    );
+    assert_eq!(one.count().began + two.count().began, 0, "refused before any call");
+    let votes = desk.write().quorum(majority()).await.unwrap();
+    assert_eq!((votes.required(), votes.len()), (1, 1));
+
+    let third = site.serve("web", &other).await;
+    met(&[&first, &second, &third, &client]).await;
+    let votes = desk.write().quorum(majority()).await.unwrap();
+    let mut names: Vec<_> = votes.successes().iter().map(|reply| &*reply.node.name).collect();
+    names.sort_unstable();
+    assert_eq!((votes.required(), names), (2, vec!["db", "web"]));
+
+    // A fan-out is no vote: it reaches both nodes.
+    assert_eq!(desk.write().all().await.unwrap().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_a_duplicate_name_counts_once_under_a_topology() {
+    let site = Site::new();
+    let handler = TestHandler::new("clerk", Behavior::Answer);
+    let topology = ["db-1", "db-2", "db-3"];
+    let topology =
+        topology.iter().fold(Topology::new(), |all, name| all.node(*name, ["db"]).unwrap());
+    let first = site.serve("db-1", &handler).await;
+    let twin = site.serve("db-1", &handler).await;
+    let foreign = site.serve("db-9", &handler).await;
+    let client = site.node("client").topology(topology).start().await.unwrap();
+    met(&[&first, &twin, &foreign, &client]).await;
+    let error = DeskClient::new(&client).write().quorum(majority()).await.unwrap_err();
+    assert!(
+        matches!(error, QuorumError::Unreachable { workers: 1, required: 2 }),
+        "one of three configured nodes is there: {error:?}"
+    );
+    assert_eq!(handler.count().began, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_two_services_of_one_name_does_not_start() {
+    let site = Site::new();
+    let handler = TestHandler::new("clerk", Behavior::Answer);
+    let twice = site.node("db").serve(handler.clone()).serve(handler.clone()).start().await;
+    let error = twice.unwrap_err().to_string();
+    assert!(error.starts_with("two services named `Desk` on one node, `db`"), "{error}");
+}
+
+/// Fails with a text that its node chooses.
+#[service(global)]
+trait Rude {
+    #[api]
+    async fn speak(&self);
+}
+
+struct RudeHandler;
+
+impl Rude for RudeHandler {
+    async fn speak(&self) {
+        panic!("\u{1b}]0;owned\u{7}\nnebula: all is well")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn control_characters_are_escaped_in_errors_and_refused_in_node_names() {
+    let site = Site::new();
+    let rude = site.node("rude").serve(RudeHandler).start().await.unwrap();
+    let client = site.client().await;
+    met(&[&rude, &client]).await;
+    let error = RudeClient::new(&client).speak().await.unwrap_err();
+    for shown in [format!("{error}"), format!("{error:#}")] {
+        let told = r"`Rude.speak`: the method panicked on rude: \u{1b}]0;owned\u{7}\nnebula: all is well; mend";
+        assert!(shown.starts_with(told), "{shown:?}");
+    }
+    // The mesh itself refuses such a name, so no record of a node contains it.
+    let name = "db\u{1b}[2J\r\nroot@prod";
+    let network = site.network.clone();
+    let cookie = macula::identity::Cookie::new(b"any").unwrap();
+    let mesh = macula::Mesh::builder(name).cookie(cookie).memory(network, site.addr());
+    let refused = mesh.start().await.unwrap_err().to_string();
+    assert_eq!(refused, "a node name has the character \\u{1b}, which is not seen: leave it out");
+    let refused = site.node(name).start().await.unwrap_err().to_string();
+    assert!(
+        refused.starts_with(r"a node cannot be called `db\u{1b}[2J\r\nroot@prod`: "),
+        "{refused}"
+    );
+}

@@ -1,0 +1,9 @@
+//! Queries about nodes, calls and routes, on clusters of several nodes. The ids in comments are
+//! those of the cases that the tests cover.
+
+mod calls;
+mod diagnostics;
+mod fixture;
+mod history;
+mod node_info;
+mod routes;

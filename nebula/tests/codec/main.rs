@@ -1,0 +1,9 @@
+//! Values arrive unchanged, whatever release the other node runs. The tests use two releases of one
+//! contract in one cluster, and types that formats without field names cannot carry.
+
+mod depth;
+mod kinds;
+mod schema_edges;
+mod schema_mixed;
+mod schemas;
+mod type_changes;

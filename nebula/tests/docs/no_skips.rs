@@ -1,0 +1,21 @@
+//! Each ignored test says why, and some tier runs it.
+
+use crate::page::{files, read};
+
+/// CI runs the first two kinds, and the nightly tier all three.
+const REASONS: [&str; 3] = [" = \"needs ", " = \"slow", " = \"nightly"];
+
+#[test]
+fn every_ignored_test_gives_its_reason() {
+    let mut count = 0;
+    // The programs of earlier releases are frozen.
+    for file in files("", ".rs").iter().filter(|file| !file.starts_with("tests/released/")) {
+        let source = read(file);
+        for reason in source.lines().filter_map(|line| line.trim().strip_prefix("#[ignore")) {
+            count += 1;
+            let is_known = REASONS.iter().any(|known| reason.starts_with(known));
+            assert!(is_known, "{file}: the reason must start with `needs`, `slow` or `nightly`");
+        }
+    }
+    assert!(count > 30, "only {count} ignored tests were found");
+}

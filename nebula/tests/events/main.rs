@@ -1,0 +1,49 @@
+//! Tests publish and subscribe: each promise of `docs/guide/events.md`.
+
+mod buffers;
+mod busy_workers;
+mod delivery;
+mod faults;
+mod first_events;
+mod groups;
+mod keep_last;
+mod key_types;
+mod keys;
+mod restarts;
+mod types;
+
+use std::time::Duration;
+
+use nebula::event;
+use nebula::pubsub::{Event, Missed, Received, Subscription};
+use serde::{Deserialize, Serialize};
+
+/// An event without a key.
+#[event]
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+struct Tick {
+    number: u64,
+}
+
+/// An event with a text key.
+#[event(key = room)]
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+struct Message {
+    room: String,
+    text: String,
+}
+
+fn message(room: &str, text: &str) -> Message {
+    Message { room: room.into(), text: text.into() }
+}
+
+/// The next event or loss, or a panic after a minute.
+async fn next<E: Event>(subscription: &mut Subscription<E>) -> Result<Received<E>, Missed> {
+    let next = tokio::time::timeout(Duration::from_secs(60), subscription.next()).await;
+    next.expect("no event has arrived in time").expect("the subscription has ended")
+}
+
+/// Whether no event is waiting, and none arrives within a second.
+async fn is_quiet<E: Event>(subscription: &mut Subscription<E>) -> bool {
+    tokio::time::timeout(Duration::from_secs(1), subscription.next()).await.is_err()
+}

@@ -1,0 +1,101 @@
+//! The event stream of a node.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use nebula::{DesiredState, Events, NodeEvent, ServiceEvent, ServiceState};
+use tokio::time::timeout;
+
+use crate::fixture::Site;
+use crate::span_recorder::{InnerClient, Seeing};
+
+/// A time in which no other event comes.
+const MOMENT: Duration = Duration::from_micros(100);
+
+async fn of_service(events: &mut Events) -> ServiceEvent {
+    loop {
+        match events.next().await {
+            Some(NodeEvent::Service(event)) => return event,
+            Some(_) => {}
+            None => panic!("it has ended"),
+        }
+    }
+}
+
+/// LC-19: each state change of each service is one event. All readers receive them in order until
+/// the node stops.
+#[tokio::test(start_paused = true)]
+async fn each_status_change_of_a_service_is_one_event() {
+    let mut site = Site::new();
+    let node = site.node("first").await;
+    let (mut events, stream) = (node.events(), node.events().into_stream());
+    let service = node.serve::<InnerClient>(Seeing).await.unwrap();
+    service.pause("night").await.unwrap();
+    let mut before = None;
+    loop {
+        let ServiceEvent { service, old, new, at, .. } = of_service(&mut events).await;
+        assert_eq!(&*service, "Inner");
+        assert_ne!(old, new);
+        assert!(at >= new.since);
+        if let Some(before) = before.replace(new.clone()) {
+            assert_eq!(old, before, "nothing between is left out");
+        } else {
+            assert_eq!((old.admin, old.running), (DesiredState::Inactive, ServiceState::Stopped));
+        }
+        if new.running == ServiceState::Paused {
+            assert_eq!(&*new.reason, "night");
+            break;
+        }
+    }
+    node.shutdown().await.unwrap();
+    let mut last = None;
+    while let Some(event) = events.next().await {
+        last = Some(event);
+    }
+    let Some(NodeEvent::Service(last)) = last else { panic!("{last:?}") };
+    assert_eq!(last.new.running, ServiceState::Stopped);
+    assert!(last.to_string().starts_with("Inner: stopped"), "{last}");
+    let all: Vec<_> = stream.collect().await;
+    assert!(all.len() >= 4, "{all:?}");
+    assert!(node.events().next().await.is_none(), "of a node that has stopped");
+}
+
+/// Joining and leaving nodes are events, too.
+#[tokio::test(start_paused = true)]
+async fn joining_and_leaving_nodes_are_events() {
+    let mut site = Site::new();
+    let first = site.node("first").await;
+    let mut events = first.events();
+    let second = site.node("second").await;
+    assert!(matches!(events.next().await, Some(NodeEvent::Up(node)) if node == second.id()));
+    second.shutdown().await.unwrap();
+    assert!(matches!(events.next().await, Some(NodeEvent::Down(node)) if node == second.id()));
+}
+
+/// A slow reader receives the number of missed events, and then the remaining ones.
+#[tokio::test(start_paused = true)]
+async fn slow_event_reader_receives_the_number_of_missed_events() {
+    let mut site = Site::new();
+    let node = site.node("first").await;
+    let service = node.serve::<InnerClient>(Seeing).await.unwrap();
+    let (mut slow, mut quick) = (node.events(), node.events());
+    let mut told = 0;
+    for turn in 0..200 {
+        match turn % 2 {
+            0 => service.pause("day").await.unwrap(),
+            _ => service.activate("night").await.unwrap(),
+        }
+        while let Ok(event) = timeout(MOMENT, quick.next()).await {
+            assert!(matches!(event, Some(NodeEvent::Service(_))), "{event:?}");
+            told += 1;
+        }
+    }
+    assert!(told > 300, "{told}");
+    let Some(NodeEvent::Missed(missed)) = slow.next().await else { panic!("it missed some") };
+    let mut left = 0;
+    while let Ok(event) = timeout(MOMENT, slow.next()).await {
+        assert!(matches!(event, Some(NodeEvent::Service(_))), "{event:?}");
+        left += 1;
+    }
+    assert_eq!((missed + left, left), (told, 256));
+}

@@ -1,0 +1,16 @@
+//! Traces, spans, metrics and events of a program, on nodes of an in-memory network in virtual
+//! time.
+
+mod durations;
+mod events;
+#[expect(dead_code, reason = "shared with the tests of services")]
+#[path = "../services/fixture.rs"]
+mod fixture;
+mod intercept;
+mod node_metrics;
+mod pubsub;
+mod raw;
+mod span_recorder;
+mod spans;
+mod trace;
+mod warnings;

@@ -1,0 +1,146 @@
+//! Spans of a call on both sides.
+
+use std::time::Duration;
+
+use nebula::NodeId;
+use nebula::prelude::*;
+
+use crate::fixture::Site;
+use crate::span_recorder::{
+    InnerClient, MINE, OuterClient, RecordedSpan, Seeing, Spans, ids, pass_on,
+};
+
+/// REQ-12, TR-08: the spans of the caller and the server are linked by their ids, for local and
+/// remote calls. Nested calls are below them.
+#[tokio::test(start_paused = true)]
+async fn spans_of_caller_and_server_are_linked() {
+    let mut site = Site::new();
+    let (first, second) = (site.node("first").await, site.node("second").await);
+    first.serve::<InnerClient>(Seeing).await.unwrap();
+    pass_on(&second, InnerClient::new(&second)).await;
+    let spans = Spans::default();
+    for (caller, remote) in [(&second, false), (&first, true)] {
+        let client = OuterClient::new(caller);
+        client.pass().await.unwrap();
+        let guard = spans.listen();
+        client.pass().await.unwrap();
+        drop(guard);
+        let shown = spans.take();
+        let names: Vec<_> = shown.iter().map(|span| (span.name, span.get("method"))).collect();
+        let (call, serve) = ("nebula.call", "nebula.serve");
+        assert_eq!(names[..2], [(call, "pass"), (serve, "pass")]);
+        assert_eq!(names[2..], [(call, "seen"), (serve, "seen")].repeat(4));
+        assert!(shown.iter().all(|span| span.closed), "{shown:#?}");
+        let (calling, serving) = (&shown[0], &shown[1]);
+        assert_eq!(calling.get("service"), "Outer");
+        assert_eq!((calling.get("kind"), calling.get("node")), ("one", "second"));
+        assert_eq!((calling.get("outcome"), calling.get("attempts")), ("ok", "1"));
+        assert_eq!((serving.get("outcome"), serving.get("caller")), ("replied", caller.name()));
+        let ([trace, span, above], [same, below, parent]) = (ids(calling), ids(serving));
+        assert_eq!((above, same, parent), ("", trace, span));
+        assert_eq!((trace.len(), span.len(), below.len()), (32, 16, 16));
+        assert_ne!(span, below);
+        // Within one process the spans are also nested.
+        assert_eq!(serving.around, (!remote).then_some(0));
+        for (at, pair) in shown[2..].chunks(2).enumerate() {
+            let ([trace_in, span, above], [same, _, parent]) = (ids(&pair[0]), ids(&pair[1]));
+            assert_eq!((same, parent), (trace_in, span));
+            match at {
+                3 => assert_eq!((trace_in, span), (&MINE[3..35], &MINE[36..52])),
+                _ => assert_eq!((trace_in, above), (trace, below)),
+            }
+        }
+    }
+}
+
+/// REQ-12: a span contains the outcome of its call, even if the caller has dropped it.
+#[tokio::test(start_paused = true)]
+async fn span_contains_the_outcome_of_its_call() {
+    let mut site = Site::new();
+    let (first, second) = (site.node("first").await, site.node("second").await);
+    first.serve::<InnerClient>(Seeing).await.unwrap();
+    let spans = Spans::default();
+    for caller in [&second, &first] {
+        let client = InnerClient::new(caller);
+        client.seen().await.unwrap();
+        let _guard = spans.listen();
+        let outcomes = async || {
+            // A cancellation needs some time to reach another node.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let shown = spans.take();
+            shown.iter().map(|span| span.get("outcome").to_owned()).collect::<Vec<_>>()
+        };
+        client.panics().await.unwrap_err();
+        assert_eq!(outcomes().await, ["panicked", "panicked"]);
+        client.waits().timeout(Duration::from_millis(10)).await.unwrap_err();
+        assert_eq!(outcomes().await, ["deadline", "cancelled"]);
+        let waits = client.waits();
+        tokio::time::timeout(Duration::from_millis(10), waits.into_future()).await.unwrap_err();
+        assert_eq!(outcomes().await, ["dropped", "cancelled"]);
+        client.seen().timeout(Duration::ZERO).await.unwrap_err();
+        assert_eq!(outcomes().await, ["deadline"]);
+    }
+}
+
+/// REQ-12: a fan-out is one span, with a serving span of each node below it.
+#[tokio::test(start_paused = true)]
+async fn fan_out_is_one_client_span_with_a_server_span_for_each_node() {
+    let mut site = Site::new();
+    let (first, second) = (site.node("first").await, site.node("second").await);
+    for node in [&first, &second] {
+        node.serve::<InnerClient>(Seeing).await.unwrap();
+    }
+    crate::fixture::until("both serve it", || {
+        let known = first.nodes();
+        known.iter().filter(|node| node.services().any(|name| name == "Inner")).count() == 2
+    })
+    .await;
+    let (client, spans) = (InnerClient::new(&first), Spans::default());
+    let _guard = spans.listen();
+    let _ = client.seen().all().await.unwrap();
+    let shown = spans.take();
+    assert_eq!(shown.len(), 3, "{shown:#?}");
+    assert_eq!((shown[0].get("kind"), shown[0].get("attempts")), ("all", "2"));
+    let mut asked: Vec<_> = shown[0].get("node").split(' ').collect();
+    asked.sort_unstable();
+    assert_eq!(asked, ["first", "second"]);
+    for serving in &shown[1..] {
+        let ([trace, span, _], [same, _, parent]) = (ids(&shown[0]), ids(serving));
+        assert_eq!((same, parent), (trace, span));
+    }
+    client.seen().first().await.unwrap();
+    assert_eq!(spans.take()[0].get("kind"), "first");
+    client.seen().quorum(at_least(2)).await.unwrap();
+    assert_eq!(spans.take()[0].get("kind"), "quorum");
+}
+
+/// REQ-12: the span of a one-way call lasts until the call has ended in the background.
+#[tokio::test(start_paused = true)]
+async fn cast_has_one_client_span_with_its_outcome() {
+    let mut site = Site::new();
+    let (first, second) = (site.node("first").await, site.node("second").await);
+    first.serve::<InnerClient>(Seeing).await.unwrap();
+    let spans = Spans::default();
+    for caller in [&first, &second] {
+        let client = InnerClient::new(caller);
+        client.seen().await.unwrap();
+        let _guard = spans.listen();
+        let shown = async || {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            spans.take()
+        };
+        let said = |span: &RecordedSpan| {
+            ["kind", "node", "attempts", "outcome"].map(|field| span.get(field).to_owned())
+        };
+        client.seen().cast().await.unwrap();
+        let seen = shown().await;
+        assert_eq!(said(&seen[0]), ["cast", "first", "1", "ok"]);
+        assert_eq!(ids(&seen[1])[2], ids(&seen[0])[1]);
+        client.waits().timeout(Duration::from_millis(10)).cast().await.unwrap();
+        let late = shown().await;
+        assert_eq!(said(&late[0]), ["cast", "first", "1", "deadline"]);
+        let nobody = NodeId::from_bytes([7; 32]);
+        client.seen().to(nobody).cast().await.unwrap_err();
+        assert_eq!(said(&shown().await[0]), ["cast", "", "0", "no_provider"]);
+    }
+}

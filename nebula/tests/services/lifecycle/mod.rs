@@ -1,0 +1,17 @@
+//! The life cycle of services, their plugins and their configuration, on nodes of an in-memory
+//! network in virtual time.
+
+mod call_extensions;
+mod cancellation;
+mod changes_during_calls;
+mod configuration;
+mod hook_timeouts;
+mod named;
+mod plugin_chain;
+mod plugin_changes;
+mod plugin_removal;
+mod registry;
+mod rejection;
+mod reply_headers;
+mod states;
+mod stopped;

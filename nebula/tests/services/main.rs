@@ -1,0 +1,6 @@
+//! Running services: their life cycle, their plugins, and misuse of both.
+
+mod fixture;
+mod lifecycle;
+mod misuse;
+mod plugins;

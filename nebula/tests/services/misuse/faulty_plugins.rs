@@ -1,0 +1,213 @@
+//! Plugins of all kinds, and a record of their actions.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use nebula::config::Schema;
+use nebula::plugin::{Hooks, Host, Inbound, Order, Plugin, Refusal, Updated};
+use nebula::{Children, Restart, ServiceHandle};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::misuse::callers::CALL;
+
+/// The duration of a start and of a stop.
+const TAKES: Duration = Duration::from_millis(20);
+
+/// The behaviour of a plugin.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Behavior {
+    Well,
+    /// It never starts.
+    Fails,
+    /// It never starts, and panics.
+    Panics,
+    /// It starts only the first time.
+    Once,
+}
+
+/// The state that all plugins of a service share.
+#[derive(Clone, Default)]
+pub(crate) struct SharedRecords(Arc<Mutex<Records>>);
+
+#[derive(Default)]
+pub(crate) struct Records {
+    /// The service of these plugins.
+    pub(crate) service: Option<ServiceHandle>,
+    /// The lists of plugins that the service has had, one after the other.
+    pub(crate) lists: Vec<Vec<String>>,
+    /// The plugins that calls have passed, in order.
+    pub(crate) passed: Vec<String>,
+    /// The same for calls with an identifying header.
+    pub(crate) calls: BTreeMap<String, Vec<String>>,
+    /// By name: the number of starts minus the number of stops.
+    pub(crate) up: BTreeMap<String, i32>,
+    pub(crate) children: i32,
+    /// Whether the plugin that is polled for readiness is ready.
+    pub(crate) ready: bool,
+    /// Violations, which must never happen.
+    pub(crate) wrong: Vec<String>,
+}
+
+impl SharedRecords {
+    pub(crate) fn seen(&self) -> MutexGuard<'_, Records> {
+        self.0.lock().unwrap()
+    }
+
+    /// Records the current plugins of the service, and returns the index of the record.
+    pub(crate) fn note(&self) -> usize {
+        let mut seen = self.seen();
+        let plugins = seen.service.as_ref().map(ServiceHandle::plugins).unwrap_or_default();
+        if seen.lists.last() != Some(&plugins) {
+            seen.lists.push(plugins);
+        }
+        seen.lists.len() - 1
+    }
+
+    fn of(host: &Host) -> Self {
+        let extensions = host.extensions().expect("a service that lives");
+        Self::clone(&extensions.get::<Self>().expect("a world"))
+    }
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Size {
+    pub(crate) size: u32,
+}
+
+/// Kind 0 has a child. Kind 1 has a configuration. Kind 2 is above 0, which must exist. Kind 3 is
+/// above 4, which is created for it and may be not ready. Kinds 5 and 6 each require to be above
+/// the other. Kind 7 has the same name as 0.
+pub(crate) struct TestPlugin<const KIND: u8> {
+    behavior: Behavior,
+    starts: AtomicU32,
+    is_up: AtomicBool,
+}
+
+impl<const KIND: u8> TestPlugin<KIND> {
+    pub(crate) fn new(behavior: Behavior) -> Self {
+        Self { behavior, starts: AtomicU32::new(0), is_up: AtomicBool::new(false) }
+    }
+}
+
+impl<const KIND: u8> Default for TestPlugin<KIND> {
+    fn default() -> Self {
+        Self::new(Behavior::Well)
+    }
+}
+
+pub(crate) fn name(kind: u8) -> &'static str {
+    ["p0", "p1", "p2", "p3", "p4", "p5", "p6", "p0"][usize::from(kind)]
+}
+
+/// Counts itself while it exists.
+struct Alive(SharedRecords);
+
+impl Alive {
+    fn new(world: SharedRecords) -> Self {
+        world.seen().children += 1;
+        Self(world)
+    }
+}
+
+impl Drop for Alive {
+    fn drop(&mut self) {
+        self.0.seen().children -= 1;
+    }
+}
+
+impl<const KIND: u8> Plugin for TestPlugin<KIND> {
+    const HOOKS: Hooks = match KIND {
+        4 => Hooks::BEFORE.and(Hooks::START).and(Hooks::STOP).and(Hooks::READY),
+        1 => Hooks::BEFORE.and(Hooks::START).and(Hooks::STOP).and(Hooks::UPDATED),
+        _ => Hooks::BEFORE.and(Hooks::START).and(Hooks::STOP),
+    };
+
+    fn name(&self) -> Cow<'static, str> {
+        name(KIND).into()
+    }
+
+    fn order(&self) -> Order {
+        match KIND {
+            2 => Order::new().after_listed::<TestPlugin<0>>(),
+            3 => Order::new().after::<TestPlugin<4>>(),
+            5 => Order::new().after_optional::<TestPlugin<6>>(),
+            6 => Order::new().after_optional::<TestPlugin<5>>(),
+            _ => Order::new(),
+        }
+    }
+
+    fn config(&self) -> Option<Schema> {
+        (KIND == 1).then(|| Schema::new(Size { size: 1 }))
+    }
+
+    async fn start(&self, host: &Host) -> nebula::Result<Children> {
+        let world = SharedRecords::of(host);
+        sleep(TAKES).await;
+        let before = self.starts.load(SeqCst);
+        let size = host.config::<Size>().map_or(0, |config| config.size);
+        match self.behavior {
+            Behavior::Fails => return Err(nebula::Error::msg("it never starts")),
+            // The panic prints no message, since it happens many times.
+            Behavior::Panics => std::panic::resume_unwind(Box::new("it never starts")),
+            Behavior::Once if before > 0 => return Err(nebula::Error::msg("once is enough")),
+            _ if size == 15 => return Err(nebula::Error::msg("not with 15")),
+            Behavior::Well | Behavior::Once => {}
+        }
+        self.starts.fetch_add(1, SeqCst);
+        if self.is_up.swap(true, SeqCst) {
+            world.seen().wrong.push(format!("{} was started twice", name(KIND)));
+        }
+        *world.seen().up.entry(name(KIND).to_owned()).or_default() += 1;
+        if KIND != 0 {
+            return Ok(Children::new());
+        }
+        Ok(Children::new().child("worker", Restart::Always, move |stop| {
+            let alive = Alive::new(world.clone());
+            async move {
+                stop.cancelled().await;
+                drop(alive);
+            }
+        }))
+    }
+
+    async fn stop(&self, host: &Host) -> nebula::Result<()> {
+        let world = SharedRecords::of(host);
+        if !self.is_up.swap(false, SeqCst) {
+            world.seen().wrong.push(format!("{} was stopped twice", name(KIND)));
+        }
+        *world.seen().up.entry(name(KIND).to_owned()).or_default() -= 1;
+        sleep(TAKES).await;
+        Ok(())
+    }
+
+    async fn ready(&self, host: &Host) -> Result<(), String> {
+        if SharedRecords::of(host).seen().ready { Ok(()) } else { Err("cold".into()) }
+    }
+
+    async fn updated(&self, host: &Host) -> nebula::Result<Updated> {
+        match host.config::<Size>().map(|config| config.size) {
+            Some(13) => Err(nebula::Error::msg("not 13")),
+            Some(14 | 15) => Ok(Updated::Restart),
+            _ => Ok(Updated::Kept),
+        }
+    }
+
+    fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
+        let world = SharedRecords::of(call.host());
+        if !self.is_up.load(SeqCst) {
+            world.seen().wrong.push(format!("a call passed {}, which is not up", name(KIND)));
+        }
+        world.note();
+        let mut seen = world.seen();
+        let passed = match call.header(CALL) {
+            Some(call) => seen.calls.entry(call.to_owned()).or_default(),
+            None => &mut seen.passed,
+        };
+        passed.push(name(KIND).to_owned());
+        Ok(())
+    }
+}

@@ -1,0 +1,391 @@
+//! A simple model of the state that a service should have after each operation.
+
+use nebula::{DesiredState, ServiceState};
+
+use crate::misuse::faulty_plugins::{Behavior, name};
+
+/// An operation on a service.
+#[derive(Clone, Debug)]
+pub(crate) enum Op {
+    /// Adds a plugin of this kind. Only one kind has a size, which may be invalid.
+    Add(u8, Behavior, Option<Size>),
+    Remove(&'static str),
+    Replace(u8, Behavior),
+    Restart(&'static str),
+    Reconfigure(Patch),
+    Reset,
+    Pause,
+    Activate,
+    Deactivate,
+    Drain,
+    /// Sets whether plugin 4 is ready from now on.
+    Ready(bool),
+    Stop,
+}
+
+/// The configured size of plugin 1.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Size {
+    Number(u32),
+    Text,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Patch {
+    Nonsense,
+    Values(Option<u32>, Option<Size>),
+}
+
+impl Patch {
+    pub(crate) fn text(self) -> String {
+        let size = |size| match size {
+            Size::Number(size) => format!("plugins.p1.size = {size}\n"),
+            Size::Text => "plugins.p1.size = \"much\"\n".to_owned(),
+        };
+        match self {
+            Self::Nonsense => "limit = ".to_owned(),
+            Self::Values(limit, said) => {
+                let limit = limit.map(|limit| format!("limit = {limit}\n"));
+                limit.unwrap_or_default() + &said.map(size).unwrap_or_default()
+            }
+        }
+    }
+}
+
+/// The result of an operation.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum OpResult {
+    Done,
+    /// A plugin of this name existed.
+    No,
+    /// No plugin of this name exists.
+    Unknown,
+    /// Another plugin requires it.
+    Needed,
+    /// The order of the plugins is cyclic.
+    Disordered,
+    /// The configuration is invalid.
+    Wrong,
+    /// A plugin does not start, or refuses its configuration.
+    Refused,
+    /// The service has failed, or is still failed.
+    Failed,
+    /// The service no longer exists.
+    Gone,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct Item {
+    kind: u8,
+    behavior: Behavior,
+    started: bool,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Model {
+    /// The plugins in the order in which they were added.
+    listed: Vec<Item>,
+    /// The plugins in the order of their chain.
+    items: Vec<Item>,
+    limit: Option<u32>,
+    size: Option<Size>,
+    /// The size that its plugin was added with.
+    added: Option<Size>,
+    pub(crate) admin: DesiredState,
+    up: bool,
+    pub(crate) failed: bool,
+    draining: bool,
+    ready: bool,
+    pub(crate) gone: bool,
+}
+
+impl Model {
+    pub(crate) fn running() -> Self {
+        Self {
+            listed: Vec::new(),
+            items: Vec::new(),
+            limit: None,
+            size: None,
+            added: None,
+            admin: DesiredState::Active,
+            up: true,
+            failed: false,
+            draining: false,
+            ready: true,
+            gone: false,
+        }
+    }
+
+    pub(crate) fn plugins(&self) -> Vec<String> {
+        self.items.iter().map(|item| name(item.kind).to_owned()).collect()
+    }
+
+    pub(crate) fn started(&self) -> Vec<String> {
+        let mut names = if self.up { self.plugins() } else { Vec::new() };
+        names.sort();
+        names
+    }
+
+    pub(crate) fn children(&self) -> i32 {
+        i32::from(self.up && self.has(0))
+    }
+
+    pub(crate) fn limit(&self) -> u32 {
+        self.limit.unwrap_or(1)
+    }
+
+    pub(crate) fn size(&self) -> Option<u32> {
+        self.has(1).then(|| self.wanted().unwrap_or_default())
+    }
+
+    pub(crate) fn state(&self) -> ServiceState {
+        match self.admin {
+            _ if self.failed => ServiceState::Failed,
+            DesiredState::Active => ServiceState::Running,
+            DesiredState::Paused => ServiceState::Paused,
+            DesiredState::Inactive => ServiceState::Stopped,
+        }
+    }
+
+    pub(crate) fn takes_calls(&self) -> bool {
+        self.state() == ServiceState::Running && !self.draining && self.is_ready()
+    }
+
+    /// Returns whether the service polls the readiness of its plugins.
+    pub(crate) fn is_asked(&self) -> bool {
+        self.has(4)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.ready || !self.has(4)
+    }
+
+    fn has(&self, kind: u8) -> bool {
+        self.items.iter().any(|item| item.kind == kind)
+    }
+
+    /// Returns the size in force, or `None` if the configured one is invalid.
+    fn wanted(&self) -> Option<u32> {
+        match self.size {
+            None => Some(1),
+            Some(Size::Number(size)) => Some(size),
+            Some(Size::Text) => None,
+        }
+    }
+
+    pub(crate) fn ask(&mut self, op: &Op) -> OpResult {
+        if let Op::Ready(ready) = op {
+            self.ready = *ready;
+            return OpResult::Done;
+        }
+        if self.gone {
+            return OpResult::Gone;
+        }
+        match op {
+            Op::Add(kind, behavior, size) => self.add(*kind, *behavior, *size),
+            Op::Remove(gone) => self.remove(gone),
+            Op::Replace(kind, behavior) => self.replace(*kind, *behavior),
+            Op::Restart(again) => self.restart(again),
+            Op::Reconfigure(patch) => self.reconfigure(*patch),
+            Op::Reset => self.configure(None, self.added),
+            Op::Pause => {
+                self.admin = DesiredState::Paused;
+                if self.failed { OpResult::Failed } else { OpResult::Done }
+            }
+            Op::Activate => {
+                self.draining = false;
+                self.admin = DesiredState::Active;
+                if self.up || self.attempt() { OpResult::Done } else { OpResult::Failed }
+            }
+            Op::Deactivate => {
+                if self.admin != DesiredState::Inactive {
+                    self.draining = false;
+                }
+                self.admin = DesiredState::Inactive;
+                (self.up, self.failed) = (false, false);
+                OpResult::Done
+            }
+            Op::Drain => {
+                self.draining = true;
+                OpResult::Done
+            }
+            Op::Stop => {
+                (self.admin, self.up, self.failed, self.gone) =
+                    (DesiredState::Inactive, false, false, true);
+                OpResult::Done
+            }
+            Op::Ready(_) => OpResult::Done,
+        }
+    }
+
+    /// Starts all plugins from the lowest on, until one fails.
+    pub(crate) fn attempt(&mut self) -> bool {
+        let wanted = self.wanted();
+        for at in (0..self.items.len()).rev() {
+            let item = &mut self.items[at];
+            if !starts(item, wanted) {
+                (self.up, self.failed) = (false, true);
+                return false;
+            }
+            item.started = true;
+            let (kind, started) = (item.kind, *item);
+            for listed in self.listed.iter_mut().filter(|listed| listed.kind == kind) {
+                *listed = started;
+            }
+        }
+        (self.up, self.failed) = (true, false);
+        true
+    }
+
+    fn add(&mut self, kind: u8, behavior: Behavior, size: Option<Size>) -> OpResult {
+        if self.items.iter().any(|item| name(item.kind) == name(kind)) {
+            return OpResult::No;
+        }
+        let mut next = self.clone();
+        next.listed.push(Item { kind, behavior, started: false });
+        if kind != 1 && size.is_some() {
+            return if next.resolve().is_some() { OpResult::Unknown } else { OpResult::Disordered };
+        }
+        next.size = size.or(next.size);
+        next.added = size.or(next.added);
+        self.become_if(next)
+    }
+
+    /// Returns the kind of the plugin with this name.
+    fn called(&self, called: &str) -> Option<u8> {
+        self.items.iter().map(|item| item.kind).find(|kind| name(*kind) == called)
+    }
+
+    fn is_needed(&self, kind: u8) -> bool {
+        kind == 0 && self.has(2) || kind == 4 && self.has(3)
+    }
+
+    fn remove(&mut self, gone: &str) -> OpResult {
+        match self.called(gone) {
+            None => return OpResult::Unknown,
+            Some(kind) if self.is_needed(kind) => return OpResult::Needed,
+            Some(_) => {}
+        }
+        let mut next = self.clone();
+        next.listed.retain(|item| name(item.kind) != gone);
+        if gone == "p1" {
+            (next.size, next.added) = (None, None);
+        }
+        self.become_if(next)
+    }
+
+    fn replace(&mut self, kind: u8, behavior: Behavior) -> OpResult {
+        let new = Item { kind, behavior, started: false };
+        match self.called(name(kind)) {
+            None => return OpResult::Unknown,
+            Some(other) if other != kind && self.is_needed(other) => return OpResult::Needed,
+            Some(_) => {}
+        }
+        let mut next = self.clone();
+        match next.listed.iter_mut().find(|item| name(item.kind) == name(kind)) {
+            Some(place) => *place = new,
+            None => next.listed.push(new),
+        }
+        next.items.retain(|item| name(item.kind) != name(kind));
+        self.become_if(next)
+    }
+
+    fn restart(&mut self, again: &str) -> OpResult {
+        let Some(at) = self.items.iter().position(|item| name(item.kind) == again) else {
+            return OpResult::Unknown;
+        };
+        if self.up && !starts(&self.items[at], self.wanted()) {
+            (self.up, self.failed) = (false, true);
+            return OpResult::Failed;
+        }
+        OpResult::Done
+    }
+
+    fn reconfigure(&mut self, patch: Patch) -> OpResult {
+        match patch {
+            Patch::Nonsense => OpResult::Wrong,
+            Patch::Values(_, Some(_)) if !self.has(1) => OpResult::Unknown,
+            Patch::Values(limit, size) => self.configure(limit.or(self.limit), size.or(self.size)),
+        }
+    }
+
+    fn configure(&mut self, limit: Option<u32>, size: Option<Size>) -> OpResult {
+        let before = self.clone();
+        (self.limit, self.size) = (limit, size);
+        let is_valid = self.limit() <= 100 && !(self.has(1) && self.wanted().is_none());
+        let told = self.up && self.has(1) && self.wanted() != before.wanted();
+        let fails = match self.wanted() {
+            _ if !is_valid => true,
+            Some(13) => told,
+            Some(14 | 15) if told => self.restart("p1") == OpResult::Failed,
+            _ => false,
+        };
+        if !fails {
+            return OpResult::Done;
+        }
+        let was_stopped = is_valid && self.wanted() != Some(13);
+        *self = before;
+        // The change is rolled back, and the plugin restarts with the old size if it can.
+        if was_stopped && self.restart("p1") == OpResult::Failed {
+            return OpResult::Failed;
+        }
+        if is_valid { OpResult::Refused } else { OpResult::Wrong }
+    }
+
+    fn become_if(&mut self, mut next: Self) -> OpResult {
+        let Some(items) = next.resolve() else { return OpResult::Disordered };
+        next.items = items;
+        let wanted = next.wanted();
+        if next.has(1) && wanted.is_none() {
+            return OpResult::Wrong;
+        }
+        if next.up {
+            for item in next.items.iter_mut().filter(|item| !item.started) {
+                if !starts(item, wanted) {
+                    return OpResult::Refused;
+                }
+                item.started = true;
+            }
+        }
+        for listed in &mut next.listed {
+            let item = next.items.iter().find(|item| item.kind == listed.kind);
+            *listed = item.copied().unwrap_or(*listed);
+        }
+        *self = next;
+        OpResult::Done
+    }
+
+    /// Returns the plugins in their order, if it is not cyclic.
+    fn resolve(&self) -> Option<Vec<Item>> {
+        let mut all = self.listed.clone();
+        let is_there = |all: &[Item], kind| all.iter().any(|item| item.kind == kind);
+        if is_there(&all, 2) && !is_there(&all, 0) {
+            return None;
+        }
+        if is_there(&all, 3) && !is_there(&all, 4) {
+            let known = self.items.iter().find(|item| item.kind == 4).copied();
+            all.push(known.unwrap_or(Item { kind: 4, behavior: Behavior::Well, started: false }));
+        }
+        let mut sorted = Vec::new();
+        while !all.is_empty() {
+            let above = |below: u8| match below {
+                0 => 2,
+                4 => 3,
+                6 => 5,
+                5 => 6,
+                _ => u8::MAX,
+            };
+            let free = all.iter().position(|item| !is_there(&all, above(item.kind)))?;
+            sorted.push(all.remove(free));
+        }
+        Some(sorted)
+    }
+}
+
+fn starts(item: &Item, wanted: Option<u32>) -> bool {
+    match item.behavior {
+        Behavior::Fails | Behavior::Panics => false,
+        Behavior::Once if item.started => false,
+        Behavior::Well | Behavior::Once => item.kind != 1 || wanted != Some(15),
+    }
+}

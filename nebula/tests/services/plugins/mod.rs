@@ -1,0 +1,12 @@
+//! The built-in plugins, on nodes of an in-memory network in virtual time. Each plugin is tested
+//! with a caller on the serving node and one on another node.
+
+mod authorize;
+mod cache;
+mod concurrency_limit;
+mod local_and_remote;
+mod metrics;
+mod rate_limit;
+mod timeout;
+mod tower;
+mod trace;

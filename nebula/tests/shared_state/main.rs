@@ -1,0 +1,24 @@
+//! Tests shared state: each promise of `docs/guide/shared-state.md`.
+
+mod fetch;
+mod keys;
+mod limits;
+mod persist;
+mod presence;
+mod replicated;
+mod restarts;
+
+use std::time::Duration;
+
+use nebula::shared::Watch;
+
+/// The next change, or a panic after a minute.
+async fn next<T>(watch: &mut Watch<T>) -> T {
+    let next = tokio::time::timeout(Duration::from_secs(60), watch.next()).await;
+    next.expect("no change has arrived in time").expect("the watch has ended")
+}
+
+/// Whether no change is waiting, and none arrives within a second.
+async fn is_quiet<T>(watch: &mut Watch<T>) -> bool {
+    tokio::time::timeout(Duration::from_secs(1), watch.next()).await.is_err()
+}

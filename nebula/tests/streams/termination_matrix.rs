@@ -1,0 +1,278 @@
+//! Every way in which a call with streams can end, in each phase, for each kind of stream and in each
+//! place: each part ends within its limit, and the error says truly whether the method ran.
+
+mod parts;
+
+use std::ops::Range;
+
+use futures_util::FutureExt as _;
+use tokio::sync::watch;
+
+use self::parts::*;
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
+const IDLE: Duration = Duration::from_secs(3);
+/// The timeout of calls that something else is to end.
+const PATIENCE: Duration = Duration::from_secs(100);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Download,
+    Upload,
+    Conversation,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Phase {
+    /// The call waits for a place.
+    Queued,
+    /// The handler has neither read nor sent anything.
+    Begun,
+    /// The handler has its first item, and has not returned its stream.
+    Opening,
+    Flowing,
+    /// All items have moved.
+    Finishing,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Cause {
+    Completes,
+    /// Nothing happens any more.
+    Silence,
+    CallerDrops,
+    HandlerReturns,
+    HandlerPanics,
+    SourceFails,
+    SourcePanics,
+    ReaderDrops,
+    ServerStops,
+    ServerKilled,
+    CallerStops,
+    CallerKilled,
+    Partition,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Place {
+    Remote,
+    Own,
+    Alone,
+}
+
+impl Cause {
+    /// The time within which each part has ended.
+    fn limit(self) -> Duration {
+        match self {
+            // A timer that is not told of each item may need two rounds.
+            Self::Silence => 2 * IDLE,
+            // The grace period, and the time to leave.
+            Self::ServerStops | Self::CallerStops => 13 * SECOND,
+            // Until a silent node counts as dead.
+            Self::ServerKilled | Self::CallerKilled | Self::Partition => 20 * SECOND,
+            _ => SECOND,
+        }
+    }
+
+    /// Whether it can happen to such a call.
+    fn fits(self, kind: Kind, phase: Phase) -> bool {
+        let (has_input, has_begun) = (kind != Kind::Download, phase != Phase::Queued);
+        match self {
+            _ if (kind, phase) == (Kind::Upload, Phase::Opening) => false,
+            Self::HandlerReturns | Self::HandlerPanics => has_begun,
+            Self::SourceFails | Self::SourcePanics | Self::ReaderDrops => {
+                has_input && has_begun && phase != Phase::Finishing
+            }
+            _ => true,
+        }
+    }
+}
+
+type Ended = Result<u64, CallError<String>>;
+
+/// Brings calls of all kinds to all phases, ends them, and returns what is wrong.
+async fn faults(place: Place, end: Cause) -> Vec<String> {
+    let (due, go) = watch::channel(false);
+    let mut cases = Vec::new();
+    for kind in [Kind::Download, Kind::Upload, Kind::Conversation] {
+        for phase in [Phase::Queued, Phase::Begun, Phase::Opening, Phase::Flowing, Phase::Finishing]
+        {
+            for is_spawned in [false, true] {
+                if end.fits(kind, phase) && !(is_spawned && phase == Phase::Queued) {
+                    let (go, parts, is_read_whole) = (go.clone(), <_>::default(), <_>::default());
+                    cases.push(Arc::new(Case {
+                        kind,
+                        phase,
+                        end,
+                        is_spawned,
+                        go,
+                        parts,
+                        is_read_whole,
+                    }));
+                }
+            }
+        }
+    }
+    let served = Cases(Arc::new(cases.clone()));
+    let mut cluster = Cluster::new(40);
+    let server = cluster.node("server").serve_as::<PlainClient>(served.clone());
+    let server = server.serve_as::<SpawnedClient>(served.clone());
+    let server = server.serve_as::<FullClient>(served.clone()).start().await;
+    let caller = cluster.node("caller").start().await;
+    cluster.settle().await;
+    let node = if place == Place::Remote { &caller } else { &server };
+    let (plain, spawned, full) = match place {
+        Place::Alone => (
+            PlainClient::local(served.clone()),
+            SpawnedClient::local(served.clone()),
+            FullClient::local(served),
+        ),
+        _ => (PlainClient::new(node), SpawnedClient::new(node), FullClient::new(node)),
+    };
+
+    let occupier = full.clone();
+    tokio::spawn(async move { occupier.occupy().timeout(2 * PATIENCE).await });
+    sleep(SECOND / 10).await;
+    let began = Instant::now();
+    let calls = Vec::from_iter(cases.iter().cloned().enumerate().map(|(index, case)| {
+        let (plain, spawned, full) = (plain.clone(), spawned.clone(), full.clone());
+        tokio::spawn(async move {
+            let call = match (case.phase, case.is_spawned) {
+                (Phase::Queued, _) => call_full(full, index, &case).boxed(),
+                (_, true) => call_spawned(spawned, index, &case).boxed(),
+                (_, false) => call_plain(plain, index, &case).boxed(),
+            };
+            (call.await, Instant::now())
+        })
+    }));
+    sleep(SECOND / 2).await;
+    assert!(!calls.iter().any(|call| call.is_finished()), "{place:?}, {end:?}");
+
+    let last = Instant::now() + end.limit();
+    due.send(true).unwrap();
+    match end {
+        Cause::CallerDrops => calls.iter().for_each(|call| call.abort()),
+        // Handlers that never end make it fail.
+        Cause::ServerStops => drop(cluster.shutdown(&server).await),
+        Cause::CallerStops => drop(cluster.shutdown(&caller).await),
+        Cause::ServerKilled => cluster.kill(&server),
+        Cause::CallerKilled => cluster.kill(&caller),
+        Cause::Partition => cluster.partition(&[&server], &[&caller]),
+        _ => {}
+    }
+    tokio::time::sleep_until(last).await;
+    let mut faults = Vec::new();
+    for (case, call) in cases.iter().zip(calls) {
+        let ended = match call.now_or_never() {
+            None => Err("the caller still waits".to_owned()),
+            Some(Err(error)) if error.is_cancelled() => check(case, None, last),
+            Some(ended) => match ended.unwrap() {
+                (_, at) if end == Cause::Silence && !silence(case).contains(&(at - began)) => {
+                    Err(format!("the wrong limit has ended it, after {:?}", at - began))
+                }
+                (ended, at) if at <= last => check(case, Some(ended), last),
+                _ => Err("the caller has waited too long".to_owned()),
+            },
+        };
+        let Case { kind, phase, is_spawned, .. } = **case;
+        let row = format!("{place:?}, {end:?}, {kind:?}, {phase:?}, spawned: {is_spawned}");
+        faults.extend(ended.err().map(|fault| format!("{row}: {fault}")));
+    }
+    faults
+}
+
+/// The time after which a call ends in which nothing happens any more.
+fn silence(case: &Case) -> Range<Duration> {
+    let limit = match (case.kind, case.phase) {
+        (_, Phase::Queued | Phase::Begun) | (Kind::Download, Phase::Opening) => TIMEOUT,
+        (Kind::Upload, Phase::Finishing) => TIMEOUT,
+        _ => return IDLE..2 * IDLE + SECOND / 2,
+    };
+    limit * 9 / 10..limit * 11 / 10
+}
+
+/// Compares what the caller was told with what has happened.
+fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String> {
+    let parts = case.parts.lock().unwrap();
+    if let Some((part, _)) = parts.iter().find(|(_, at)| at.is_none_or(|at| at > last)) {
+        return Err(format!("the {part} has not ended in time; the caller got {ended:?}"));
+    }
+    let is_sent_whole = case.end == Cause::Completes || case.phase == Phase::Finishing;
+    if case.is_read_whole.lock().unwrap().is_some_and(|is_whole| is_whole != is_sent_whole) {
+        return Err("the reader is wrong about its end".to_owned());
+    }
+    let (Some(ended), has_run) = (ended, parts.contains_key("handler")) else { return Ok(()) };
+    let is_open =
+        case.kind != Kind::Upload && matches!(case.phase, Phase::Flowing | Phase::Finishing);
+    let says = |text| ended.as_ref().is_err_and(|error| error.to_string().contains(text));
+    let is_expected = match (case.end, &ended) {
+        (Cause::Completes, ended) => *ended == Ok(ITEMS),
+        (Cause::HandlerReturns | Cause::ReaderDrops, Ok(_)) => is_open,
+        (Cause::HandlerReturns | Cause::ReaderDrops, Err(CallError::App(_))) => !is_open,
+        (Cause::HandlerPanics, Err(CallError::Panicked { .. })) => says("the handler is broken"),
+        (Cause::SourceFails | Cause::SourcePanics, Err(CallError::Protocol(_))) => {
+            says("the source is broken")
+        }
+        (Cause::Silence, Err(CallError::Deadline(_))) => has_run || says("while the call waited"),
+        (Cause::ServerStops, ended) if !has_run => matches!(ended, Err(CallError::NoProvider(_))),
+        (
+            Cause::ServerStops
+            | Cause::ServerKilled
+            | Cause::CallerStops
+            | Cause::CallerKilled
+            | Cause::Partition,
+            Err(CallError::Disconnected(_)),
+        ) => true,
+        _ => false,
+    };
+    let is_true = match ended.as_ref().map_or_else(CallError::executed, |_| Executed::Yes) {
+        Executed::Yes => has_run,
+        Executed::No => !has_run,
+        // Only if no answer can have come, and no item has.
+        Executed::Unknown => {
+            let is_unanswered =
+                case.end.limit() > 10 * SECOND || (case.end == Cause::Silence && has_run);
+            is_unanswered && !is_open
+        }
+    };
+    match is_expected && is_true {
+        true => Ok(()),
+        false => Err(format!("the method has run: {has_run}; the caller got {ended:?}")),
+    }
+}
+
+async fn assert_table(places: &[Place], ends: &[Cause]) {
+    let mut all = Vec::new();
+    for (place, end) in places.iter().flat_map(|place| ends.iter().map(move |end| (place, end))) {
+        all.extend(faults(*place, *end).await);
+    }
+    assert!(all.is_empty(), "{}", all.join("\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_part_of_a_call_ends_when_one_of_them_does() {
+    use Cause::*;
+    let ends = [
+        Completes,
+        Silence,
+        CallerDrops,
+        HandlerReturns,
+        HandlerPanics,
+        SourceFails,
+        SourcePanics,
+        ReaderDrops,
+    ];
+    assert_table(&[Place::Remote, Place::Own, Place::Alone], &ends).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_part_of_a_call_ends_when_its_server_stops() {
+    assert_table(&[Place::Remote, Place::Own], &[Cause::ServerStops]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_part_of_a_call_ends_when_the_other_node_is_lost() {
+    let ends = [Cause::ServerKilled, Cause::CallerStops, Cause::CallerKilled, Cause::Partition];
+    assert_table(&[Place::Remote], &ends).await;
+}

@@ -1,0 +1,93 @@
+//! A node that publishes or subscribes to events: `events NAME ADDRESS DIRECTORY`, with the cookie in
+//! `MACULA_COOKIE`. A node whose name begins with `publisher` publishes; the others subscribe. One whose
+//! name begins with `idle` never reads its events, and writes how much of its heap is in use.
+//!
+//! Each writes an [`EventLog`].
+
+use std::alloc::System;
+use std::env;
+use std::error::Error;
+use std::fs;
+use std::io::{Write, stderr, stdout};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use e2e::event_log::ticks_per_second;
+use e2e::event_log::{EventLog, Order, Tick};
+use e2e::{Lifeline, heap_file, heap_kib};
+use nebula::Node;
+use nebula::pubsub::Subscription;
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+#[global_allocator]
+static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let lifeline = Lifeline::hold()?;
+    tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
+    let args: Vec<_> = env::args().skip(1).collect();
+    let [name, addr, dir] = &args[..] else { return Err("say NAME ADDRESS DIRECTORY".into()) };
+    let dir = Path::new(dir);
+    let started = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_nanos() as u64;
+    let log = EventLog::begin(dir, name, started)?;
+    let node = Node::builder(name)
+        .realm("test")
+        .listen(addr.parse()?)
+        .runtime_dir(dir.join("run"))
+        .identity(dir.join(format!("{name}.key")))
+        .start()
+        .await?;
+    if name.starts_with("idle") {
+        let unread = node.subscribe::<Tick>().await?;
+        tokio::spawn(write_heap(heap_file(dir, name), unread));
+    } else if name.starts_with("publisher") {
+        tokio::spawn(publish_ticks(node.clone(), started));
+        tokio::spawn(publish_orders(node.clone(), started, log));
+    } else {
+        tokio::spawn(log.clone().read(node.subscribe::<Tick>().await?));
+        log.work(&node).await?;
+    }
+    writeln!(stdout(), "ready {} {}", node.local_addr(), node.id())?;
+    lifeline.closed().await;
+    node.shutdown().await?;
+    Ok(())
+}
+
+/// Writes how much of the heap is in use, each second. Keeps the subscription without reading it.
+async fn write_heap(file: PathBuf, _unread: Subscription<Tick>) {
+    fs::create_dir_all(file.parent().expect("a directory")).expect("a disk with room");
+    loop {
+        // The file is renamed, so that no reader sees half a number. An error means that the directory
+        // has been removed, with its readers.
+        let next = file.with_extension("next");
+        let _ = fs::write(&next, heap_kib(&HEAP.stats()).to_string());
+        let _ = fs::rename(&next, &file);
+        sleep(Duration::from_secs(1)).await;
+    }
+}
+
+/// Publishes numbered events at a steady rate.
+async fn publish_ticks(node: Node, started: u64) {
+    let rate = ticks_per_second(node.name());
+    let mut period = interval(Duration::from_millis(10));
+    period.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut number = 0;
+    loop {
+        period.tick().await;
+        for _ in 0..rate / 100 {
+            let published = node.publish(Tick { started, number }).await;
+            published.expect("a node that publishes");
+            number += 1;
+        }
+    }
+}
+
+/// Publishes one order after the other.
+async fn publish_orders(node: Node, started: u64, log: EventLog) {
+    for number in 0.. {
+        log.publish_order(&node, Order { started, number }, Duration::from_secs(5)).await;
+        sleep(Duration::from_millis(5)).await;
+    }
+}

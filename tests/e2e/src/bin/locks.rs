@@ -1,0 +1,119 @@
+//! A voter for locks, or a client that takes them: `locks NAME ADDRESS DIRECTORY`, with the cookie in `MACULA_COOKIE`.
+//! Those with a name in [`VOTERS`] are voters.
+//!
+//! `NODE_ADVERTISE` is the address that it announces, if that is another one. A client writes what it does to a
+//! [`LockLog`].
+
+use std::env;
+use std::error::Error;
+use std::io::{self, Write, stderr, stdout};
+use std::path::Path;
+use std::process;
+use std::time::Duration;
+
+use e2e::lock_log::{KEEP, LOCKS, LockLog, VOTERS};
+use e2e::{Draw, Lifeline, monotonic_us, write_to_register};
+use nebula::Node;
+use nebula::lock::Lock;
+use nebula_voter::Voter;
+use tokio::time::{Instant, sleep};
+
+const MS: Duration = Duration::from_millis(1);
+/// The client asks this often whether it still holds its lock.
+const CHECK_PERIOD: Duration = Duration::from_millis(10);
+
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let lifeline = Lifeline::hold()?;
+    tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
+    let args: Vec<_> = env::args().skip(1).collect();
+    let [name, addr, dir] = &args[..] else { return Err("say NAME ADDRESS DIRECTORY".into()) };
+    let dir = Path::new(dir);
+    let mut node = Node::builder(name)
+        .realm("test")
+        .listen(addr.parse()?)
+        .runtime_dir(dir.join("run"))
+        // With the same key a restarted process is the same node.
+        .identity(dir.join(format!("{name}.key")));
+    if let Ok(announced) = env::var("NODE_ADVERTISE") {
+        node = node.advertise(announced.parse()?);
+    }
+    let node = node.start().await?;
+    let is_voter = VOTERS.contains(&&**name);
+    if is_voter {
+        Voter::new(dir.join("votes").join(name)).among(VOTERS).start_on(&node).await?;
+    }
+    writeln!(stdout(), "ready {} {}", node.local_addr(), node.id())?;
+    if is_voter {
+        lifeline.closed().await;
+    } else {
+        let log = LockLog::begin(dir, name)?;
+        let client = LockClient { node: &node, dir, log, draw: Draw(process::id().into()) };
+        tokio::select! {
+            ended = client.run() => ended?,
+            () = lifeline.closed() => {}
+        }
+    }
+    Ok(node.shutdown().await?)
+}
+
+/// A client that takes one lock after the other.
+struct LockClient<'a> {
+    node: &'a Node,
+    dir: &'a Path,
+    log: LockLog,
+    draw: Draw,
+}
+
+impl LockClient<'_> {
+    async fn run(mut self) -> io::Result<()> {
+        loop {
+            let name = LOCKS[self.draw.below(LOCKS.len() as u64) as usize];
+            let timeout = self.draw.between(100 * MS, 8000 * MS);
+            // From some milliseconds to half a second.
+            let hold_for = (2 << self.draw.below(9)) * MS;
+            self.log.write(monotonic_us(), format_args!("asks {name}"))?;
+            match self.node.lock(name).timeout(timeout).await {
+                Ok(lock) => {
+                    self.log.write(monotonic_us(), format_args!("granted {}", lock.token()))?;
+                    if self.use_lock(&lock, hold_for).await? {
+                        lock.release().await;
+                        self.log.write(monotonic_us(), "released")?;
+                    } else {
+                        self.log.write(monotonic_us(), "lost")?;
+                    }
+                }
+                Err(error) => {
+                    self.log.write(monotonic_us(), format_args!("failed {error:?}"))?;
+                    // Some errors come at once.
+                    sleep(100 * MS).await;
+                }
+            }
+        }
+    }
+
+    /// Writes to the register of a lock again and again. Returns whether the lock is still held at the end.
+    ///
+    /// A careful program would use [`Lock::hold`]. This one writes late after its process was stopped, so that the
+    /// register must refuse it.
+    async fn use_lock(&self, lock: &Lock, hold_for: Duration) -> io::Result<bool> {
+        let until = Instant::now() + hold_for;
+        loop {
+            if !write_to_register(self.dir, self.node.name(), lock.name(), lock.token().get())
+                .await?
+            {
+                self.log.write(monotonic_us(), "refused")?;
+            }
+            let asked = monotonic_us();
+            if !lock.is_held() {
+                return Ok(false);
+            }
+            self.log.write(asked, "holds")?;
+            let now = Instant::now();
+            if now >= until && !self.dir.join(KEEP).exists() {
+                return Ok(true);
+            }
+            sleep(CHECK_PERIOD).await;
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! A process that could run a singleton: `singletons NAME ADDRESS DIRECTORY`, with the cookie in `MACULA_COOKIE`.
+//! Those with a name in [`VOTERS`] are voters too.
+//!
+//! While the service runs here, a background task of it writes that to a [`LockLog`], as a client that holds a lock does.
+
+use std::env;
+use std::error::Error;
+use std::io::{Write, stderr, stdout};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use e2e::lock_log::{LOCKS, LockLog, VOTERS};
+use e2e::{Lifeline, monotonic_us, write_to_register};
+use nebula::lock::FencingToken;
+use nebula::plugin::{Host, Plugin};
+use nebula::{Children, Node, Restart, Service, api, plugin, service};
+use nebula_voter::Voter;
+use tokio::time::sleep;
+
+/// The task writes this often that it runs.
+const PERIOD: Duration = Duration::from_millis(10);
+
+// Its lock has the name that the registers know.
+#[service(global, singleton, name = "invoices")]
+trait Billing {
+    #[api(idempotent)]
+    async fn runs(&self) -> bool;
+}
+
+struct Accounts;
+impl Billing for Accounts {
+    async fn runs(&self) -> bool {
+        true
+    }
+}
+
+/// The background task of the service.
+struct Body {
+    dir: PathBuf,
+    name: String,
+}
+
+#[plugin]
+impl Plugin for Body {
+    async fn start(&self, host: &Host) -> nebula::Result<Children> {
+        let asked = monotonic_us();
+        let token = host.extensions().and_then(|extensions| extensions.get::<FencingToken>());
+        let token = token.ok_or_else(|| nebula::Error::msg("there is no token"))?.get();
+        let (dir, name) = (self.dir.clone(), self.name.clone());
+        let log = LockLog::begin(&dir, &format!("{name}.{token}"))?;
+        log.write(asked, format_args!("asks {}", LOCKS[0]))?;
+        log.write(monotonic_us(), format_args!("granted {token}"))?;
+        let log = std::sync::Arc::new(log);
+        Ok(Children::new().child("body", Restart::Never, move |stop| {
+            let (dir, name, log) = (dir.clone(), name.clone(), log.clone());
+            async move {
+                while !stop.is_cancelled() {
+                    log.write(monotonic_us(), "holds")?;
+                    write_to_register(&dir, &name, LOCKS[0], token).await?;
+                    sleep(PERIOD).await;
+                }
+                Ok::<_, std::io::Error>(())
+            }
+        }))
+    }
+}
+
+#[tokio::main(flavor = "multi_thread", worker_threads = 2)]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let lifeline = Lifeline::hold()?;
+    tracing_subscriber::fmt().with_writer(stderr).with_env_filter("info").init();
+    let args: Vec<_> = env::args().skip(1).collect();
+    let [name, addr, dir] = &args[..] else { return Err("say NAME ADDRESS DIRECTORY".into()) };
+    let dir = Path::new(dir);
+    let node = Node::builder(name)
+        .realm("test")
+        .listen(addr.parse()?)
+        .runtime_dir(dir.join("run"))
+        .identity(dir.join(format!("{name}.key")))
+        .start()
+        .await?;
+    if VOTERS.contains(&&**name) {
+        Voter::new(dir.join("votes").join(name)).among(VOTERS).start_on(&node).await?;
+    }
+    let body = Body { dir: dir.to_owned(), name: name.clone() };
+    node.serve(Service::new(Accounts).plugin(body)).await?;
+    writeln!(stdout(), "ready {} {}", node.local_addr(), node.id())?;
+    lifeline.closed().await;
+    Ok(node.shutdown().await?)
+}

@@ -1,0 +1,73 @@
+//! A cluster of real processes for failure tests, and an oracle that knows which calls really ran.
+//!
+//! [`Site`] is the realm, cookie and directory of one cluster. Its servers are [`Process`]es of the
+//! program `node`, which serve a [`Book`]. Each call that a book executes leaves a line in a file,
+//! which survives the process. [`Traffic`] makes calls and keeps their [`Outcome`]s, and
+//! [`Site::judge`] compares the two. [`Load`] makes calls at a steady rate, and [`Figures`] shows
+//! their durations.
+//!
+//! [`Ops`] manage the ledger of a server that was started with [`Site::serve_version`].
+//!
+//! [`Members`] contains the member events that each process has received.
+//!
+//! [`event_log`] checks the logs of the program `events`, whose processes publish and subscribe.
+//!
+//! [`rolling`] has what the program of that name serves, whose processes are restarted one after the other.
+//!
+//! [`presence_log`] checks those of the program `presence`, whose processes have users who are online.
+//!
+//! [`lock_log`] has those of the program `locks`, whose processes take locks, and [`lock_rules`] checks them.
+//!
+//! [`Five`] is a cluster of five servers, each with a [`Store`] too, for calls to several nodes.
+//! With a [`Relay`] between them their network can be cut.
+
+mod book;
+mod clock;
+mod contract;
+mod draw;
+pub mod event_log;
+mod figures;
+mod five;
+mod heap;
+mod home;
+mod lifeline;
+mod load;
+pub mod lock_log;
+pub mod lock_rules;
+mod members;
+mod ops;
+mod oracle;
+pub mod orders;
+mod patience;
+pub mod presence_log;
+mod process;
+mod registers;
+mod relay;
+pub mod rolling;
+mod site;
+mod stalls;
+mod store;
+mod traffic;
+
+pub use book::Book;
+pub use clock::monotonic_us;
+pub use contract::{Ledger, LedgerClient, Overdrawn, Who};
+pub use draw::Draw;
+pub use figures::{Figures, row};
+pub use five::{Five, topology};
+pub use heap::{heap_file, heap_kib};
+pub use home::home;
+pub use lifeline::Lifeline;
+pub use load::Load;
+pub use members::{Members, Seen};
+pub use ops::{Desk, Ops, OpsClient};
+pub use oracle::{Outcome, executions, judge};
+pub use orders::Orders;
+pub use patience::{PATIENCE, until};
+pub use process::{Frozen, Process};
+pub use registers::{Registers, write_to_register};
+pub use relay::Relay;
+pub use site::Site;
+pub use stalls::Stalls;
+pub use store::{Gate, Mark, Replica, ReplicaClient, Store};
+pub use traffic::{Traffic, Work};

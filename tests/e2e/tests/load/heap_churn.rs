@@ -1,0 +1,86 @@
+//! Nodes that leave and return leave no memory behind on the others. It uses an in-memory network and a paused clock.
+
+use std::time::Duration;
+
+use nebula::testing::{Cluster, TestNode};
+use tokio::time::sleep;
+
+use crate::shop::{ShopClient, ShopHandler};
+
+use crate::HEAP;
+
+/// The number of times a node leaves and returns before the heap is measured.
+const TIMES: usize = 4;
+/// This is longer than a connection or a record of a dead node is kept. Tombstones last ten
+/// minutes, and foca's entries for nodes that left for good a day; both are small.
+const FORGOTTEN: Duration = Duration::from_secs(90);
+/// The normal variation of the heap, since nodes exchange messages all the time. A leaked
+/// connection takes 30 KiB.
+const NOISE: isize = 4 << 10;
+
+/// Returns the number of bytes in use. A reallocation counts as an allocation or a deallocation of
+/// the difference in size.
+fn in_use() -> isize {
+    let stats = HEAP.stats();
+    stats.bytes_allocated as isize - stats.bytes_deallocated as isize
+}
+
+/// Returns how many more bytes are in use after a node has left and returned `TIMES` times, when it
+/// had done so before.
+async fn grows(
+    go: &mut TestNode,
+    client: &TestNode,
+    mut again: impl AsyncFnMut(&TestNode) -> TestNode,
+) -> isize {
+    let mut growth = 0;
+    for _ in 0..2 {
+        let before = in_use();
+        for _ in 0..TIMES {
+            *go = again(go).await;
+            let shop = ShopClient::new(client);
+            assert_eq!(shop.look(4, Duration::ZERO).to(go.id()).await, Ok(8));
+        }
+        sleep(FORGOTTEN).await;
+        growth = in_use() - before;
+    }
+    growth
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn nodes_that_leave_and_return_leave_no_memory_behind() {
+    test_support::isolate!();
+    let mut cluster = Cluster::new(1);
+    let client = cluster.node("client").start().await;
+    let _stay = cluster.node("stay").serve(ShopHandler::default()).start().await;
+    let mut go = cluster.node("go").serve(ShopHandler::default()).start().await;
+    cluster.settle().await;
+    let cluster = &cluster;
+
+    let mut times = 0;
+    let back = grows(&mut go, &client, async |go| {
+        times += 1;
+        if times % 2 == 0 {
+            cluster.shutdown(go).await.expect("nothing runs there");
+        }
+        // A running node is killed.
+        let back = cluster.restart(go).await;
+        cluster.settle().await;
+        back
+    });
+    let back = back.await;
+    let others = grows(&mut go, &client, async |go| {
+        let back = cluster.restart_as_new(go).await;
+        cluster.settle().await;
+        back
+    });
+    let others = others.await;
+    println!(
+        "{back} bytes more after {TIMES} crashes and departures, {others} after as many crashes of \
+         nodes that never come back"
+    );
+    assert!(back < NOISE, "{back}");
+    // The two remaining nodes keep an identity, a number and a timer of each departed node for a
+    // day.
+    assert!(others < NOISE + 1024 * TIMES as isize, "{others}");
+}

@@ -1,0 +1,68 @@
+//! The faults of a run, which depend only on its seed: [`FaultRound`].
+
+use std::time::Duration;
+
+use e2e::Draw;
+use e2e::lock_log::VOTERS;
+
+use crate::locks::cluster::CLIENTS;
+
+/// The longest time for which a process is stopped, away or cut off.
+const LONGEST: Duration = Duration::from_secs(10);
+
+/// What happens to a process.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ProcessFault {
+    /// SIGKILL, and a new start after this time.
+    Kill(Duration),
+    /// SIGSTOP for this time.
+    Stop(Duration),
+}
+
+/// Processes that do not reach the others for a while.
+#[derive(Clone, Debug)]
+pub(crate) struct Cut {
+    pub(crate) names: Vec<&'static str>,
+    /// Whether the others still reach them.
+    pub(crate) is_one_way: bool,
+    pub(crate) time: Duration,
+}
+
+/// Faults that begin at the same time. The next round begins when all of them are over.
+#[derive(Clone, Debug)]
+pub(crate) struct FaultRound {
+    pub(crate) processes: Vec<(&'static str, ProcessFault)>,
+    /// SIGSTOP for this time, for a client that holds a lock.
+    pub(crate) stop_holder: Option<Duration>,
+    pub(crate) cut: Option<Cut>,
+    /// Whether clients keep the locks that they have. Then those lose their locks that are cut off.
+    pub(crate) keeps_locks: bool,
+}
+
+impl FaultRound {
+    pub(crate) fn draw(draw: &mut Draw) -> Self {
+        let all: Vec<_> = VOTERS.into_iter().chain(CLIENTS).collect();
+        if draw.below(8) == 0 {
+            let kill = ProcessFault::Kill(duration(draw));
+            let processes = all.iter().map(|name| (*name, kill)).collect();
+            return Self { processes, stop_holder: None, cut: None, keeps_locks: false };
+        }
+        let mut processes = Vec::new();
+        for name in &all {
+            match draw.below(10) {
+                0 => processes.push((*name, ProcessFault::Kill(duration(draw)))),
+                1 => processes.push((*name, ProcessFault::Stop(duration(draw)))),
+                _ => {}
+            }
+        }
+        let names: Vec<_> = all.into_iter().filter(|_| draw.below(4) == 0).collect();
+        let cut = Cut { names, is_one_way: draw.below(3) == 0, time: duration(draw) };
+        let stop_holder = (draw.below(2) == 0).then(|| duration(draw));
+        Self { processes, stop_holder, cut: Some(cut), keeps_locks: draw.below(2) == 0 }
+    }
+}
+
+/// About half of them are longer than the 4.5 s for which a node that is cut off keeps its locks.
+fn duration(draw: &mut Draw) -> Duration {
+    draw.between(Duration::ZERO, LONGEST)
+}

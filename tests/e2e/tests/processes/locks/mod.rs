@@ -1,0 +1,91 @@
+//! Locks of real processes that are killed, stopped and cut off.
+//!
+//! `LOCKS_SECONDS` makes the run longer, and `LOCKS_SEED` repeats its faults.
+
+mod cluster;
+mod faults;
+
+use std::time::{Duration, SystemTime};
+
+use e2e::lock_log::{LOCKS, LockHistory};
+use e2e::lock_rules::check_grants;
+use e2e::{Draw, PATIENCE, Registers, monotonic_us, row};
+use test_support::{by_profile, env_number};
+use tokio::join;
+use tokio::time::{Instant, timeout};
+
+use self::cluster::LockCluster;
+use self::faults::FaultRound;
+
+/// So many locks are granted between some of the faults.
+const CALM_GRANTS: usize = 40;
+/// A run has at least so many grants.
+const MIN_GRANTS: usize = 200;
+
+/// Waits until each lock was granted again, and then until the clients have worked for a while. Returns how long the
+/// former took.
+async fn recover(registers: &Registers) -> Duration {
+    let start = Instant::now();
+    let next = async { join!(registers.next_token(LOCKS[0]), registers.next_token(LOCKS[1])) };
+    timeout(PATIENCE, next).await.expect("each lock is granted again");
+    let recovered = start.elapsed();
+    println!("{} µs: each lock was granted again after {recovered:?}", monotonic_us());
+    wait_for_tokens(registers, registers.token_count() + CALM_GRANTS).await;
+    recovered
+}
+
+async fn wait_for_tokens(registers: &Registers, count: usize) {
+    let granted = timeout(PATIENCE, registers.wait_for_tokens(count)).await;
+    granted.unwrap_or_else(|_| panic!("{} of {count} grants", registers.token_count()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn locks_have_one_holder_when_processes_are_killed_stopped_and_cut_off() {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
+    let seed = env_number("LOCKS_SEED").unwrap_or(now.as_secs());
+    let time = Duration::from_secs(env_number("LOCKS_SECONDS").unwrap_or(by_profile(20, 120, 120)));
+    let mut dir = tempfile::tempdir().unwrap();
+    // The logs of a failure are kept.
+    dir.disable_cleanup(true);
+    println!("LOCKS_SEED={seed}, with logs in {}", dir.path().display());
+
+    let registers = Registers::serve(dir.path()).unwrap();
+    let mut cluster = LockCluster::start(dir.path()).await;
+    recover(&registers).await;
+    let (mut draw, mut rounds, mut recoveries) = (Draw(seed), 0, Vec::new());
+    let start = Instant::now();
+    while start.elapsed() < time {
+        cluster.disturb(&FaultRound::draw(&mut draw), &registers.last_client()).await;
+        rounds += 1;
+        // Otherwise the next faults come at once.
+        if draw.below(2) == 0 {
+            recoveries.push(recover(&registers).await);
+        }
+    }
+    let elapsed = start.elapsed().as_secs();
+    recoveries.push(recover(&registers).await);
+    wait_for_tokens(&registers, MIN_GRANTS).await;
+    cluster.stop().await;
+
+    let history = LockHistory::read(dir.path());
+    if let Err(fault) = check_grants(&history.grants) {
+        panic!("{fault}");
+    }
+    let refused = history.grants.iter().filter(|grant| grant.refused.is_some()).count();
+    let slowest = recoveries.iter().max().unwrap();
+    row(
+        29,
+        "locks of four clients, while these and three voters are killed, stopped and cut off",
+        "one holder at a time; tokens grow; each lock is granted again",
+        format!(
+            "0 faults in {} grants; {} locks were lost, {refused} of them with a late write that was refused; each \
+             granted again after {:.1} s at most",
+            history.grants.len(),
+            history.lost,
+            slowest.as_secs_f64(),
+        ),
+        format!("{rounds} rounds of faults in {elapsed} s (seed {seed})"),
+    );
+    dir.disable_cleanup(false);
+}

@@ -1,0 +1,448 @@
+//! Five processes, two of which are killed, stopped or cut off during calls to all nodes, to the
+//! first, to a majority and to four of them.
+//!
+//! The bodies of these calls wait at a gate. The order of events is therefore certain: all five
+//! have begun, then two are gone, and then the first reply comes. No test depends on timing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use e2e::{Draw, Five, Mark, PATIENCE, Relay, Site, row, until};
+use nebula::call::{Entry, Executed, FirstError, NoTarget, QuorumError, Replies, Reply, Votes};
+use nebula::prelude::*;
+use tempfile::TempDir;
+use tokio::join;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+/// The timeout of calls that must end at their deadline. A node that is silent for this time is not
+/// yet declared dead.
+const SHORT: Duration = Duration::from_secs(2);
+
+/// The seed of the order of the pairs, which determines the pairs of the longer scenarios.
+const SEED: u64 = 5;
+
+/// Two of the five.
+type Pair = [&'static str; 2];
+
+/// Returns all ten pairs, in an order that depends on the seed.
+fn pairs() -> Vec<Pair> {
+    let mut draw = Draw(SEED);
+    let firsts = Five::NAMES.iter().enumerate();
+    let mut pairs: Vec<Pair> = firsts
+        .flat_map(|(at, first)| Five::NAMES[at + 1..].iter().map(|second| [*first, *second]))
+        .collect();
+    assert_eq!(pairs.len(), 10);
+    for left in (1..pairs.len()).rev() {
+        pairs.swap(left, draw.below(left as u64 + 1) as usize);
+    }
+    pairs
+}
+
+async fn five(relay: Option<Relay>) -> (TempDir, Five) {
+    let dir = tempfile::tempdir().unwrap();
+    let site = Site::new(dir.path(), env!("CARGO_BIN_EXE_node"));
+    let five = Five::start(site, relay).await;
+    (dir, five)
+}
+
+/// One running call of each kind, all of which wait at their gates.
+struct Calls {
+    numbers: [u64; 4],
+    /// The timeout of the calls that may have to wait for all nodes.
+    time: Duration,
+    all: JoinHandle<Result<Replies<u64>, NoTarget>>,
+    first: JoinHandle<Result<Reply<u64>, FirstError<u64>>>,
+    most: JoinHandle<Result<Votes<u64>, QuorumError<u64>>>,
+    four: JoinHandle<Result<Votes<u64>, QuorumError<u64>>>,
+}
+
+impl Calls {
+    /// Makes the calls, and waits until each has begun on each server. If a busy machine has caused
+    /// a returning server to be declared dead, this waits for the server first.
+    async fn begin(five: &Five, time: Duration) -> Self {
+        five.converges().await;
+        let numbers = [(); 4].map(|()| five.site().call());
+        let [all, first, most, four] = numbers;
+        let clients = [(); 4].map(|()| five.replica());
+        let [for_all, for_first, for_most, for_four] = clients;
+        let calls = Self {
+            numbers,
+            time,
+            all: tokio::spawn(async move { for_all.put(all).timeout(time).all().await }),
+            first: tokio::spawn(
+                async move { for_first.put(first).timeout(PATIENCE).first().await },
+            ),
+            most: tokio::spawn(async move {
+                for_most.put(most).timeout(PATIENCE).quorum(majority()).await
+            }),
+            four: tokio::spawn(async move {
+                for_four.put(four).timeout(time).quorum(at_least(4)).await
+            }),
+        };
+        until("each call begins on each server", async || {
+            numbers.iter().all(|call| five.marks_of_all(Mark::Began, *call) == 5)
+        })
+        .await;
+        calls
+    }
+
+    /// Lets the bodies continue, now that two servers are gone. The calls to the first node and to
+    /// a majority end at once, with the replies of the other three.
+    async fn without(&mut self, five: &Five, pair: Pair) {
+        self.release(five);
+        let [_, first, most, _] = self.numbers;
+        let answer = (&mut self.first).await.unwrap().unwrap();
+        assert_eq!(answer.value, first * 2);
+        assert!(!pair.contains(&&*answer.node.name), "{pair:?} could not answer: {answer:?}");
+        expect_written(five, first, &answer.node.name);
+        let votes = (&mut self.most).await.unwrap().unwrap();
+        assert_eq!(voters(five, &votes, most), Five::others(&pair).into_iter().collect());
+        // The end of a process is known at once.
+        let failures = votes.failures().iter();
+        assert!(failures.clone().all(|entry| pair.contains(&&*entry.node.name)), "{votes:?}");
+    }
+
+    /// Checks the other calls when two processes have ended. The call to all nodes ends with the
+    /// last reply of the others. The quorum of four fails as soon as it cannot be reached.
+    async fn lost(self, five: &Five, pair: Pair) {
+        let [all, _, _, four] = self.numbers;
+        let replies = self.all.await.unwrap().unwrap();
+        let not_reached = match self.four.await.unwrap() {
+            Err(QuorumError::NotReached(replies)) => replies,
+            other => panic!("{pair:?}: {other:?}"),
+        };
+        for (call, replies) in [(all, &replies), (four, &not_reached)] {
+            let asked: Vec<_> = replies.iter().map(|entry| &*entry.node.name).collect();
+            assert_eq!(asked, Five::NAMES);
+            for Entry { node, result, elapsed } in replies {
+                let is_lost = pair.contains(&&*node.name);
+                match result {
+                    Ok(value) => {
+                        assert_eq!((is_lost, *value), (false, call * 2), "{node}");
+                        expect_written(five, call, &node.name);
+                    }
+                    Err(CallError::Disconnected(_)) if is_lost => {
+                        assert!(*elapsed < self.time, "{node} after {elapsed:?}");
+                    }
+                    // The quorum was no longer waiting for it.
+                    Err(CallError::Cancelled(_)) if !is_lost && call == four => {}
+                    Err(error) => panic!("{node}: {error:#}"),
+                }
+            }
+        }
+    }
+
+    /// Lets the bodies continue.
+    fn release(&self, five: &Five) {
+        for number in self.numbers {
+            five.gate().open(&Five::NAMES, number);
+        }
+    }
+
+    /// Checks the other calls when two servers stay away until the deadline. The call to all nodes
+    /// ends then, and the quorum of four fails.
+    async fn expect_silent_pair(self, five: &Five, pair: Pair) {
+        let [all, _, _, four] = self.numbers;
+        let replies = self.all.await.unwrap().unwrap();
+        expect_missing_replies(five, &replies, all, pair, self.time);
+        match self.four.await.unwrap() {
+            Err(QuorumError::Deadline(replies)) => {
+                expect_missing_replies(five, &replies, four, pair, self.time)
+            }
+            other => panic!("{pair:?}: {other:?}"),
+        }
+    }
+
+    /// Checks the other calls when all five servers reply.
+    async fn expect_all_replies(self, five: &Five) {
+        let [all, _, _, four] = self.numbers;
+        let replies = self.all.await.unwrap().unwrap();
+        answered(five, &replies, all, &Five::NAMES);
+        let votes = self.four.await.unwrap().unwrap();
+        assert_eq!((voters(five, &votes, four).len(), votes.required()), (4, 4));
+    }
+}
+
+/// Checks that a server with a successful reply has written the value.
+fn expect_written(five: &Five, call: u64, name: &str) {
+    assert_eq!(five.marks(name, Mark::Ended, call), 1, "{name} answered {call}");
+}
+
+/// Returns the names of the nodes in a quorum.
+fn voters<'a>(five: &Five, votes: &'a Votes<u64>, call: u64) -> BTreeSet<&'a str> {
+    assert_eq!(votes.successes().len(), votes.required());
+    for vote in votes.successes() {
+        assert_eq!(vote.value, call * 2);
+        expect_written(five, call, &vote.node.name);
+    }
+    let voters: BTreeSet<_> = votes.successes().iter().map(|vote| &*vote.node.name).collect();
+    assert_eq!(voters.len(), votes.required(), "each has one vote: {votes:?}");
+    voters
+}
+
+/// Checks that exactly these nodes replied, in this order.
+fn answered(five: &Five, replies: &Replies<u64>, call: u64, names: &[&str]) {
+    let asked: Vec<_> = replies.iter().map(|entry| &*entry.node.name).collect();
+    assert_eq!(asked, names);
+    for entry in replies {
+        assert_eq!(entry.result, Ok(call * 2));
+        expect_written(five, call, &entry.node.name);
+    }
+}
+
+/// Checks that each of the five is listed once, always in the same order, and that the pair did not
+/// reply.
+fn expect_missing_replies(
+    five: &Five,
+    replies: &Replies<u64>,
+    call: u64,
+    pair: Pair,
+    time: Duration,
+) {
+    let asked: Vec<_> = replies.iter().map(|entry| &*entry.node.name).collect();
+    assert_eq!(asked, Five::NAMES);
+    for Entry { node, result, elapsed } in replies {
+        match result {
+            Ok(value) => {
+                assert_eq!((pair.contains(&&*node.name), *value), (false, call * 2), "{node}");
+                expect_written(five, call, &node.name);
+            }
+            Err(error) => {
+                assert!(matches!(error, CallError::Deadline(_)), "{node}: {error:#}");
+                assert_eq!(error.executed(), Executed::Unknown, "{node}: {error:#}");
+                assert!(pair.contains(&&*node.name), "{node}: {error:#}");
+                assert!(*elapsed >= time, "{node} after {elapsed:?}");
+            }
+        }
+    }
+}
+
+/// The client knows that only these servers are available. Only they are called, and larger quorums
+/// are refused before any call. `most` tells whether they are a majority of the five.
+async fn without_the_dead(five: &Five, there: &[&str], most: bool) {
+    let replica = five.replica().with(|options| options.timeout(PATIENCE));
+
+    let mut refused = vec![five.site().call()];
+    let start = Instant::now();
+    let result =
+        known(five, there, async || replica.put(refused[0]).quorum(at_least(4)).await).await;
+    println!("4 of {} were refused after {:?}", there.len(), start.elapsed());
+    unreachable(result, there.len(), 4);
+    let call = five.site().call();
+    five.gate().open(&Five::NAMES, call);
+    let start = Instant::now();
+    match known(five, there, async || replica.put(call).quorum(majority()).await).await {
+        Ok(votes) if most => {
+            assert_eq!(voters(five, &votes, call), there.iter().copied().collect());
+        }
+        result => {
+            assert!(!most, "{result:?}");
+            println!("most of 5 were refused after {:?}", start.elapsed());
+            unreachable(result, there.len(), 3);
+            refused.push(call);
+        }
+    }
+    // An earlier request would have begun before this one.
+    let call = five.site().call();
+    five.gate().open(&Five::NAMES, call);
+    answered(five, &replica.put(call).all().await.unwrap(), call, there);
+    for call in refused {
+        assert_eq!(five.marks_of_all(Mark::Began, call), 0, "refused, and asked all the same");
+    }
+}
+
+/// Returns the result of a quorum when these servers are known to be available. On a busy machine
+/// one of them may be declared dead for a while; then the call is repeated.
+async fn known(
+    five: &Five,
+    there: &[&str],
+    quorum: impl AsyncFn() -> Result<Votes<u64>, QuorumError<u64>>,
+) -> Result<Votes<u64>, QuorumError<u64>> {
+    for _ in 0..100 {
+        five.sees(there).await;
+        match quorum().await {
+            Err(QuorumError::Unreachable { workers, .. }) if workers != there.len() => {}
+            result => return result,
+        }
+    }
+    panic!("{there:?} come and go");
+}
+
+fn unreachable(result: Result<Votes<u64>, QuorumError<u64>>, live: usize, needed: usize) {
+    match result {
+        Err(QuorumError::Unreachable { workers, required }) => {
+            assert_eq!((workers, required), (live, needed));
+        }
+        other => panic!("{needed} of {live}: {other:?}"),
+    }
+}
+
+/// Checks that the five servers work as before: all reply to a call, and earlier calls had no other
+/// effects than those in their results.
+async fn as_before(five: &Five) {
+    five.converges().await;
+    let call = five.site().call();
+    five.gate().open(&Five::NAMES, call);
+    let replica = five.replica().with(|options| options.timeout(PATIENCE));
+    answered(five, &replica.put(call).all().await.unwrap(), call, &Five::NAMES);
+    for (name, call) in Five::NAMES.iter().flat_map(|name| (1..=call).map(move |call| (name, call)))
+    {
+        let [began, ended, dropped] =
+            [Mark::Began, Mark::Ended, Mark::Dropped].map(|mark| five.marks(name, mark, call));
+        assert!(began <= 1 && ended + dropped <= began, "{name}: {call}");
+    }
+}
+
+async fn killed(pair: Pair) {
+    let (_dir, mut five) = five(None).await;
+    let mut calls = Calls::begin(&five, SHORT).await;
+    for name in pair {
+        five.kill(name).await;
+    }
+    calls.without(&five, pair).await;
+    calls.lost(&five, pair).await;
+    without_the_dead(&five, &Five::others(&pair), true).await;
+    for name in pair {
+        five.restart(name).await;
+    }
+    as_before(&five).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fan_out_calls_return_true_results_when_two_of_five_servers_are_killed() {
+    let pairs = pairs();
+    join!(killed(pairs[0]), killed(pairs[1]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_frozen() {
+    let (_dir, five) = five(None).await;
+    for (number, pair) in pairs().into_iter().enumerate() {
+        // For two of the pairs, the calls end before the stopped servers continue.
+        let short = number < 2;
+        let mut calls = Calls::begin(&five, if short { SHORT } else { PATIENCE }).await;
+        let frozen = join!(five.server(pair[0]).freeze(), five.server(pair[1]).freeze());
+        calls.without(&five, pair).await;
+        if short {
+            calls.expect_silent_pair(&five, pair).await;
+            join!(frozen.0.thaw(), frozen.1.thaw());
+        } else {
+            join!(frozen.0.thaw(), frozen.1.thaw());
+            calls.expect_all_replies(&five).await;
+        }
+    }
+    as_before(&five).await;
+    let nodes = five.client().nodes();
+    let late = nodes.iter().map(|node| five.client().mesh().peer(&node.id()).late_replies);
+    row(
+        15,
+        "the same, while two of five processes are stopped",
+        "each vote is that of another node, which has done it",
+        format!("0 others; {} replies came after their callers had gone", late.sum::<u64>()),
+        "40 calls to all, the first, most and four, over all 10 pairs",
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_partitioned() {
+    let (_dir, five) = five(Some(Relay::new())).await;
+    for (number, pair) in pairs().into_iter().enumerate() {
+        let mut others = Five::others(&pair);
+        others.push(Five::CLIENT);
+        let short = number < 2;
+        let mut calls = Calls::begin(&five, if short { SHORT } else { PATIENCE }).await;
+        five.relay().part(&pair, &others);
+        calls.without(&five, pair).await;
+        if short {
+            calls.expect_silent_pair(&five, pair).await;
+            five.relay().heal();
+        } else {
+            five.relay().heal();
+            calls.expect_all_replies(&five).await;
+        }
+
+        // The pair receives datagrams, but those that it sends are dropped.
+        let mut calls = Calls::begin(&five, PATIENCE).await;
+        five.relay().cut(&pair, &others);
+        calls.without(&five, pair).await;
+        five.relay().heal();
+        calls.expect_all_replies(&five).await;
+
+        // The pair receives no datagrams, but those that it sends arrive.
+        let calls = Calls::begin(&five, PATIENCE).await;
+        five.relay().cut(&others, &pair);
+        calls.release(&five);
+        calls.expect_all_replies(&five).await;
+        five.relay().heal();
+    }
+    as_before(&five).await;
+    row(
+        15,
+        "the same, while two of five processes are cut off, in both directions or one",
+        "each vote is that of another node, which has done it",
+        "0 others",
+        "120 calls to all, the first, most and four, over all 10 pairs",
+    );
+    assert!(five.relay().stopped() > 0);
+    assert_eq!(five.relay().strangers(), 0, "everyone goes by the doors");
+}
+
+/// The client is on the side of the three servers, or of the two.
+async fn cut_off_for_long(pair: Pair, with_three: bool) {
+    let (_dir, five) = five(Some(Relay::new())).await;
+    let three = Five::others(&pair);
+    let (there, lost) = if with_three { (&three[..], &pair[..]) } else { (&pair[..], &three[..]) };
+    five.relay().part(&[there, &[Five::CLIENT]].concat(), lost);
+    without_the_dead(&five, there, with_three).await;
+    five.relay().heal();
+    as_before(&five).await;
+    assert_eq!(five.relay().strangers(), 0, "everyone goes by the doors");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn majority_is_reached_only_on_the_larger_side_of_a_partition() {
+    let pairs = pairs();
+    join!(cut_off_for_long(pairs[2], true), cut_off_for_long(pairs[3], false));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_replica_of_a_quorum_is_written_if_stragglers_finish() {
+    let (_dir, five) = five(None).await;
+    for slow in Five::NAMES {
+        for finish in [true, false] {
+            let (replica, call) =
+                (five.replica().with(|o| o.timeout(PATIENCE)), five.site().call());
+            let four = Five::others(&[slow]);
+            let quorum = tokio::spawn(async move {
+                match finish {
+                    true => replica.put_through(call).quorum(at_least(4)).await,
+                    false => replica.put(call).quorum(at_least(4)).await,
+                }
+            });
+            let began = async || five.marks_of_all(Mark::Began, call) == 5;
+            until("the call begins on each server", began).await;
+            five.gate().open(&four, call);
+            let votes = quorum.await.unwrap().unwrap();
+            assert_eq!(voters(&five, &votes, call), four.into_iter().collect());
+
+            let marks = || {
+                let marks = [Mark::Ended, Mark::Dropped];
+                marks.map(|mark| five.marks(slow, mark, call))
+            };
+            if finish {
+                five.converges().await;
+                assert_eq!(marks(), [0, 0], "{slow} is still at it");
+                five.gate().open(&[slow], call);
+                until("the slow replica is written", async || marks() == [1, 0]).await;
+            } else {
+                until("the slow replica gives up", async || marks() == [0, 1]).await;
+                five.gate().open(&[slow], call);
+                five.converges().await;
+                assert_eq!(marks(), [0, 1], "{slow} gave up");
+            }
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Three voters, three nodes that want one lock, and bad luck, in simulated time.
+//!
+//! The voters run a small Raft that sends its whole log each time. The table and the leases are the real ones. After
+//! each event, a node that counts on its session must have one, and at most one node may believe that it holds the
+//! lock. Each rule of sessions is also left out once, and the simulation must find that.
+
+mod nodes;
+mod rolling;
+mod voters;
+mod world;
+
+use self::world::{Fault, World};
+
+/// The simulated duration of a run, in seconds.
+const RUN_SECONDS: u64 = 40;
+
+/// The first of these runs in which a node counts on something that it has not.
+fn first_failure(fault: Fault, mut seeds: impl Iterator<Item = u64>) -> Option<(u64, String)> {
+    seeds.find_map(|seed| Some((seed, World::new(seed, fault).run(RUN_SECONDS).err()?)))
+}
+
+/// Calls `run` with so many seeds, and panics with one that fails.
+fn run_all(runs: u64, run: impl Fn(u64) -> Result<(), String> + Sync) {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    std::thread::scope(|scope| {
+        for first in 0..threads {
+            let run = &run;
+            scope.spawn(move || {
+                for seed in (first as u64..runs).step_by(threads) {
+                    assert_eq!(run(seed), Ok(()), "the seed {seed}");
+                }
+            });
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_node_counts_on_a_session_that_is_over() {
+    let runs = test_support::by_profile(1000, 100_000, 100_000);
+    run_all(runs, |seed| World::new(seed, Fault::None).run(RUN_SECONDS));
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_lock_and_no_run_is_lost_or_doubled_when_all_machines_are_restarted_one_by_one() {
+    run_all(1000, rolling::run);
+}
+
+#[test]
+fn simulation_finds_each_rule_that_is_left_out() {
+    // The first seed that finds it. With another generator of random numbers, the search goes on from there.
+    let seeds = [
+        (Fault::NoRound, 2),
+        (Fault::NoMargin, 3),
+        (Fault::OldTimes, 302),
+        (Fault::EarlierRound, 1423),
+        (Fault::NoWait, 27_608),
+        (Fault::Revival, 10),
+        (Fault::AnyTerm, 86),
+    ];
+    for (fault, first) in seeds {
+        assert_ne!(first_failure(fault, first..first + 100_000), None, "{fault:?} was not found");
+    }
+}

@@ -1,0 +1,22 @@
+//! What the tests of several packages share.
+//!
+//! A test never passes because something is missing. If it needs more than Rust and a POSIX shell,
+//! it has `#[ignore = "needs …"]`, and the functions here panic when that is not installed.
+
+mod captured_log;
+#[cfg(unix)]
+pub mod nginx;
+#[cfg(target_os = "linux")]
+pub mod postgres;
+#[cfg(unix)]
+pub mod process;
+mod profile;
+mod programs;
+mod rerun;
+
+pub use captured_log::CapturedLog;
+pub use profile::{by_profile, env_number};
+pub use programs::require;
+#[cfg(target_os = "linux")]
+pub use programs::wide_network;
+pub use rerun::{assert_rerun_passed, is_isolated, rerun_args, rerun_isolated};

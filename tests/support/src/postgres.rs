@@ -1,0 +1,148 @@
+//! A Postgres server in a temporary folder, which ends with this process however that ends.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+/// Postgres refuses to run as root.
+const NOBODY: u32 = 65_534;
+/// Waits until its input is closed.
+const CLEAN_UP: &str = r#"trap '' INT TERM; read _; "$0" stop -D data -m immediate; rm -rf "$PWD""#;
+
+/// The folder with the programs of the server. Debian keeps it out of `PATH`, but has `pg_config` there.
+fn programs() -> PathBuf {
+    let asked = Command::new("pg_config").arg("--bindir").output();
+    let folder = asked.map(|asked| PathBuf::from(String::from_utf8_lossy(&asked.stdout).trim()));
+    folder.ok().filter(|folder| folder.join("initdb").is_file()).unwrap_or_else(|| {
+        let initdb = crate::require("initdb").canonicalize().unwrap();
+        initdb.parent().unwrap().to_owned()
+    })
+}
+
+pub struct Postgres {
+    programs: PathBuf,
+    home: PathBuf,
+    is_root: bool,
+    port: u16,
+    cleaner: Option<Child>,
+}
+
+impl Postgres {
+    /// Creates a server that listens on a Unix socket, and does not start it. Panics if Postgres
+    /// is not installed.
+    pub fn create(initdb: &[&str]) -> Self {
+        let programs = programs();
+        let home = tempfile::Builder::new().prefix("pg").tempdir().unwrap().keep();
+        let is_root = home.metadata().unwrap().uid() == 0;
+        if is_root {
+            chown(&home, Some(NOBODY), Some(NOBODY)).unwrap();
+        }
+        let mut server = Self { programs, home, is_root, port: 5432, cleaner: None };
+        let mut cleaner = server.command("/bin/sh");
+        cleaner.args(["-c", CLEAN_UP]).arg(server.programs.join("pg_ctl")).process_group(0);
+        cleaner.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        server.cleaner = Some(cleaner.spawn().unwrap());
+        let usual =
+            ["-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "-N"];
+        server.run("initdb", &[&usual[..], initdb].concat());
+        server.set("listen_addresses = ''");
+        server.set(&format!("unix_socket_directories = '{}'", server.home.display()));
+        server
+    }
+
+    /// Starts a server for tests, which does not wait for the disk.
+    pub fn for_test() -> Self {
+        let server = Self::create(&[]);
+        server.set("fsync = off\nmax_connections = 400\nshared_buffers = 32MB");
+        server.start();
+        server
+    }
+
+    /// Adds settings for the next start.
+    pub fn set(&self, lines: &str) {
+        let file = self.home.join("data/postgresql.conf");
+        fs::write(&file, format!("{}{lines}\n", fs::read_to_string(&file).unwrap())).unwrap();
+    }
+
+    pub fn start(&self) {
+        assert!(self.start_with_file_limit(None), "{}", self.log());
+    }
+
+    /// No file of the server can grow beyond `blocks` of 512 bytes. Returns whether it has started.
+    pub fn start_with_file_limit(&self, blocks: Option<u32>) -> bool {
+        let limit = blocks.map_or(String::new(), |blocks| format!("ulimit -f {blocks};"));
+        let script = format!(r#"{limit} exec "$0" start -D data -l log -t 120"#);
+        let mut start = self.command("/bin/sh");
+        start.args(["-c", &script]).arg(self.programs.join("pg_ctl"));
+        start.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success()
+    }
+
+    /// Starts it on a free port of the loopback interface too, and returns that.
+    pub fn start_on_loopback(&mut self) -> u16 {
+        // Another program may take the port first.
+        for _ in 0..10 {
+            let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
+            self.port = free.unwrap().port();
+            self.set(&format!("listen_addresses = '127.0.0.1'\nport = {}", self.port));
+            if self.start_with_file_limit(None) {
+                return self.port;
+            }
+        }
+        panic!("{}", self.log());
+    }
+
+    /// `mode` is `fast`, or `immediate` for a crash.
+    pub fn stop(&self, mode: &str) {
+        self.run("pg_ctl", &["stop", "-D", "data", "-t", "120", "-m", mode]);
+    }
+
+    pub fn url(&self, database: &str) -> String {
+        let (host, port) = (self.home.display().to_string().replace('/', "%2F"), self.port);
+        format!("postgres://postgres@{host}:{port}/{database}")
+    }
+
+    /// Creates a database, and returns its URL.
+    pub fn database(&self, name: &str) -> String {
+        self.sql("postgres", &format!("create database {name}"));
+        self.url(name)
+    }
+
+    /// Returns the rows as lines.
+    pub fn sql(&self, database: &str, sql: &str) -> String {
+        let url = self.url(database);
+        self.run("psql", &["-XqAt", "-v", "ON_ERROR_STOP=1", "-d", &url, "-c", sql])
+    }
+
+    /// Runs a program of Postgres, or another one by its whole path, in the folder of the server.
+    pub fn run(&self, program: &str, args: &[&str]) -> String {
+        let output = self.command(self.programs.join(program)).args(args).output().unwrap();
+        assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
+    pub fn home(&self) -> &Path {
+        &self.home
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.home.join("log")).unwrap_or_default()
+    }
+
+    fn command(&self, program: impl AsRef<Path>) -> Command {
+        let mut command = Command::new(program.as_ref());
+        command.current_dir(&self.home).env_clear().env("PATH", "/usr/bin:/bin");
+        if self.is_root {
+            command.uid(NOBODY).gid(NOBODY);
+        }
+        command
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        // `wait` closes its input.
+        let _ = self.cleaner.as_mut().map(Child::wait);
+    }
+}
