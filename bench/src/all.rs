@@ -6,11 +6,12 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::Failure;
-use crate::args::Args;
+use harness::Failure;
+use harness::args::Args;
+use harness::targets;
+
 use crate::process::forget_package;
 use crate::report::machine;
-use crate::targets;
 
 /// The folder of this package, in which the folders of the other benchmarks are.
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
@@ -116,10 +117,6 @@ fn command(line: &str, folder: &str) -> Result<Command, Failure> {
     forget_package(&mut command);
     // Incremental builds are slower programs.
     command.env_remove("CARGO_INCREMENTAL");
-    // The packages share most of their dependencies.
-    if std::env::var_os("CARGO_TARGET_DIR").is_none() {
-        command.env("CARGO_TARGET_DIR", Path::new(HERE).join("target"));
-    }
     Ok(command)
 }
 
@@ -192,7 +189,7 @@ fn between(text: &str, name: &str, new: &str) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::targets::TargetRow;
+    use harness::targets::TargetRow;
 
     #[test]
     fn target_rows_are_found_among_other_tables() {

@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use harness::Failure;
+use harness::args::Args;
+use harness::targets::{self, TargetRow};
 use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula_federation::{Bridge, Quota};
-
-use crate::Failure;
-use crate::args::Args;
-use crate::targets::{self, TargetRow};
 
 /// Concurrent callers, and the bytes of each request and each reply.
 const WORKLOADS: [(usize, usize); 3] = [(1, 64), (64, 64), (16, 16 << 10)];

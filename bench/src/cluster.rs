@@ -8,16 +8,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use harness::Failure;
+use harness::args::Args;
+use harness::meter::cpu_time;
+use harness::targets::{self, TargetRow};
 use macula::{MemoryNetwork, Traffic, TrafficCount};
 use nebula::prelude::*;
 use tokio::time::sleep;
 
-use crate::Failure;
-use crate::args::Args;
-use crate::meter::cpu_time;
 use crate::peers::nebula::Parrot;
 use crate::process::Server;
-use crate::targets::{self, TargetRow};
 
 const COOKIE: &str = "for measurements in memory only";
 /// The number of nodes that all others have as seeds.
@@ -217,7 +217,7 @@ fn idle(processes: usize, lasts: Duration) -> Result<(f64, f64), Failure> {
     let pids: Vec<_> = all.iter().flat_map(|server| server.pids.clone()).collect();
     std::thread::sleep(Duration::from_secs(10));
     let used = || pids.iter().map(|pid| cpu_time(*pid)).sum::<Result<Duration, _>>();
-    let meter = crate::meter::Meter::with(&pids);
+    let meter = harness::meter::Meter::with(&pids);
     let (mark, before) = (meter.mark()?, used()?);
     std::thread::sleep(lasts);
     let (since, after) = (meter.since(mark)?, used()?);

@@ -5,9 +5,10 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use crate::Failure;
-use crate::args::Args;
-use crate::meter::Meter;
+use harness::Failure;
+use harness::args::Args;
+use harness::meter::Meter;
+
 use crate::process::{Client, Server};
 use crate::sample::{Sample, Series};
 

@@ -15,13 +15,13 @@ use std::task::Poll;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use harness::Failure;
+use harness::args::Args;
 use macula::MemoryNetwork;
 use nebula::Reach;
 use nebula::prelude::*;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::Failure;
-use crate::args::Args;
 use crate::local::{Counter, CounterClient, SELECTORS, Up, chained, node, thousand};
 use crate::peers::keyed::Keys;
 use crate::peers::nebula::{EchoerClient, Nebula, Parrot, RenamedEchoerClient};

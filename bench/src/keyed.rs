@@ -5,12 +5,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Instant;
 
-use crate::Failure;
-use crate::args::Args;
-use crate::meter::cpu_time;
+use harness::Failure;
+use harness::args::Args;
+use harness::meter::cpu_time;
+use harness::targets::{TargetRow, table};
+
 use crate::process::{Client, Server};
 use crate::sample::{Sample, Series};
-use crate::targets::{TargetRow, table};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/peers/gen_server.escript");
 const ERLANG: &str = "erlang";

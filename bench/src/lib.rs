@@ -6,7 +6,6 @@
 //! describes how to read them.
 
 pub mod all;
-pub mod args;
 pub mod bridges;
 pub mod cluster;
 pub mod compare;
@@ -15,7 +14,6 @@ pub mod instructions;
 pub mod keyed;
 pub mod load;
 pub mod local;
-pub mod meter;
 pub mod micro;
 pub mod peers;
 pub mod process;
@@ -24,8 +22,4 @@ pub mod report;
 pub mod role;
 pub mod sample;
 pub mod sizes;
-pub mod targets;
 pub mod views;
-
-/// An error that ends the program; its message is sufficient.
-pub type Failure = Box<dyn std::error::Error + Send + Sync>;

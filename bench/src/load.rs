@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use harness::Failure;
 use tokio::time::Instant;
 
-use crate::Failure;
 use crate::peers::Peer;
 
 /// The parameters of a load.

@@ -6,14 +6,13 @@ use std::hint::black_box;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use harness::Failure;
 use macula::MemoryNetwork;
 use macula::identity::NodeId;
 use nebula::Service;
 use nebula::nodes::{NodeFacts, NodeInfo, Nodes};
 use nebula::plugin::{Around, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
-
-use crate::Failure;
 
 /// The number of rounds; the best one counts, since other load on the machine only adds time.
 pub const ROUNDS: usize = 15;

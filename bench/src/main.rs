@@ -1,7 +1,8 @@
 //! The entry point; see the library of this package, and `bench/README.md`.
 
-use bench::args::Args;
-use bench::{Failure, all, bridges, cluster, compare, grow, instructions, keyed, micro, profile, role};
+use bench::{all, bridges, cluster, compare, grow, instructions, keyed, micro, profile, role};
+use harness::Failure;
+use harness::args::Args;
 
 const USAGE: &str = "\
 give one of
@@ -19,7 +20,7 @@ or nothing, for `compare --quick`";
 
 fn main() -> Result<(), Failure> {
     // Libraries that use the default provider of the process get the same one as all others.
-    let _ = bench::peers::tls::provider().as_ref().clone().install_default();
+    let _ = harness::tls::provider().as_ref().clone().install_default();
     let mut args = Args::new(std::env::args().skip(1));
     // Before any thread starts, so that the runtime sees the number of available cores.
     if let Some(core) = args.option("--core") {

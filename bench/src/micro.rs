@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use crate::Failure;
+use harness::Failure;
+
 use crate::process::forget_package;
 
 /// Builds and runs the program.

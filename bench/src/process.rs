@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use crate::Failure;
+use harness::Failure;
 
 /// A child process, which ends when this is dropped.
 #[derive(Debug)]

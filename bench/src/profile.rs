@@ -1,7 +1,8 @@
 //! Runs one candidate under one load, for use with a profiler.
 
-use crate::Failure;
-use crate::args::Args;
+use harness::Failure;
+use harness::args::Args;
+
 use crate::process::{Client, Server};
 
 /// `profile CANDIDATE CALLERS SECONDS [BYTES]`.

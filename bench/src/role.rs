@@ -5,20 +5,21 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use harness::Failure;
+use harness::args::Args;
+use harness::meter::{Meter, resident};
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::runtime::Runtime;
 
-use crate::args::Args;
 use crate::compare::fanout;
 use crate::load::{self, Load};
-use crate::meter::{Meter, resident};
+use crate::peers;
 use crate::peers::nebula::Nebula;
 use crate::peers::{Peer, with_peer};
 use crate::sample::Sample;
-use crate::{Failure, peers};
 
 /// The number of bytes in a MiB.
 const MIB: f64 = 1048576.0;

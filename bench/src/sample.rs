@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::Failure;
+use harness::Failure;
 
 /// The results of one turn of a workload.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

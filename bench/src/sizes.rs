@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use harness::Failure;
 use macula::MemoryNetwork;
 use nebula::shared::{Key, Map, Presence};
 use nebula::{Node, Service, api, event, service};
@@ -14,8 +15,6 @@ use nebula_voter::Voter;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Builder;
 use tokio::sync::Semaphore;
-
-use crate::Failure;
 
 const ROOM: Key<Presence<String, u64>> = Key::new("room");
 const MAP: Key<Map<u64, u64>> = Key::new("map");

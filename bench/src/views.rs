@@ -3,10 +3,9 @@
 use std::hint::black_box;
 use std::sync::Arc;
 
+use harness::Failure;
 use macula::directory::{MethodRecord, NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
-
-use crate::Failure;
 
 /// The number of methods of each node. All nodes serve the first one.
 const METHODS: u64 = 10;

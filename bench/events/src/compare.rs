@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use crate::args::Args;
+use harness::Failure;
+use harness::args::Args;
+
 use crate::candidates::{CANDIDATES, Candidate, nats};
 use crate::sample::Sample;
 use crate::turn::Times;
 use crate::workload::{Measure, WORKLOADS, Workload};
-use crate::{Failure, report, turn};
+use crate::{report, turn};
 
 /// The settings of a run.
 #[derive(Clone, Debug)]

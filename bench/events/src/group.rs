@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use crate::Failure;
+use harness::Failure;
+use harness::meter::Meter;
+use harness::process::Process;
+
 use crate::candidates::Candidate;
-use crate::meter::Meter;
-use crate::process::Process;
 use crate::workload::Workload;
 
 /// The time for all processes to find each other.

@@ -1,7 +1,8 @@
 //! The entry point; see the library of this package.
 
-use events::args::Args;
-use events::{Failure, compare, publisher, subscriber};
+use events::{compare, publisher, subscriber};
+use harness::Failure;
+use harness::args::Args;
 
 const USAGE: &str = "\
 options: [--rounds 5] [--slice MS] [--only nebula,nats,zenoh] [--quick]";

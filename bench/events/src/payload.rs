@@ -1,8 +1,7 @@
 //! Payloads that begin with a number, so that a subscriber notices lost events and wrong order.
 
 use bytes::{BufMut, Bytes, BytesMut};
-
-use crate::Failure;
+use harness::Failure;
 
 /// The memory that is allocated at once for many payloads, in bytes.
 const CHUNK: usize = 64 << 10;

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use harness::args::Args;
+use harness::{Failure, orders};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::args::Args;
 use crate::candidates::{Connection, Hosted, Publisher, Subscriber, Topic, with_connection};
 use crate::payload::Payloads;
 use crate::round_trips::{self, RoundTrip};
 use crate::workload::Traffic;
-use crate::{Failure, orders};
 
 /// `publish CANDIDATE TRAFFIC BYTES`: publishes as the orders in its input say.
 ///

@@ -2,9 +2,10 @@
 
 use std::fmt::Write;
 
+use harness::targets::{self, TargetRow};
+
 use crate::compare::{Plan, Results};
 use crate::sample::{Sample, median, spread};
-use crate::targets::{self, TargetRow};
 use crate::versions;
 use crate::workload::{Measure, TargetLimit, Workload};
 

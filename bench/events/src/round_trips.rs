@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use harness::Failure;
 use tokio::time::timeout;
-
-use crate::Failure;
 
 /// The time until a first answer is given up, because the other process does not listen yet.
 const FIRST: Duration = Duration::from_millis(100);

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use harness::args::Args;
+use harness::{Failure, orders};
 use tokio::runtime::Runtime;
 
-use crate::args::Args;
 use crate::candidates::{Connection, Publisher, Subscriber, Topic, with_connection};
 use crate::payload::Payloads;
 use crate::workload::Traffic;
-use crate::{Failure, orders};
 
 /// Counts the events that a subscriber has received. Only one task writes it.
 #[derive(Debug, Default)]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::Failure;
+use harness::Failure;
+
 use crate::candidates::Candidate;
 use crate::group::{Count, Group};
 use crate::sample::Sample;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use crate::Failure;
+use harness::Failure;
 
 /// The pattern in which a publisher sends events.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use harness::Failure;
+use harness::targets::TargetRow;
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
 
-use crate::targets::TargetRow;
-use crate::{Failure, TURNS};
+use crate::TURNS;
 
 const MAX_TIME: Duration = Duration::from_millis(50);
 

@@ -3,11 +3,10 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use harness::Failure;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::runtime::Builder;
-
-use crate::Failure;
 
 const BODY: &str = r#"{"id":42}"#;
 /// The last bytes of each answer.

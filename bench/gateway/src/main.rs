@@ -6,20 +6,17 @@
 mod describe;
 mod load;
 mod servers;
-#[path = "../../src/targets.rs"]
-mod targets;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use harness::Failure;
+use harness::targets::TargetRow;
 use nix::time::{clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 
 use crate::load::Load;
-use crate::targets::TargetRow;
-
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The number of turns. The table has the median of each figure.
 const TURNS: usize = 5;
@@ -82,7 +79,7 @@ fn main() -> Result<(), Failure> {
         Some("service") => return servers::service(),
         Some("gateway") => return servers::gateway(),
         Some("describe") => {
-            println!("{}", targets::table(&describe::targets()?));
+            println!("{}", harness::targets::table(&describe::targets()?));
             return Ok(());
         }
         Some(_) => return Err("it takes no argument but `describe`".into()),
@@ -119,7 +116,7 @@ fn main() -> Result<(), Failure> {
             );
         }
     }
-    println!("\n{}", targets::table(&targets));
+    println!("\n{}", harness::targets::table(&targets));
     Ok(())
 }
 

@@ -2,13 +2,12 @@
 
 use axum::routing::post;
 use axum::{Json, Router};
+use harness::Failure;
 use nebula::Service;
 use nebula::prelude::*;
 use nebula_gateway::Gateway;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
-
-use crate::Failure;
 
 const REALM: &str = "bench-gateway";
 

@@ -3,26 +3,18 @@
 //! It starts a Postgres with default settings in a temporary folder, on the loopback interface. Each
 //! candidate has a database of its own there. `--jobs N` and `--turns N` shorten it.
 
-#[path = "../../src/args.rs"]
-#[allow(dead_code, reason = "other benchmarks use the rest")]
-mod args;
 mod of_apalis;
 mod of_nebula;
 mod plain;
-#[path = "../../../nebula-jobs/tests/jobs/postgres.rs"]
-mod postgres;
 mod probe;
-#[path = "../../src/targets.rs"]
-mod targets;
 
-use self::args::Args;
+use harness::Failure;
+use harness::args::Args;
+use harness::targets::TargetRow;
+use test_support::postgres::Postgres;
+
 use self::of_apalis::Setting;
 use self::of_nebula::Way;
-use self::postgres::Postgres;
-use self::targets::TargetRow;
-
-/// An error that ends the program; its message is sufficient.
-type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// With small batches, apalis would take minutes for all jobs.
 const MAX_BATCHES: u64 = 200;
@@ -56,7 +48,7 @@ async fn main() -> Result<(), Failure> {
     let jobs: u64 = args.number_option("--jobs", 20_000)?.max(100);
     let turns: usize = args.number_option("--turns", 3)?.max(1);
     args.end()?;
-    let mut server = Postgres::create(&[]).ok_or("install Postgres: see `.ci/postgres`")?;
+    let mut server = Postgres::create(&[]);
     let port = server.start_on_loopback();
     let mut databases = 0;
     let mut fresh = || {
@@ -123,7 +115,7 @@ async fn main() -> Result<(), Failure> {
          {jobs} jobs are stored, or of {MAX_BATCHES} batches of apalis. Rates are the median of {turns} turns. River is not measured.\n",
         server.sql("postgres", "show server_version"),
     );
-    println!("{}\n| setting of apalis 1.0 | jobs in a second |\n|---|---|", targets::table(&rows));
+    println!("{}\n| setting of apalis 1.0 | jobs in a second |\n|---|---|", harness::targets::table(&rows));
     for (setting, rate) in Setting::ALL.iter().zip(apalis) {
         println!("| {setting} | {rate:.0} |");
     }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use apalis::prelude::*;
 use apalis_postgres::{Config, PgPool, PostgresStorage};
+use harness::Failure;
 
-use crate::Failure;
 use crate::probe::{Probe, connect, text};
 
 #[derive(Clone, Copy)]

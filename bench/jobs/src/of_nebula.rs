@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
+use harness::Failure;
 use nebula::NodeBuilder;
 use nebula::prelude::*;
 use nebula_jobs::Jobs;
 
-use crate::Failure;
 use crate::probe::{CALLERS, Probe, connect, text};
 
 #[service(global)]

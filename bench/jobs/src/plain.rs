@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use futures_util::future::try_join_all;
+use harness::Failure;
 
-use crate::Failure;
 use crate::probe::{CALLERS, connect, text};
 
 const TABLE: &str = "

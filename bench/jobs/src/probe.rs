@@ -3,11 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use harness::Failure;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Client, NoTls};
-
-use crate::Failure;
 
 /// The callers that add at the same time.
 pub const CALLERS: u64 = 16;

@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::time::Instant;
 
-use crate::Failure;
-use crate::delays::p50_p99;
+use harness::Failure;
+use harness::delays::p50_p99;
 
 /// The number of writes, and the bytes of each: about those of a lock.
 const WRITES: usize = 500;

@@ -1,7 +1,8 @@
 //! The entry point; see the library of this package.
 
-use locks::args::Args;
-use locks::{Failure, client, steps, voter};
+use harness::Failure;
+use harness::args::Args;
+use locks::{client, steps, voter};
 
 fn main() -> Result<(), Failure> {
     let mut args = Args::new(std::env::args().skip(1));

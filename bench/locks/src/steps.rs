@@ -2,10 +2,12 @@
 
 use std::time::Instant;
 
+use harness::Failure;
+use harness::machine::{self, Load};
+use harness::table::{self, Row};
+
 use crate::figures::{alone, callers, free, holder_killed, idle, leader_killed, next_holder};
-use crate::machine::{self, Load};
-use crate::table::{self, Row};
-use crate::{Failure, disk, servers};
+use crate::{disk, servers};
 
 /// A part of the run, which returns its rows of the table.
 type Step = fn() -> Result<Vec<Row>, Failure>;

@@ -3,12 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use harness::args::Args;
+use harness::{Failure, orders};
 use nebula::Node;
 use nebula_voter::Voter;
 use tokio::runtime::Runtime;
-
-use crate::args::Args;
-use crate::{Failure, orders};
 
 /// The names of the voters.
 pub const NAMES: [&str; 3] = ["voter-1", "voter-2", "voter-3"];

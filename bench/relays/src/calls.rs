@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::Failure;
+use harness::Failure;
+use harness::delays::p50_p99;
+use harness::targets::TargetRow;
+
 use crate::candidates::nebula::BYTES_PER_SECOND;
-use crate::delays::p50_p99;
 use crate::network::Firewall::{self, Tcp443, UdpToRelay};
 use crate::network::{self, CALLER, RELAY, SERVER};
-use crate::targets::TargetRow;
 
 /// The time that the server has run when the caller starts.
 const HEAD_START: Duration = Duration::from_secs(1);

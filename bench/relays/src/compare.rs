@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::args::Args;
-use crate::candidates::iroh_version;
-use crate::machine::{self, Load};
-use crate::{Failure, calls, idle, targets};
+use harness::args::Args;
+use harness::machine::{self, Load};
+use harness::{Failure, targets};
+
+use crate::{calls, idle};
 
 /// The length of a run.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +73,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         tables += &idle::table(&nebula, &iroh, plan.rest, slow);
     }
     print!("{}", machine::text(&loads));
-    println!("iroh {} with its own relay, over WebSocket.", iroh_version());
+    println!("{} with its own relay, over WebSocket.", harness::versions::locked("iroh"));
     print!("\n{}{tables}", targets::table(&rows));
     Ok(())
 }

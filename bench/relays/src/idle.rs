@@ -6,11 +6,12 @@
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
+use harness::process::Process;
+use harness::targets::TargetRow;
+use harness::{Failure, meter};
+
 use crate::candidates::nebula::KEPT_CONNECTIONS;
 use crate::network::{self, CALLER, Firewall, RELAY};
-use crate::process::Process;
-use crate::targets::TargetRow;
-use crate::{Failure, meter};
 
 const TARGET_NODES: usize = 1000;
 const MAX_MIB: f64 = 100.0;

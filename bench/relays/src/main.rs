@@ -1,7 +1,8 @@
 //! The entry point; see the library of this package.
 
-use relays::args::Args;
-use relays::{Failure, compare, network, roles};
+use harness::Failure;
+use harness::args::Args;
+use relays::{compare, network, roles};
 
 const USAGE: &str = "\
 options:

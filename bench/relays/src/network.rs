@@ -1,15 +1,15 @@
-//! The network of `tests/wide-network`: a relay with a public address, and two machines behind NATs
+//! The network of `tests/support/wide-network`: a relay with a public address, and two machines behind NATs
 //! with firewalls.
 
 use std::net::Ipv4Addr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use crate::Failure;
-use crate::args::Args;
-use crate::process::Process;
+use harness::Failure;
+use harness::args::Args;
+use harness::process::Process;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/wide-network");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/support/wide-network");
 /// No proxy is in that network.
 const PROXY_VARIABLES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
 

@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use harness::args::Args;
+use harness::{Failure, delays, orders};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
-use crate::args::Args;
 use crate::candidates::Product;
 use crate::candidates::iroh::Iroh;
 use crate::candidates::nebula::Nebula;
-use crate::{Failure, delays, orders};
 
 /// The time for a start, and for the last calls of a workload.
 const PATIENCE: Duration = Duration::from_secs(30);

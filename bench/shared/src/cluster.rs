@@ -1,7 +1,7 @@
 //! Processes with one node each, in one cluster.
 
-use crate::Failure;
-use crate::process::Process;
+use harness::Failure;
+use harness::process::Process;
 
 /// A node that the others join, in a process of its own.
 #[derive(Debug)]

@@ -2,8 +2,9 @@
 
 use std::alloc::System;
 
-use shared::args::Args;
-use shared::{Failure, node, redis, steps};
+use harness::Failure;
+use harness::args::Args;
+use shared::{node, redis, steps};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 #[global_allocator]

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use crate::delays::{GAP, LIMIT, ROUND, now, since};
-use crate::{Failure, orders};
+use harness::delays::{GAP, LIMIT, ROUND, now, since};
+use harness::{Failure, orders};
 
 const PROGRAM: &str = "redis-server";
 /// The text in the log of a server that is ready.

@@ -2,10 +2,12 @@
 
 use std::time::Instant;
 
+use harness::Failure;
+use harness::machine::{self, Load};
+use harness::table::{self, Row};
+
 use crate::figures::{changes, idle, memory, newcomer, operations};
-use crate::machine::{self, Load};
-use crate::table::{self, Row};
-use crate::{Failure, redis};
+use crate::redis;
 
 /// A part of the run, which returns its rows of the table.
 type Step = fn() -> Result<Vec<Row>, Failure>;

@@ -4,10 +4,10 @@
 use std::alloc::System;
 use std::hint::black_box;
 
-use bench::Failure;
 use bench::local::{
     Counter, CounterClient, SELECTORS, Up, best, chained, nanoseconds, node, thousand,
 };
+use harness::Failure;
 use nebula::prelude::*;
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 

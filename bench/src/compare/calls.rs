@@ -1,9 +1,10 @@
 //! Runs each workload with all candidates in turn, so that other load on the machine affects all of
 //! them equally.
 
+use harness::Failure;
+
 use super::workload::{WORKLOADS, Workload};
 use super::{Plan, Results};
-use crate::Failure;
 use crate::peers::Candidate;
 use crate::process::{Client, Server};
 

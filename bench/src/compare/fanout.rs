@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use harness::Failure;
+use harness::args::Args;
+use harness::meter::Meter;
 use macula::identity::NodeId;
 use nebula::prelude::at_least;
 
 use super::{Plan, Results};
-use crate::Failure;
-use crate::args::Args;
 use crate::load::{self, Load, Times};
-use crate::meter::Meter;
 use crate::peers::nebula::Nebula;
 use crate::peers::{Peer, Place, Served};
 use crate::process::{Client, Server};
@@ -101,7 +101,7 @@ async fn measure<P: Peer>(
     meter: &Meter,
     warm_up: Load,
     load: Load,
-) -> Result<(Times, crate::meter::Used), Failure> {
+) -> Result<(Times, harness::meter::Used), Failure> {
     load::run(peer, warm_up).await?;
     let mark = meter.mark()?;
     let times = load::run(peer, load).await?;

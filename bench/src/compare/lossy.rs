@@ -5,10 +5,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use harness::Failure;
 use macula::MemoryNetwork;
 
 use super::{Plan, Results};
-use crate::Failure;
 use crate::load::{self, Load, Times};
 use crate::peers::Peer;
 use crate::peers::nebula::Nebula;

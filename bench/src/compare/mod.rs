@@ -11,14 +11,15 @@ pub mod workload;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::args::Args;
 use crate::local::{self, Local};
 use crate::peers::{CANDIDATES, Candidate, nats};
 use crate::report;
 use crate::sample::Series;
-use crate::{Failure, micro, role};
+use crate::{micro, role};
 
 use fanout::Fanout;
+use harness::Failure;
+use harness::args::Args;
 use lossy::Lossy;
 
 /// The parts of a comparison, in the order in which they run.

@@ -1,7 +1,8 @@
 //! Measurements of the setup of connections and nodes.
 
+use harness::Failure;
+
 use super::{Plan, Results};
-use crate::Failure;
 use crate::peers::macula::MANY;
 use crate::process::{Client, Process, Server};
 use crate::sample::median;

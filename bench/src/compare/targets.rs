@@ -1,8 +1,9 @@
 //! The targets for the results.
 
+use harness::targets::TargetRow;
+
 use super::Results;
 use crate::sample::Sample;
-use crate::targets::TargetRow;
 
 const NOT_MEASURED: &str = "not measured in this run";
 

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use harness::Failure;
 
 use super::Peer;
-use crate::Failure;
 use crate::load::Times;
 
 /// The payload of the call on a new connection.

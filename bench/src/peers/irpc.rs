@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use harness::Failure;
+use harness::tls;
 use irpc::channel::oneshot;
 use irpc::rpc::RemoteService;
 use irpc::{Client, WithChannels, rpc_requests};
@@ -12,8 +14,7 @@ use noq::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use noq::{ClientConfig, Endpoint, ServerConfig, TransportConfig};
 use serde::{Deserialize, Serialize};
 
-use super::{Peer, Place, Served, tls};
-use crate::Failure;
+use super::{Peer, Place, Served};
 
 const STREAMS: u32 = 256;
 const WINDOW: u32 = 24 << 20;

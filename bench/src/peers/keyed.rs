@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use harness::Failure;
 use macula::MemoryNetwork;
 use nebula::prelude::*;
 use nebula::{NodeBuilder, Policy, Service};
 
 use super::nebula::{EchoerClient, Parrot};
 use super::{Peer, Place, Served};
-use crate::Failure;
 
 const COOKIE: &str = "for measurements on loopback only";
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use harness::Failure;
 use macula::identity::{Cookie, NodeId};
 use macula::rpc::admission::Gate;
 use macula::rpc::{
@@ -14,7 +15,6 @@ use macula::{Mesh, MeshBuilder};
 
 use super::connects::PAYLOAD;
 use super::{Peer, Place, Served};
-use crate::Failure;
 use crate::load::Times;
 
 /// The number of nodes that a server runs for measurements of connections.

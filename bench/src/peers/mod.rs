@@ -13,15 +13,14 @@ pub mod quinn_mux;
 pub mod quinn_streams;
 pub mod ractor;
 pub mod tarpc;
-pub mod tls;
 pub mod tls_mux;
 pub mod tonic;
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use harness::Failure;
 
-use crate::Failure;
 use crate::load::Times;
 
 /// A client of one candidate; clones share its connection.

@@ -5,9 +5,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use harness::Failure;
 use tokio::sync::{Notify, oneshot};
-
-use crate::Failure;
 
 /// The size of the length and the id.
 const HEADER: usize = 12;

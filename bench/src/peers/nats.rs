@@ -5,11 +5,11 @@ use std::process::Stdio;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use harness::Failure;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 use super::{Peer, Place, Served};
-use crate::Failure;
 
 const SUBJECT: &str = "echo";
 /// The text before the address in the log of the broker.

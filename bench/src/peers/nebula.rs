@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use harness::Failure;
 use macula::{Io, MemoryNetwork};
 use nebula::prelude::*;
 use tokio::time::Instant;
@@ -10,7 +11,6 @@ use tokio::time::Instant;
 use super::connects::PAYLOAD;
 use super::macula::{MANY, SETTLES};
 use super::{Peer, Place, Served};
-use crate::Failure;
 use crate::load::Times;
 
 const COOKIE: &str = "for measurements on loopback only";

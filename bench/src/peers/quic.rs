@@ -5,15 +5,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use harness::Failure;
+use harness::tls;
 use macula::MemoryNetwork;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig,
     TransportConfig, VarInt,
 };
-
-use super::tls;
-use crate::Failure;
 
 /// Sets the maximum datagram size for MTU discovery, in bytes, for comparisons with nodes that
 /// raise it themselves.

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use harness::Failure;
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use tokio::sync::OnceCell;
 
 use super::mux::{Batch, Caller, Sink, Source, answer};
 use super::quic::{On, endpoint};
 use super::{Peer, Place, Served};
-use crate::Failure;
 
 /// The maximum number of concurrent streams of a peer; one is used.
 const STREAMS: u32 = 64;

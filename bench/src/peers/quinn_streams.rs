@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use harness::Failure;
 use quinn::{Connection, Endpoint};
 use tokio::sync::OnceCell;
 
 use super::quic::{On, endpoint};
 use super::{Peer, Place, Served};
-use crate::Failure;
 
 /// The maximum number of concurrent streams of a peer, which is the number of callers.
 const STREAMS: u32 = 256;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future};
+use harness::Failure;
 use tarpc::client::Config;
 use tarpc::context::{self, Context};
 use tarpc::serde_transport::tcp;
@@ -9,7 +10,6 @@ use tarpc::server::{BaseChannel, Channel};
 use tarpc::tokio_serde::formats::Bincode;
 
 use super::{Peer, Place, Served};
-use crate::Failure;
 
 /// The maximum size of a frame; the default is 8 MiB.
 const FRAME: usize = 32 << 20;

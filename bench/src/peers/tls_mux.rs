@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use harness::Failure;
+use harness::tls;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::mux::{Batch, Caller, Sink, Source, answer};
-use super::{Peer, Place, Served, tls};
-use crate::Failure;
+use super::{Peer, Place, Served};
 
 /// The maximum size of a read.
 const READ: usize = 64 << 10;

@@ -8,9 +8,9 @@ use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Response, Status};
 
 use super::{Peer, Place, Served};
-use crate::Failure;
 use generated::echoer_client::EchoerClient;
 use generated::echoer_server::{Echoer, EchoerServer};
+use harness::Failure;
 
 /// The maximum size of a message; the default is 4 MiB.
 const LARGEST: usize = 32 << 20;

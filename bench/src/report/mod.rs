@@ -10,7 +10,7 @@ use crate::compare::{Plan, Results, targets};
 pub fn print(plan: &Plan, results: &Results) {
     println!("{}", machine::describe(plan, results));
     if plan.has_targets() {
-        println!("{}", crate::targets::table(&targets::targets(results)));
+        println!("{}", harness::targets::table(&targets::targets(results)));
     }
     println!("{}", tables::figures(results));
 }

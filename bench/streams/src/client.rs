@@ -5,13 +5,13 @@ mod latency;
 
 use std::time::{Duration, Instant};
 
+use harness::args::Args;
+use harness::{Failure, orders};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use self::busy_stream::BusyStream;
-use crate::args::Args;
 use crate::candidates::{Items, Peer, ReadItems, with_peer};
-use crate::{Failure, orders};
 
 /// The longest time for an order.
 const LIMIT: Duration = Duration::from_secs(120);

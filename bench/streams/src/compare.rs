@@ -2,11 +2,13 @@
 
 use std::time::Instant;
 
-use crate::args::Args;
-use crate::machine::{self, Load};
+use harness::args::Args;
+use harness::machine::{self, Load};
+use harness::{Failure, targets};
+
 use crate::pair::Pair;
 use crate::workloads::{self, Scale, Workload};
-use crate::{Failure, candidates, report, targets};
+use crate::{candidates, report};
 
 /// A short run, which shows that everything works.
 const QUICK: Plan = Plan { turns: 3, scale: Scale { items: 2 << 10, time: 400 } };

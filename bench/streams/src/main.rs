@@ -1,7 +1,8 @@
 //! The entry point; see the library of this package.
 
-use streams::args::Args;
-use streams::{Failure, client, compare, server, tls};
+use harness::args::Args;
+use harness::{Failure, tls};
+use streams::{client, compare, server};
 
 const USAGE: &str = "\
 options:

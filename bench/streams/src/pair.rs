@@ -1,9 +1,10 @@
 //! The processes of one turn: a server and its client.
 
-use crate::Failure;
+use harness::Failure;
+use harness::meter::cpu_time;
+use harness::process::Process;
+
 use crate::candidates::Candidate;
-use crate::meter::cpu_time;
-use crate::process::Process;
 
 /// A server and a client that is connected to it.
 #[derive(Debug)]

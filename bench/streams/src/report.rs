@@ -2,19 +2,13 @@
 
 use std::fmt::Write;
 
-use crate::targets::TargetRow;
-use crate::workloads::{Figure, TargetLimit, Workload};
+use harness::targets::TargetRow;
 
-/// The versions of all packages that this program was built with.
-const LOCK: &str = include_str!("../Cargo.lock");
+use crate::workloads::{Figure, TargetLimit, Workload};
 
 /// The versions of the other candidates.
 pub fn versions() -> String {
-    let version = |package| {
-        let (_, rest) = LOCK.split_once(&format!("name = \"{package}\"\nversion = \""))?;
-        Some(format!("{package} {}", rest.split('"').next()?))
-    };
-    ["quinn", "tonic", "irpc"].into_iter().filter_map(version).collect::<Vec<_>>().join(", ")
+    ["quinn", "tonic", "irpc"].map(harness::versions::locked).join(", ")
 }
 
 /// The table of a workload. `turns` has the values of each turn for each column.

@@ -1,10 +1,10 @@
 //! A process with the server of a candidate.
 
+use harness::args::Args;
+use harness::{Failure, orders};
 use tokio::runtime::Runtime;
 
-use crate::args::Args;
 use crate::candidates::{Peer, with_peer};
-use crate::{Failure, orders};
 
 /// `server CANDIDATE`: serves until the input is closed.
 ///

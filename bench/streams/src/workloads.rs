@@ -1,6 +1,7 @@
 //! The workloads, each with the columns and the rows of its table.
 
-use crate::Failure;
+use harness::Failure;
+
 use crate::candidates::{CANDIDATES, Candidate, find};
 use crate::pair::Pair;
 

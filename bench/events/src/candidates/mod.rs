@@ -7,8 +7,8 @@ pub mod nebula;
 pub mod zenoh;
 
 use bytes::Bytes;
+use harness::Failure;
 
-use crate::Failure;
 use crate::round_trips::RoundTrip;
 use crate::workload::Traffic;
 

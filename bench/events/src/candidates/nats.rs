@@ -11,10 +11,11 @@ use std::process::{Child, Command, Stdio};
 use async_nats::{Client, ConnectOptions};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use harness::Failure;
 
 use super::{Connection, Hosted, Publisher, Subscriber, Topic};
+use crate::payload;
 use crate::workload::Traffic;
-use crate::{Failure, payload};
 
 /// The text before the address in the log of the broker.
 const LISTENING: &str = "Listening for client connections on ";

@@ -4,14 +4,15 @@
 //! full. By default, the oldest events would be dropped instead.
 
 use bytes::Bytes;
+use harness::Failure;
 use nebula::pubsub::Subscription;
 use nebula::{Node, NodeBuilder, api, event, service};
 use serde::{Deserialize, Serialize};
 
 use super::{Connection, Hosted, Publisher, Subscriber, Topic};
+use crate::payload;
 use crate::round_trips::RoundTrip;
 use crate::workload::Traffic;
-use crate::{Failure, payload};
 
 /// The realm and the cookie of the nodes.
 const CLUSTER: &str = "bench";

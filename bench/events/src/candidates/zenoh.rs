@@ -7,14 +7,15 @@
 use std::net::{Ipv4Addr, TcpListener};
 
 use bytes::Bytes;
+use harness::Failure;
 use zenoh::handlers::FifoChannelHandler;
 use zenoh::qos::CongestionControl;
 use zenoh::sample::Sample;
 use zenoh::{Config, Session};
 
 use super::{Connection, Hosted, Publisher, Subscriber, Topic};
+use crate::payload;
 use crate::workload::Traffic;
-use crate::{Failure, payload};
 
 /// A peer.
 pub struct Zenoh(Session);
@@ -65,17 +66,17 @@ impl Connection for Zenoh {
     async fn publisher(&self, topic: Topic, traffic: Traffic) -> Result<Self::Publisher, Failure> {
         let publisher = self.0.declare_publisher(key(topic));
         let publisher = publisher.congestion_control(CongestionControl::Block);
-        Ok(publisher.express(traffic == Traffic::RoundTrips).await?)
+        publisher.express(traffic == Traffic::RoundTrips).await
     }
 
     async fn subscriber(&self, topic: Topic) -> Result<Self::Subscriber, Failure> {
-        Ok(self.0.declare_subscriber(key(topic)).await?)
+        self.0.declare_subscriber(key(topic)).await
     }
 }
 
 impl Publisher for zenoh::pubsub::Publisher<'static> {
     async fn publish(&mut self, payload: Bytes) -> Result<(), Failure> {
-        Ok(self.put(payload).await?)
+        self.put(payload).await
     }
 }
 

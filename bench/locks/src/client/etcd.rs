@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::stream;
+use harness::Failure;
 use tokio::time::{sleep, timeout};
 use tonic::Request;
 use tonic::client::Grpc;
@@ -16,7 +17,6 @@ use super::etcd_messages::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
     LockRequest, LockResponse, StatusRequest, StatusResponse, UnlockRequest, UnlockResponse,
 };
-use crate::Failure;
 
 /// The duration of a lease in seconds, and how often it is renewed. nebula has 4.5 s and 1 s.
 const LEASE: i64 = 5;

@@ -1,10 +1,10 @@
 //! Locks of nebula and of etcd: [`LockClient`].
 
+use harness::Failure;
 use nebula::Node;
 use nebula::lock::Lock;
 
 use super::etcd::EtcdClient;
-use crate::Failure;
 
 /// Somebody who takes locks.
 #[derive(Clone, Debug)]

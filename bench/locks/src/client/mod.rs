@@ -7,15 +7,15 @@ mod rounds;
 
 use std::time::Duration;
 
+use harness::args::Args;
+use harness::delays::now;
+use harness::{Failure, orders};
 use nebula_voter::Voter;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use self::locks::{HeldLock, LockClient};
-use crate::args::Args;
-use crate::delays::now;
 use crate::voter::start_node;
-use crate::{Failure, orders};
 
 /// The longest time for an order.
 const LIMIT: Duration = Duration::from_secs(60);

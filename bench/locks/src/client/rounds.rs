@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use harness::Failure;
+use harness::delays::{ROUND, now};
 use tokio::time::sleep;
 
 use super::locks::LockClient;
-use crate::Failure;
-use crate::delays::{ROUND, now};
 
 /// How long a lock is held that others want. Then all of them wait for it.
 const HOLD: Duration = Duration::from_millis(20);

@@ -1,10 +1,11 @@
 //! A single voter without a disk, on the node that takes the locks.
 
+use harness::Failure;
+use harness::delays::{ROUND, p50_p99};
+use harness::process::Process;
+use harness::table::Row;
+
 use super::ROUNDS;
-use crate::Failure;
-use crate::delays::{ROUND, p50_p99};
-use crate::process::Process;
-use crate::table::Row;
 
 /// Measures a node that votes alone.
 ///

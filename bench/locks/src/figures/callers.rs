@@ -1,8 +1,10 @@
 //! The number of locks that many callers take and give back.
 
+use harness::Failure;
+use harness::table::Row;
+
 use super::{ROUNDS, median_and_worst, rows};
-use crate::table::Row;
-use crate::{Failure, servers};
+use crate::servers;
 
 const CALLERS: usize = 64;
 /// The target in locks per second.

@@ -1,9 +1,11 @@
 //! The time in which a client with an open session takes a lock that nobody holds.
 
+use harness::Failure;
+use harness::delays::{ROUND, p50_p99};
+use harness::table::Row;
+
 use super::{ROUNDS, rows};
-use crate::delays::{ROUND, p50_p99};
-use crate::table::Row;
-use crate::{Failure, servers};
+use crate::servers;
 
 /// The targets in ms, for p50 and p99.
 const TARGETS: [f64; 2] = [2.5, 10.0];

@@ -3,11 +3,13 @@
 use std::thread;
 use std::time::Duration;
 
+use harness::Failure;
+use harness::delays::now;
+use harness::table::Row;
+
 use super::{ROUNDS, median_and_worst, rows};
-use crate::delays::now;
+use crate::servers;
 use crate::servers::{LockServers, kill_process};
-use crate::table::Row;
-use crate::{Failure, servers};
 
 /// The time after which the other client waits for the lock.
 const WAITS: Duration = Duration::from_secs(1);

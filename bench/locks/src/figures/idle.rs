@@ -3,11 +3,13 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use harness::Failure;
+use harness::meter::{cpu_time, resident};
+use harness::table::Row;
+
 use super::rows;
-use crate::meter::{cpu_time, resident};
+use crate::servers;
 use crate::servers::LockServers;
-use crate::table::Row;
-use crate::{Failure, servers};
 
 const CLIENTS: usize = 100;
 /// The number of processes that have the clients.

@@ -3,11 +3,13 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use harness::Failure;
+use harness::delays::now;
+use harness::table::Row;
+
 use super::{ROUNDS, median_and_worst, rows};
-use crate::delays::now;
+use crate::servers;
 use crate::servers::{LockServers, kill_process, wait_for_leader};
-use crate::table::Row;
-use crate::{Failure, servers};
 
 /// The time after which a lock would be free whose holder has lost it.
 const EXPIRED: Duration = Duration::from_secs(7);

@@ -8,8 +8,9 @@ pub mod idle;
 pub mod leader_killed;
 pub mod next_holder;
 
+use harness::table::Row;
+
 use crate::servers::AllServers;
-use crate::table::Row;
 
 /// The number of rounds of each figure.
 const ROUNDS: usize = 5;

@@ -2,11 +2,13 @@
 
 use std::thread;
 
+use harness::Failure;
+use harness::delays::{ROUND, p50_p99};
+use harness::process::Process;
+use harness::table::Row;
+
 use super::{ROUNDS, rows};
-use crate::delays::{ROUND, p50_p99};
-use crate::process::Process;
-use crate::table::Row;
-use crate::{Failure, servers};
+use crate::servers;
 
 /// The target in ms.
 const TARGET: f64 = 5.0;

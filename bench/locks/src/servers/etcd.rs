@@ -3,13 +3,13 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Child, Command, Stdio};
 
+use harness::Failure;
+use harness::process::Process;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::{LockServers, kill_process};
-use crate::Failure;
 use crate::client::etcd;
-use crate::process::Process;
 
 const PROGRAM: &str = "etcd";
 const MEMBERS: usize = 3;

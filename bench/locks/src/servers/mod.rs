@@ -5,13 +5,13 @@ mod voters;
 
 use std::time::{Duration, Instant};
 
+use harness::Failure;
+use harness::process::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use self::etcd::EtcdMembers;
 use self::voters::Voters;
-use crate::Failure;
-use crate::process::Process;
 
 /// The time until one of the servers leads.
 const LIMIT: Duration = Duration::from_secs(30);

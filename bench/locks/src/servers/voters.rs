@@ -1,10 +1,10 @@
 //! Three processes with a voter each.
 
+use harness::Failure;
+use harness::process::Process;
 use tempfile::TempDir;
 
 use super::LockServers;
-use crate::Failure;
-use crate::process::Process;
 use crate::voter::NAMES;
 
 /// The voters, with their directories.

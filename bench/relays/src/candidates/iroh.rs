@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use harness::Failure;
 use iroh::dns::DnsResolver;
 use iroh::endpoint::{RecvStream, SendStream, presets};
 use iroh::tls::CaTlsConfig;
@@ -12,7 +13,6 @@ use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::Product;
-use crate::Failure;
 use crate::network::RELAY_IP;
 
 const ALPN: &[u8] = b"echo";

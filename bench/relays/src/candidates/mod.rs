@@ -4,11 +4,7 @@ pub mod iroh;
 pub mod nebula;
 
 use bytes::Bytes;
-
-use crate::Failure;
-
-/// The versions of all packages that this program was built with.
-const LOCK: &str = include_str!("../../Cargo.lock");
+use harness::Failure;
 
 /// A product with a relay. A *contact* is one word that tells others how to reach a relay or a
 /// server.
@@ -40,10 +36,4 @@ pub trait Product: 'static {
     ) -> impl Future<Output = Result<Self::IdleNode, Failure>>;
     /// Whether the node has a connection to the relay.
     fn is_connected(node: &Self::IdleNode) -> bool;
-}
-
-/// The version of iroh.
-pub fn iroh_version() -> &'static str {
-    let rest = LOCK.split_once("name = \"iroh\"\nversion = \"").map(|(_, rest)| rest);
-    rest.and_then(|rest| rest.split('"').next()).unwrap_or("of an unknown version")
 }

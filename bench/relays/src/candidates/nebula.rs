@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use harness::Failure;
 use macula::Mesh;
 use macula::identity::Cookie;
 use nebula::prelude::*;
 use nebula::{Limits, NodeBuilder, Reach, RelayLimits};
 
 use super::Product;
-use crate::Failure;
 use crate::network::RELAY_IP;
 
 /// The quota of each node at the relay. The default would be all that large bodies show.

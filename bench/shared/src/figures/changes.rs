@@ -1,10 +1,12 @@
 //! The delay until a new `Presence` entry is seen by other nodes, and the same with Redis.
 
+use harness::Failure;
+use harness::delays::{ROUND, p50_p99};
+use harness::process::Process;
+use harness::table::Row;
+
 use crate::cluster::FirstNode;
-use crate::delays::{ROUND, p50_p99};
-use crate::process::Process;
-use crate::table::Row;
-use crate::{Failure, redis};
+use crate::redis;
 
 /// The number of rounds.
 const ROUNDS: usize = 10;

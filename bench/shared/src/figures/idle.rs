@@ -6,13 +6,12 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use harness::Failure;
+use harness::table::Row;
 use macula::MemoryNetwork;
 use nebula::Node;
 use nebula::shared::{Counter, Key, Map, Presence};
 use tokio::time::sleep;
-
-use crate::Failure;
-use crate::table::Row;
 
 const NODES: u8 = 10;
 /// The latency of a datagram.

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use crate::Failure;
+use harness::Failure;
+use harness::table::Row;
+
 use crate::cluster::FirstNode;
-use crate::table::Row;
 
 /// The number of entries.
 const ENTRIES: usize = 100_000;

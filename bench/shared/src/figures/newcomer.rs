@@ -1,8 +1,9 @@
 //! The time until a new node has all entries of a `Presence` or a `Map`.
 
-use crate::Failure;
+use harness::Failure;
+use harness::table::Row;
+
 use crate::cluster::FirstNode;
-use crate::table::Row;
 
 /// The number of entries.
 const ENTRIES: usize = 10_000;

@@ -1,8 +1,9 @@
 //! The time of single reads and writes of shared objects, on a node that sends its changes to another one.
 
-use crate::Failure;
+use harness::Failure;
+use harness::table::Row;
+
 use crate::cluster::FirstNode;
-use crate::table::Row;
 
 /// The number of entries of each object.
 const ENTRIES: usize = 10_000;

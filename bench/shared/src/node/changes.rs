@@ -1,12 +1,11 @@
 //! Entries that one node tracks one after another, and how long they take to the watchers on other nodes.
 
+use harness::Failure;
+use harness::delays::{GAP, LIMIT, ROUND, now, since};
 use nebula::Node;
 use nebula::shared::{Change, Key, Presence, Tracked};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
-
-use crate::Failure;
-use crate::delays::{GAP, LIMIT, ROUND, now, since};
 
 /// Numbered entries, each with the time at which it was tracked.
 const CHANGES: Key<Presence<u64, u64>> = Key::new("changes");

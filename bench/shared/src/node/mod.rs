@@ -7,6 +7,8 @@ use std::alloc::System;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use harness::args::Args;
+use harness::{Failure, orders};
 use nebula::Node;
 use nebula::shared::{Counter, Key, Map, Presence, Tracked};
 use stats_alloc::StatsAlloc;
@@ -14,8 +16,6 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use self::changes::{Changes, Delays};
-use crate::args::Args;
-use crate::{Failure, orders};
 
 /// The objects that all nodes share.
 const ONLINE: Key<Presence<u64, String>> = Key::new("online");
@@ -47,7 +47,7 @@ struct BenchmarkNode {
 /// | `sync presence`, `sync map` | waits for the entries of the others: the time in ms, and the number of keys |
 /// | `heap` | the bytes in use |
 /// | `operations` | the time of each [operation](operations::measure) in ns |
-/// | `change` | makes a [round](crate::delays::ROUND) of changes: nothing |
+/// | `change` | makes a [round](harness::delays::ROUND) of changes: nothing |
 /// | `watch` | begins to watch them: nothing |
 /// | `delays` | how long each change of a round took until it was here, in ms |
 ///

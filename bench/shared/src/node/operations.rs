@@ -3,12 +3,12 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
+use harness::Failure;
 use nebula::Node;
 use nebula::shared::SharedError;
 use tokio::time::sleep;
 
 use super::{HITS, ONLINE, PRICES, value};
-use crate::Failure;
 
 /// The number of calls that are measured together, and how often.
 const CALLS: u64 = 1_000;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use harness::{Failure, tls};
 use irpc::channel::mpsc;
 use irpc::rpc::RemoteService;
 use irpc::{Client, WithChannels, rpc_requests};
@@ -14,7 +15,6 @@ use noq::{
 use serde::{Deserialize, Serialize};
 
 use super::{Items, Peer, ReadItems, Server, WINDOW, quic};
-use crate::{Failure, tls};
 
 /// Requests that are queued for the server, and items for a reader in the same process.
 const QUEUE: usize = 64;

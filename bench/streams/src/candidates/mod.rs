@@ -10,8 +10,7 @@ pub mod quinn;
 pub mod tonic;
 
 use bytes::Bytes;
-
-use crate::Failure;
+use harness::Failure;
 
 /// The receive window of a connection, in bytes. That of a stream is half of it.
 const WINDOW: u32 = 24 << 20;

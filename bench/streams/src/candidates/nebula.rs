@@ -3,11 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
+use harness::Failure;
 use nebula::prelude::*;
 use nebula::stream;
 
 use super::{Items, Peer, ReadItems, Server};
-use crate::Failure;
 
 /// The service.
 #[service(global)]

@@ -3,9 +3,8 @@
 
 use std::net::{SocketAddr, UdpSocket};
 
+use harness::Failure;
 use socket2::{Domain, Protocol, Socket, Type};
-
-use crate::Failure;
 
 /// The size of packets in bytes, from the start.
 pub(super) const MTU: u16 = 6500;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use harness::{Failure, tls};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, Endpoint, EndpointConfig, MtuDiscoveryConfig, RecvStream, SendStream,
@@ -15,7 +16,6 @@ use quinn::{
 
 use super::congestion::BoundedCubicFactory;
 use super::{Items, Peer, ReadItems, Server, WINDOW, quic};
-use crate::{Failure, tls};
 
 /// The size in bytes of the chunks that are written.
 const CHUNK: usize = 64 << 10;

@@ -13,9 +13,9 @@ use tonic::transport::{
 use tonic::{Response, Status, Streaming};
 
 use super::{Items, Peer, ReadItems, Server, WINDOW};
-use crate::Failure;
 use generated::source_client::SourceClient;
 use generated::source_server::{Source, SourceServer};
+use harness::Failure;
 
 const HOST: &str = "localhost";
 /// The first and the last line of a certificate in text form.

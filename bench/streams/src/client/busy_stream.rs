@@ -1,9 +1,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use harness::Failure;
 use tokio::task::JoinHandle;
 
-use crate::Failure;
 use crate::candidates::{Items, Peer, ReadItems};
 
 /// An endless stream that a task reads as fast as it can, until this is dropped.

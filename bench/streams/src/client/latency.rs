@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use harness::Failure;
+use harness::delays::p50_p99;
 use tokio::task::JoinSet;
 use tokio::time::interval;
 
 use super::busy_stream::BusyStream;
-use crate::Failure;
 use crate::candidates::{Items, Peer, ReadItems};
-use crate::delays::p50_p99;
 
 /// The size of the single item of a stream, and of the argument of a call.
 const SMALL: u64 = 64;

@@ -1,4 +1,4 @@
-//! Child processes that run this program as publisher or subscriber.
+//! Child processes that run this program in another role.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
