@@ -1,0 +1,33 @@
+name: Steps of .ci/run
+
+on:
+  workflow_call:
+    inputs:
+      steps:
+        type: string
+        required: true
+      minutes:
+        type: number
+        default: 45
+
+jobs:
+  run:
+    runs-on: ubuntu-latest
+    timeout-minutes: ${{ inputs.minutes }}
+    # The tests need Debian's packages, and root with the right to create network namespaces.
+    container:
+      image: rust:1.95-trixie
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The step `released` builds earlier commits.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory '*'
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ inputs.steps }}
+      - run: .ci/run install ${{ inputs.steps }}
