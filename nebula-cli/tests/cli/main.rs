@@ -10,6 +10,7 @@ mod jobs;
 #[cfg(unix)]
 mod lock;
 mod operate;
+mod script_options;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Output, Stdio};
