@@ -350,6 +350,7 @@ async fn seeds_and_nodes_may_have_addresses_of_ipv6() {
 
 /// Uses real sockets. By default a node listens on an address that its seeds can reach.
 #[tokio::test]
+#[ignore = "needs IPv6 on loopback"]
 async fn default_listen_address_has_the_ip_family_of_a_loopback_seed() {
     let cookie = Cookie::generate();
     let node = |name: &str| {
@@ -357,10 +358,6 @@ async fn default_listen_address_has_the_ip_family_of_a_loopback_seed() {
         node.local_discovery(false).seeds_from_env(false)
     };
     let here = SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 0));
-    if std::net::UdpSocket::bind(here).is_err() {
-        eprintln!("this machine has no IPv6");
-        return;
-    }
     let a = node("a").listen(here).start().await.unwrap();
     let b = node("b").seed(a.addr().to_string()).start().await.unwrap();
     assert!(b.addr().is_ipv6() && b.addr().ip().is_loopback(), "{}", b.addr());

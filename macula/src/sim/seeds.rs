@@ -17,7 +17,9 @@ pub(super) fn each(name: &str, usual: u64, scenario: impl Fn(u64) -> Result<(), 
     };
     for seed in seeds {
         if let Err(reason) = scenario(seed) {
-            panic!("SEED={seed} cargo test -p macula --lib sim::{name}   # {reason}");
+            panic!(
+                "SEED={seed} cargo test -p macula --lib sim::{name} -- --include-ignored   # {reason}"
+            );
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn each<T>(
     seeds
         .map(|seed| {
             in_paused_time(|| scenario(seed)).unwrap_or_else(|reason| {
-                panic!("SEED={seed} cargo test -p nebula --lib sim::{name}   # {reason}")
+                panic!("SEED={seed} cargo test -p nebula --lib sim::{name} -- --include-ignored   # {reason}")
             })
         })
         .collect()

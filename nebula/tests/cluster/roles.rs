@@ -113,6 +113,7 @@ impl io::Write for Lines {
 
 #[tokio::test(start_paused = true)]
 async fn generic_node_in_the_topology_logs_that_it_never_votes() {
+    test_support::isolate!();
     let lines = Lines::default();
     let writer = lines.clone();
     let log = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone());

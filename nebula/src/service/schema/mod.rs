@@ -9,7 +9,7 @@
 //! whose form is not found accepts more values than the type, and its `description` says so.
 //!
 //! Behind a buffer of serde, types are known only by the words of their errors, such as `struct Order`
-//! ([`wanted`]). `tests/values/schemas.rs` fails if a release of serde changes them.
+//! ([`wanted`]). `tests/codec/schemas.rs` fails if a release of serde changes them.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]

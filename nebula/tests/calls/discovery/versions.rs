@@ -45,6 +45,7 @@ impl Write for Lines {
 /// A service with an invalid version causes a warning, since no client can require that version.
 #[tokio::test(start_paused = true)]
 async fn invalid_service_version_is_logged_as_a_warning() {
+    test_support::isolate!();
     let lines = Lines::default();
     let writer = lines.clone();
     let log = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone());

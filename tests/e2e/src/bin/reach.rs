@@ -1,4 +1,4 @@
-//! Nodes for `tests/reach.rs`, which runs them on machines behind NATs:
+//! Nodes for `tests/processes/nat.rs`, which runs them on machines behind NATs:
 //!
 //! | arguments | what it does |
 //! |---|---|
