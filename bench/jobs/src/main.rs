@@ -115,7 +115,10 @@ async fn main() -> Result<(), Failure> {
          {jobs} jobs are stored, or of {MAX_BATCHES} batches of apalis. Rates are the median of {turns} turns. River is not measured.\n",
         server.sql("postgres", "show server_version"),
     );
-    println!("{}\n| setting of apalis 1.0 | jobs in a second |\n|---|---|", harness::targets::table(&rows));
+    println!(
+        "{}\n| setting of apalis 1.0 | jobs in a second |\n|---|---|",
+        harness::targets::table(&rows)
+    );
     for (setting, rate) in Setting::ALL.iter().zip(apalis) {
         println!("| {setting} | {rate:.0} |");
     }
