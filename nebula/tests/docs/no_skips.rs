@@ -2,7 +2,7 @@
 
 use crate::page::{files, read};
 
-/// CI runs the first two kinds, and the nightly tier all three.
+/// The nightly tier runs all three kinds; CI runs the first, and the second except simulations.
 const REASONS: [&str; 3] = [" = \"needs ", " = \"slow", " = \"nightly"];
 
 #[test]

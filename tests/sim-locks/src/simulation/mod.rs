@@ -35,9 +35,8 @@ fn run_all(runs: u64, run: impl Fn(u64) -> Result<(), String> + Sync) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn no_node_counts_on_a_session_that_is_over() {
-    let runs = test_support::by_profile(1000, 100_000, 100_000);
+    let runs = test_support::by_profile(1000, 1000, 100_000);
     run_all(runs, |seed| World::new(seed, Fault::None).run(RUN_SECONDS));
 }
 
