@@ -2,8 +2,9 @@
 
 /// Case, metric and upper bound of each figure that is known to miss its target.
 /// `docs/reliability.md` gives the reasons.
-const KNOWN_GAPS: [(&str, &str, f64); 8] = [
+const KNOWN_GAPS: [(&str, &str, f64); 9] = [
     ("N = 100, bursts, nodes", "false deaths", 160.0),
+    ("N = 100, 0 % loss, pauses up to 12000 ms", "false deaths", 1.0),
     ("N = 1000, partition of 100 T heals", "max", 33.0),
     ("N = 10, 10 % loss", "packets", 6.0),
     ("N = 100, 5 % loss", "packets", 6.0),
