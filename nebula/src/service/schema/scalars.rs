@@ -35,6 +35,17 @@ const TEXTS: [(&str, &str); 19] = [
     ("http://a.aa/", "uri"),
 ];
 
+/// Samples for common types that reject all of [`TEXTS`]: ULIDs, networks, durations, and the
+/// timestamps of jiff and time. Without a sample, the fields after such a type cannot be explored.
+const FALLBACK_TEXTS: [&str; 6] = [
+    "00000000000000000000000001",
+    "10.0.0.0/8",
+    "1s",
+    "1.000000000",
+    "2020-01-01T00:00:00+00:00[UTC]",
+    "2020-01-01 00:00:00.0 +00:00:00",
+];
+
 /// The schema of a kind that has no parts.
 pub(super) fn schema_of(kind: Kind) -> Option<Value> {
     Some(match kind {
@@ -106,6 +117,9 @@ impl Explorer<'_, '_> {
             }
         }
         let least = formats.first().map(|(text, _)| *text).or(plain).map(Sample::text);
+        let least = least.or_else(|| {
+            self.first_accepted(place, &mut FALLBACK_TEXTS.into_iter().map(Sample::text))
+        });
         let schemas =
             formats.iter().map(|(_, format)| json!({ "type": "string", "format": format }));
         match formats.is_empty() {

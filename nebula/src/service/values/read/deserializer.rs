@@ -5,6 +5,7 @@ use serde::de::value::SeqDeserializer;
 use serde::de::{Deserializer, Error as _, Unexpected, Visitor};
 
 use super::entries::{EntryReader, VariantReader};
+use super::raw_json::RAW_VALUE;
 use super::{ReadError, Result, ValueReader};
 use crate::service::values::Format;
 use crate::service::values::cbor::{self, CborToken, take_array};
@@ -145,7 +146,14 @@ impl<'de> Deserializer<'de> for &mut ValueReader<'de> {
         self.deserialize_unit(visitor)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        name: &str,
+        visitor: V,
+    ) -> Result<V::Value> {
+        if name == RAW_VALUE {
+            return visitor.visit_map(&mut self.raw_json()?);
+        }
         let value = visitor.visit_newtype_struct(self.descend()?)?;
         self.ascend();
         Ok(value)

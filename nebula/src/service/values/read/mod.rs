@@ -9,6 +9,7 @@
 
 mod deserializer;
 mod entries;
+mod raw_json;
 
 use std::any::type_name;
 use std::fmt;

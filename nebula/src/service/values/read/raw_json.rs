@@ -1,0 +1,39 @@
+//! Reads serde_json's `RawValue`.
+//!
+//! It is written as a struct with one field, but asks for a newtype and then expects a map. Both
+//! use a private name, by which a format is meant to recognise it.
+
+use std::iter::{self, Once};
+
+use serde::de::value::MapDeserializer;
+
+use super::{ReadError, Result, ValueReader};
+use crate::service::values::cbor::{self, CborToken};
+use crate::service::values::samples::TypeKind;
+
+pub(super) const RAW_VALUE: &str = "$serde_json::private::RawValue";
+
+type Entry<'de> = MapDeserializer<'de, Once<(&'static str, &'de str)>, ReadError>;
+
+impl<'de> ValueReader<'de> {
+    /// Reads the JSON text, and returns it as the map that a `RawValue` expects.
+    #[cold]
+    pub(super) fn raw_json(&mut self) -> Result<Entry<'de>> {
+        if let Some(probe) = &mut self.probe {
+            self.bytes = probe.leaf(TypeKind::Text, RAW_VALUE)?;
+        }
+        if !self.is_postcard() {
+            let is_struct = matches!(cbor::take(&mut self.bytes)?, CborToken::Map(Some(1)));
+            if !is_struct || self.text()? != RAW_VALUE {
+                return Err(ReadError::new("invalid type: expected raw JSON"));
+            }
+        }
+        let json = self.text()?;
+        // A `RawValue` trusts its format, and the gateway would copy the text into a response.
+        #[cfg(feature = "json")]
+        serde_json::from_str::<serde::de::IgnoredAny>(json)
+            .map_err(|error| ReadError::new(format!("invalid raw JSON: {error}")))?;
+        self.end_leaf();
+        Ok(MapDeserializer::new(iter::once((RAW_VALUE, json))))
+    }
+}
