@@ -5,75 +5,47 @@ use proc_macro2::{Ident, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::ext::IdentExt as _;
 use syn::{
-    FnArg, GenericParam, ItemTrait, Pat, Path, ReceiverKind, ReturnType, Safety, Signature,
-    TraitItem, TraitItemFn, Type, TypeParamBound,
+    FnArg, GenericParam, ItemTrait, Pat, ReceiverKind, Safety, Signature, Type, WherePredicate,
 };
 
-use super::streams::owned;
 use crate::model::ApiMethod;
-use crate::recover::{CompileErrors, is_api};
-use crate::syntax::{bare, is_context, last_segment, parameters};
-use crate::{keyed, streams, syntax};
+use crate::recover::CompileErrors;
+use crate::signature::arguments::Argument;
+use crate::signature::reply::Style;
+use crate::signature::walk::{bound, only_argument, result_arguments};
+use crate::syntax::{bare, is_context, parameters};
+use crate::{attributes, keyed, syntax};
 
 const MAX_ARGS: usize = 8;
 /// The most methods of a service that a node can advertise; the same as in `macula::directory`.
 const MAX_GLOBAL_METHODS: usize = 256;
-const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
+/// The methods of every client.
+pub(crate) const RESERVED: [&str; 5] = ["new", "local", "with", "within", "clone"];
 
 /// Checks the rules of the trait itself. Returns `false` if no client can be generated for it.
-pub(crate) fn the_trait(
-    item: &ItemTrait,
-    krate: Option<&Path>,
-    errors: &mut CompileErrors,
-) -> bool {
+pub(crate) fn the_trait(item: &ItemTrait, errors: &mut CompileErrors) -> bool {
     let before = errors.count();
-    no_generics(item, errors);
     neither_unsafe_nor_auto(item, errors);
-    let usable = errors.count() == before;
-    only_auto_supertraits(item, errors);
-    only_methods(item, krate, errors);
-    usable
+    futures_are_send(item, errors);
+    errors.count() == before
 }
 
-/// Checks the rules of one `#[api]` method.
-pub(crate) fn the_method(function: &TraitItemFn, is_keyed: bool, errors: &mut CompileErrors) {
-    let sig = &function.sig;
+/// Checks the rules of one `#[api]` method that do not concern its types. Returns `false` if it is
+/// generic.
+pub(crate) fn the_method(sig: &Signature, is_keyed: bool, errors: &mut CompileErrors) -> bool {
+    if is_generic(sig, errors) {
+        return false;
+    }
     name_is_free(sig, errors);
-    is_async(sig, errors);
     no_qualifiers(sig, errors);
-    no_method_generics(sig, errors);
-    match is_keyed {
-        true => keyed::takes_borrowed_self(sig, errors),
-        false => takes_shared_self(sig, errors),
+    if is_keyed {
+        keyed::takes_borrowed_self(sig, errors);
+    } else {
+        takes_shared_self(sig, errors);
     }
     plain_parameters(sig, errors);
     context_comes_first(sig, errors);
-    owned_arguments(sig, errors);
-    few_arguments(sig, errors);
-    owned_reply(sig, errors);
-}
-
-fn no_generics(item: &ItemTrait, errors: &mut CompileErrors) {
-    let generics = &item.generics;
-    if let Some(first) = generics.params.first() {
-        let what = kind_of(first);
-        errors.at(
-            &generics.params,
-            format!("a service has no {what} parameters: write one trait for each concrete type"),
-        );
-    }
-    if let Some(clause) = &generics.where_clause {
-        errors.at(clause, "a service has no `where` clause");
-    }
-}
-
-/// The kind of a generic parameter, for messages.
-pub(crate) fn kind_of(param: &GenericParam) -> &'static str {
-    match param {
-        GenericParam::Lifetime(_) => "lifetime",
-        GenericParam::Type(_) => "type",
-        GenericParam::Const(_) => "const",
-    }
+    true
 }
 
 fn neither_unsafe_nor_auto(item: &ItemTrait, errors: &mut CompileErrors) {
@@ -85,44 +57,13 @@ fn neither_unsafe_nor_auto(item: &ItemTrait, errors: &mut CompileErrors) {
     }
 }
 
-fn only_auto_supertraits(item: &ItemTrait, errors: &mut CompileErrors) {
-    for bound in &item.supertraits {
-        let allowed = match bound {
-            TypeParamBound::Trait(bound) => {
-                let last = bound.path.segments.last();
-                last.is_some_and(|last| last.ident == "Send" || last.ident == "Sync")
-            }
-            TypeParamBound::Lifetime(lifetime) => lifetime.ident == "static",
-            _ => false,
-        };
-        if !allowed {
+fn futures_are_send(item: &ItemTrait, errors: &mut CompileErrors) {
+    for attr in attributes::select(&item.attrs, "async_trait") {
+        if let Some(list) = attr.meta.require_list().ok().filter(|list| !list.tokens.is_empty()) {
             errors.at(
-                bound,
-                "a service has no supertraits but `Send`, `Sync` and `'static` (which it gets \
-                 anyway): a client could not implement them",
+                &list.tokens,
+                "a service runs on any thread: remove `(?Send)` here and on the implementations",
             );
-        }
-    }
-}
-
-fn only_methods(item: &ItemTrait, krate: Option<&Path>, errors: &mut CompileErrors) {
-    for member in &item.items {
-        match member {
-            TraitItem::Type(member) => errors.at(
-                &member.ident,
-                "a service has no associated types: name the concrete type in the methods",
-            ),
-            TraitItem::Const(member) => errors.at(
-                &member.ident,
-                "a service has no associated constants: write a method without `#[api]`",
-            ),
-            TraitItem::Macro(member) if member.attrs.iter().any(|attr| is_api(attr, krate)) => {
-                errors.at(
-                    &member.mac.path,
-                    "`#[api]` goes on a method; a macro here is expanded too late to be read",
-                )
-            }
-            _ => {}
         }
     }
 }
@@ -193,13 +134,6 @@ pub(crate) fn distinct_wire_name(
     !taken
 }
 
-fn is_async(sig: &Signature, errors: &mut CompileErrors) {
-    if sig.asyncness.is_none() {
-        let name = &sig.ident;
-        errors.at(sig.fn_token, format!("a call may cross the network: write `async fn {name}`"));
-    }
-}
-
 fn no_qualifiers(sig: &Signature, errors: &mut CompileErrors) {
     if let Some(word) = sig.constness {
         errors.at(word, "an `#[api]` method is not `const`");
@@ -215,35 +149,52 @@ fn no_qualifiers(sig: &Signature, errors: &mut CompileErrors) {
     }
 }
 
-fn no_method_generics(sig: &Signature, errors: &mut CompileErrors) {
-    if let Some(first) = sig.generics.params.first() {
-        let what = kind_of(first);
+/// Reports a type or const parameter. Lifetimes and bounds on them or on `Self` do no harm.
+fn is_generic(sig: &Signature, errors: &mut CompileErrors) -> bool {
+    let generic = sig.generics.params.iter().find_map(|param| match param {
+        GenericParam::Lifetime(_) => None,
+        GenericParam::Type(param) => Some((&param.ident, "a concrete type")),
+        GenericParam::Const(param) => Some((&param.ident, "a constant")),
+    });
+    if let Some((name, instead)) = generic {
         errors.at(
-            &sig.generics.params,
+            name,
             format!(
-                "an `#[api]` method has no {what} parameters: what crosses the mesh has one \
-                 concrete, owned type"
+                "an `#[api]` method cannot be generic, because the server is compiled without its \
+                 callers: replace `{name}` by {instead}, or remove `#[api]` to keep the method local"
             ),
         );
     }
-    if let Some(clause) = &sig.generics.where_clause {
-        errors.at(clause, "an `#[api]` method has no `where` clause");
-    }
+    generic.is_some()
+}
+
+/// Whether the method has `where Self: Sized`, so that a trait object lacks it.
+pub(crate) fn needs_sized_self(sig: &Signature) -> bool {
+    let mut predicates = sig.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
+    predicates.any(|predicate| {
+        matches!(predicate, WherePredicate::Type(predicate)
+            if bound(&predicate.bounds, "Sized").is_some())
+    })
+}
+
+/// Whether the receiver is `self: Arc<Self>`.
+pub(crate) fn takes_arc(sig: &Signature) -> bool {
+    sig.receiver().is_some_and(|receiver| {
+        matches!(&receiver.kind, ReceiverKind::Typed(_, ty) if only_argument(ty, "Arc").is_some())
+    })
 }
 
 fn takes_shared_self(sig: &Signature, errors: &mut CompileErrors) {
-    const WHY: &str = "many calls run at once, so an `#[api]` method takes `&self`";
+    const WHY: &str = "calls run concurrently, so an `#[api]` method takes `&self`";
     match sig.inputs.first() {
         Some(FnArg::Receiver(receiver)) => match &receiver.kind {
-            ReceiverKind::Reference(_, None, None) => {}
-            ReceiverKind::Reference(_, Some(lifetime), None) => {
-                errors.at(lifetime, "an `#[api]` method has no lifetimes: write `&self`");
-            }
+            ReceiverKind::Reference(_, _, None) => {}
             ReceiverKind::Reference(_, _, Some(_)) => {
                 const ADVICE: &str = "keep what changes behind a `Mutex`, or write `#[service(keyed)]` for one \
                                       object for each key, which runs one call at a time";
                 errors.at(receiver, format!("{WHY}: {ADVICE}"));
             }
+            _ if takes_arc(sig) => {}
             _ => errors.at(receiver, WHY),
         },
         _ => errors.at(&sig.ident, format!("{WHY} first: write `{}(&self, ..)`", sig.ident)),
@@ -256,20 +207,14 @@ fn plain_parameters(sig: &Signature, errors: &mut CompileErrors) {
             FnArg::Receiver(receiver) => (&receiver.attrs, None),
             FnArg::Typed(typed) => (&typed.attrs, Some(&*typed.pat)),
         };
-        for attr in attrs {
-            errors.at(attr, "an `#[api]` method has no attributes on its parameters");
+        for attr in attrs.iter().filter(|attr| attr.path().is_ident("cfg")) {
+            errors.at(attr, "a parameter cannot be conditional: put `#[cfg]` on the method");
         }
         match pat {
             None => {}
             Some(Pat::Ident(pat)) => {
-                if let Some(word) = pat.mutability {
-                    errors.at(
-                        word,
-                        format!("`mut` belongs in the implementation: write `{}` here", pat.ident),
-                    );
-                }
                 if let Some(word) = pat.by_ref {
-                    errors.at(word, format!("arguments are owned: write `{}` here", pat.ident));
+                    errors.at(word, format!("an argument is a plain name: write `{}`", pat.ident));
                 }
                 if let Some((at, sub)) = &pat.subpat {
                     errors.at(quote!(#at #sub), "an argument is a plain name, without a pattern");
@@ -284,11 +229,6 @@ fn plain_parameters(sig: &Signature, errors: &mut CompileErrors) {
     }
 }
 
-/// The types of the parameters that are sent: all but `self` and the context.
-fn argument_types(sig: &Signature) -> Vec<&Type> {
-    parameters(sig).map(|typed| &*typed.ty).filter(|ty| !is_context(ty)).collect()
-}
-
 fn context_comes_first(sig: &Signature, errors: &mut CompileErrors) {
     for (place, ty) in parameters(sig).map(|typed| &*typed.ty).enumerate() {
         let Type::Reference(reference) = bare(ty) else { continue };
@@ -296,117 +236,72 @@ fn context_comes_first(sig: &Signature, errors: &mut CompileErrors) {
             continue;
         }
         if place > 0 {
-            errors.at(ty, "`&Context` comes first, right after `&self`");
+            errors.at(
+                ty,
+                "nebula's `&Context` comes first, right after `&self`; if this is another type, \
+                 write it here with an alias",
+            );
         } else if let Some(word) = reference.mutability {
             errors.at(word, "the context is shared: write `&Context`");
-        } else if let Some(lifetime) = &reference.lifetime {
-            errors.at(lifetime, "an `#[api]` method has no lifetimes: write `&Context`");
+        } else if let Some(lifetime) = reference.lifetime.as_ref().filter(|it| it.ident == "static")
+        {
+            errors.at(lifetime, "the context lives as long as the call: write `&Context`");
         }
     }
 }
 
-fn owned_arguments(sig: &Signature, errors: &mut CompileErrors) {
-    let types = argument_types(sig);
-    for ty in &types {
-        match streams::input(ty) {
-            Some(item) => owned(item, "an item", true, errors),
-            None => owned(ty, "an argument", true, errors),
-        }
-    }
-    streams::one_input(sig, &types, errors);
-}
-
-fn owned_reply(sig: &Signature, errors: &mut CompileErrors) {
-    let ReturnType::Type(_, ty) = &sig.output else { return };
-    match streams::reply(ty) {
-        Some(stream) => {
-            owned(&stream.item, "an item", true, errors);
-            stream.error.iter().for_each(|error| owned(error, "an error", true, errors));
-        }
-        None => owned(ty, "a reply", true, errors),
-    }
-}
-
-fn few_arguments(sig: &Signature, errors: &mut CompileErrors) {
-    let args = argument_types(sig).len();
-    if args > MAX_ARGS {
+/// Checks the number of arguments, and of streams among them.
+pub(crate) fn the_arguments(method: &Ident, args: &[Argument], errors: &mut CompileErrors) {
+    if args.len() > MAX_ARGS {
+        let count = args.len();
         errors.at(
-            &sig.ident,
-            format!("`{}` takes {args} arguments, at most {MAX_ARGS} are possible: put them in a struct", sig.ident),
+            method,
+            format!("`{method}` takes {count} arguments, at most {MAX_ARGS} are possible: put them in a struct"),
+        );
+    }
+    if let Some(second) = args.iter().filter(|argument| argument.is_stream).nth(1) {
+        errors.at(
+            &second.declared,
+            format!("`{method}` takes more than one stream: merge them into one, whose items are an enum"),
         );
     }
 }
 
-/// Checks that only a method with a stream has a limit for its silence.
+pub(crate) const IDLE_NEEDS_STREAM: &str =
+    "`idle` is for methods that take or return a stream: write `timeout` for others";
+
+/// Checks that only a method with a stream has an idle timeout, as far as its spelling shows.
 pub(crate) fn idle_stream(method: &ApiMethod, errors: &mut CompileErrors) {
-    if method.options.idle_ms.is_some() && !method.has_streams() {
+    let has_no_stream = method.input().is_none() && method.reply.is_stream() == Some(false);
+    if method.options.idle_ms.is_some() && has_no_stream {
+        errors.at(&method.ident, IDLE_NEEDS_STREAM);
+    }
+}
+
+/// Checks that a client can implement the method. The compiler checks its error type.
+pub(crate) fn transparent(method: &ApiMethod, errors: &mut CompileErrors) {
+    let (name, reply) = (&method.ident, &method.reply);
+    let spelling = syntax::readable(&reply.spelling);
+    if reply.copy.is_some() {
         errors.at(
-            &method.ident,
-            "`idle` is for methods that take or return a stream: write `timeout` for others",
+            &reply.declared,
+            format!("a client cannot lend what it receives: return `{spelling}`"),
         );
-    }
-}
-
-/// Checks that the client of a transparent service can implement the trait.
-pub(crate) fn transparent(
-    item: &ItemTrait,
-    methods: &[ApiMethod],
-    marked: &[Ident],
-    errors: &mut CompileErrors,
-) {
-    for method in methods {
-        if method.has_streams() {
-            errors.at(
-                &method.ident,
-                "a `transparent` service has no streams, since their items may fail in transport: leave \
-                 out `transparent`",
-            );
-            continue;
-        }
-        transparent_result(method, errors);
-        transparent_context(method, errors);
-    }
-    for member in &item.items {
-        if let TraitItem::Fn(function) = member {
-            transparent_complete(function, marked, errors);
-        }
-    }
-}
-
-fn transparent_result(method: &ApiMethod, errors: &mut CompileErrors) {
-    if last_segment(&method.reply).is_none_or(|last| last.ident != "Result") {
-        let reply = syntax::readable(&method.reply);
+    } else if reply.is_plain() {
         errors.at(
-            &method.reply,
+            &reply.declared,
             format!(
-                "a `transparent` service may fail in transport too: write `Result<{reply}, E>` \
-                 with `E: From<CallError>`"
+                "a call can fail in transport, so a `transparent` method returns a `Result`: write \
+                 `nebula::Result<{spelling}>`, or leave out `transparent`"
             ),
         );
+    } else if reply.style == Style::Stream && result_arguments(&reply.declared).is_some() {
+        errors.at(name, format!("a client must wait for this `Result`: write `async fn {name}`"));
     }
-}
-
-fn transparent_context(method: &ApiMethod, errors: &mut CompileErrors) {
-    if method.takes_context {
-        errors.at(
-            &method.ident,
-            format!(
-                "a client has no `&Context` to give: remove it from `{}`, or leave out `transparent`",
-                method.ident
-            ),
-        );
-    }
-}
-
-fn transparent_complete(function: &TraitItemFn, marked: &[Ident], errors: &mut CompileErrors) {
-    let name = &function.sig.ident;
-    if function.default.is_none() && !marked.contains(name) {
+    if method.context.is_some() {
         errors.at(
             name,
-            format!(
-                "a client cannot run `{name}`: give it a default body, mark it `#[api]`, or leave \
-                 out `transparent`"
-            ),
+            format!("a client has no `&Context` to give: remove it from `{name}`, or leave out `transparent`"),
         );
     }
 }

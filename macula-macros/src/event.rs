@@ -6,10 +6,10 @@ use quote::{quote, quote_spanned};
 use syn::ext::IdentExt as _;
 use syn::{Data, DeriveInput, Fields, Item, LitStr, Member, Path, Type};
 
-use crate::check::kind_of;
 use crate::options::{AttrOption, fault_of_name, options};
 use crate::recover::{self, CompileErrors, at};
 use crate::syntax;
+use crate::syntax::kind_of;
 
 const OPTIONS: &str = "key, keep_last, idempotent, name, version, crate";
 /// The maximum length of a name. It is less than for services, since nebula adds to it.

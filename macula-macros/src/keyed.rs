@@ -66,10 +66,7 @@ pub(crate) fn takes_borrowed_self(sig: &Signature, errors: &mut CompileErrors) {
         "the object stays for the next call, so an `#[api]` method takes `&mut self` or `&self`";
     match sig.inputs.first() {
         Some(FnArg::Receiver(receiver)) => match &receiver.kind {
-            ReceiverKind::Reference(_, None, _) => {}
-            ReceiverKind::Reference(_, Some(lifetime), _) => {
-                errors.at(lifetime, "an `#[api]` method has no lifetimes: write `&mut self`");
-            }
+            ReceiverKind::Reference(..) => {}
             _ => errors.at(receiver, WHY),
         },
         _ => errors.at(&sig.ident, format!("{WHY} first: write `{}(&mut self, ..)`", sig.ident)),
@@ -90,25 +87,43 @@ pub(crate) fn declares_on_leave(item: &ItemTrait) -> bool {
 /// The method that the trait gets.
 pub(crate) fn on_leave(service: &ServiceTrait) -> Option<TokenStream> {
     let krate = &service.krate;
-    (service.args.keyed.is_some() && !declares_on_leave(&service.item)).then(|| {
-        quote! {
-            /// Runs before the object ends, after its last call, for 5 s at most. It does not run after a crash, a lost
-            /// lock, or a call that was cut off. By default it does nothing.
-            fn on_leave(
-                &mut self,
-                reason: #krate::keyed::LeaveReason,
-            ) -> impl ::core::future::Future<Output = ()> + ::core::marker::Send {
-                let _ = reason;
-                ::core::future::ready(())
-            }
+    if service.args.keyed.is_none() || declares_on_leave(&service.item) {
+        return None;
+    }
+    let future = quote!(::core::future::Future<Output = ()> + ::core::marker::Send);
+    let (reason, ready) =
+        (quote!(reason: #krate::keyed::LeaveReason), quote!(::core::future::ready(())));
+    // An implementation with `#[async_trait]` needs exactly the signature which that generates.
+    let (signature, body) = if uses_async_trait(service) {
+        let signature = quote! {
+            <'life0, 'async_trait>(&'life0 mut self, #reason)
+                -> ::core::pin::Pin<::std::boxed::Box<dyn #future + 'async_trait>>
+            where 'life0: 'async_trait, Self: 'async_trait
+        };
+        (signature, quote!(::std::boxed::Box::pin(#ready)))
+    } else {
+        (quote!((&mut self, #reason) -> impl #future), ready)
+    };
+    Some(quote! {
+        /// Runs before the object ends, after its last call, for 5 s at most. It does not run after a crash, a lost
+        /// lock, or a call that was cut off. By default it does nothing.
+        fn on_leave #signature {
+            let _ = reason;
+            #body
         }
     })
 }
 
+/// Whether `#[async_trait]` is below `#[service]`, or was above it and has left its lifetime.
+fn uses_async_trait(service: &ServiceTrait) -> bool {
+    let mut lifetimes = service.methods.iter().flat_map(|method| method.sig.generics.lifetimes());
+    service.async_trait.is_some() || lifetimes.any(|param| param.lifetime.ident == "async_trait")
+}
+
 /// The methods of the client, with those of the service, in which `__K` says whether the client has a key.
 pub(crate) fn client(service: &ServiceTrait, methods: TokenStream) -> TokenStream {
-    let (krate, client, contract) = (&service.krate, &service.client, &service.item.ident);
-    let vis = &service.item.vis;
+    let (krate, client, contract) = (&service.krate, &service.client, service.bound());
+    let vis = service.visibility();
     let free = |name: &str| service.methods.iter().all(|method| method.ident != name);
     let named = free("named").then(|| {
         quote! {

@@ -8,10 +8,11 @@
 //! environment variables that are read are those that Cargo sets for the crate.
 
 // An annotated trait is processed in four steps: its options are parsed (`options`), the trait is
-// converted into plain data (`read`, `model`), every rule is checked and all errors are collected
+// converted into plain data (`read`, `signature`, `model`), every rule is checked and all errors are collected
 // (`check`), and the code is generated (`expand`). An error never removes the trait: valid parts
 // are still expanded, so that the user only sees errors that need a change (`recover`).
 
+mod attributes;
 mod check;
 mod event;
 mod expand;
@@ -25,8 +26,8 @@ mod read;
 mod recover;
 mod roles;
 mod selector;
+mod signature;
 mod status;
-mod streams;
 mod syntax;
 mod topology;
 
@@ -46,7 +47,9 @@ use proc_macro::TokenStream;
 /// ```
 ///
 /// The trait stays an ordinary trait, implemented with plain `async fn`. The macro also generates
-/// `UsersClient`, which has one method for each `#[api]` method.
+/// `UsersClient`, which has one method for each `#[api]` method. It adds the supertraits `Send`,
+/// `Sync` and `'static`, and requires futures to be `Send`. With `#[async_trait]`, the trait can be a
+/// trait object.
 ///
 /// # Options
 ///
@@ -75,15 +78,17 @@ use proc_macro::TokenStream;
 /// - `max_extensions = 3`: how often a handler may extend its call, for methods that do not set
 ///   this themselves; 0 is never, at most 1000.
 /// - `transparent`: the client implements the trait too. Every `#[api]` method then returns a
-///   `Result<_, E>` with `E: From<CallError>`.
+///   `Result` whose error has `From<CallError>`, as `anyhow::Error` and `io::Error` do.
+/// - `client = RemoteUsers`: the name of the client, instead of `UsersClient`.
+/// - `types = "Key = u64, Error = String"`: the concrete types for the trait's type parameters, and
+///   for the associated types that its `#[api]` methods use.
 /// - `crate = "path"`: the path of nebula if it was renamed, instead of `::nebula`.
 ///
 /// # Errors
 ///
 /// A broken rule is a compile error under the token to change; all of a trait's errors are
-/// reported together. The rules: no generics or lifetimes, no associated types or constants, no
-/// supertraits but `Send`, `Sync` and `'static`, and at least one `#[api]` method. A `global` service
-/// with more than 256 methods gets a warning, because no node can serve it.
+/// reported together. The rules: no lifetime or const parameters, no open type parameters, and at
+/// least one `#[api]` method. A `global` service with more than 256 methods gets a warning, because no node can serve it.
 #[proc_macro_attribute]
 pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::service(args.into(), item.into()).into()
@@ -121,12 +126,12 @@ pub fn service(args: TokenStream, item: TokenStream) -> TokenStream {
 ///
 /// # Errors
 ///
-/// The method must be `async`, take `&self`, then optionally `cx: &Context`, then at most 8 named
-/// arguments of owned types, and return an owned type. Outside a `#[service]` trait, `#[api]` is an
-/// error.
+/// The method must be `async`, or return a future or a stream. It takes `&self`, then optionally
+/// `cx: &Context`, then at most 8 named arguments, which may be borrowed but not `&mut`. It has no
+/// type parameters. Outside a `#[service]` trait, `#[api]` is an error.
 #[proc_macro_attribute]
-pub fn api(args: TokenStream, item: TokenStream) -> TokenStream {
-    recover::api_alone(args.into(), item.into()).into()
+pub fn api(_: TokenStream, item: TokenStream) -> TokenStream {
+    recover::api_alone(item.into()).into()
 }
 
 /// Turns a struct or an enum into an event: a value that is published to all nodes that subscribe

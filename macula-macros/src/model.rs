@@ -2,22 +2,28 @@
 //! option is reported and ignored; the others are still used.
 
 use proc_macro2::{Ident, TokenStream};
-use quote::quote;
+use quote::{format_ident, quote};
 use syn::ext::IdentExt as _;
-use syn::{Attribute, ItemTrait, LitStr, Path, Type};
+use syn::spanned::Spanned as _;
+use syn::{Attribute, ItemTrait, LitStr, Path, Signature, Type};
 
 use crate::options::{AttrOption, fault_of_version, options};
-use crate::recover::CompileErrors;
-use crate::streams::StreamReply;
+use crate::recover::{CompileErrors, at, moved_to};
+use crate::signature::arguments::Argument;
+use crate::signature::concrete::{Binding, Concrete};
+use crate::signature::reply::Reply;
 
 /// One annotated trait.
 pub(crate) struct ServiceTrait {
     /// The trait without `#[api]`, with its members in the original order.
     pub(crate) item: ItemTrait,
+    pub(crate) concrete: Concrete,
+    /// The attribute `#[async_trait]`, if it is below `#[service]`.
+    pub(crate) async_trait: Option<Attribute>,
     /// Its valid `#[api]` methods.
     pub(crate) methods: Vec<ApiMethod>,
     /// Its invalid `#[api]` methods.
-    pub(crate) refused: Vec<Ident>,
+    pub(crate) rejected: Vec<RejectedMethod>,
     pub(crate) args: ServiceArgs,
     pub(crate) wire_name: String,
     pub(crate) client: Ident,
@@ -30,9 +36,35 @@ pub(crate) struct ServiceTrait {
     pub(crate) usable: bool,
 }
 
+impl ServiceTrait {
+    /// The visibility of the trait, marked as generated.
+    pub(crate) fn visibility(&self) -> TokenStream {
+        moved_to(self.client.span(), &self.item.vis)
+    }
+
+    /// The trait as a path: `Store<u64>`.
+    pub(crate) fn path(&self) -> TokenStream {
+        self.concrete.path(&self.item.ident)
+    }
+
+    /// The trait as a bound: `Store<u64, Error = String>`.
+    pub(crate) fn bound(&self) -> TokenStream {
+        self.concrete.bound(&self.item.ident)
+    }
+}
+
+/// An `#[api]` method that breaks a rule. The client gets a stub, so that its calls cause no
+/// further errors.
+pub(crate) struct RejectedMethod {
+    pub(crate) sig: Signature,
+    pub(crate) cfgs: Vec<Attribute>,
+}
+
 /// One `#[api]` method.
 pub(crate) struct ApiMethod {
     pub(crate) ident: Ident,
+    /// With the concrete types of the service.
+    pub(crate) sig: Signature,
     pub(crate) marker: Ident,
     pub(crate) wire_name: String,
     /// The tokens that set the wire name, for errors about it.
@@ -44,42 +76,33 @@ pub(crate) struct ApiMethod {
     /// `#[doc]`, `#[cfg]` and `#[deprecated]`: copied to the client's method.
     pub(crate) client_attrs: Vec<Attribute>,
     pub(crate) documented: bool,
-    pub(crate) takes_context: bool,
-    pub(crate) args: Vec<(Ident, Type)>,
-    /// The argument that is a stream, and the type of its items.
-    pub(crate) input: Option<(Ident, Type)>,
-    pub(crate) reply: Type,
-    pub(crate) stream: Option<StreamReply>,
+    /// The `Context` of its parameter `&Context`.
+    pub(crate) context: Option<Type>,
+    pub(crate) args: Vec<Argument>,
+    pub(crate) reply: Reply,
     pub(crate) options: ApiArgs,
 }
 
 impl ApiMethod {
-    /// The names of its arguments with a comma behind each, to call it.
-    pub(crate) fn arg_names(&self) -> TokenStream {
-        let names = self.args.iter().map(|(name, _)| name);
-        quote!(#(#names,)*)
-    }
-
     /// The arguments that are sent with the request: all but a stream.
-    pub(crate) fn values(&self) -> impl DoubleEndedIterator<Item = &(Ident, Type)> {
-        let input = self.input.as_ref().map(|(name, _)| name);
-        self.args.iter().filter(move |(name, _)| Some(name) != input)
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Argument> {
+        self.args.iter().filter(|argument| !argument.is_stream)
     }
 
-    /// The names of these with a comma behind each: a tuple or pattern.
-    pub(crate) fn value_names(&self) -> TokenStream {
-        let names = self.values().map(|(name, _)| name);
-        quote!(#(#names,)*)
+    /// The argument that is a stream.
+    pub(crate) fn input(&self) -> Option<&Argument> {
+        self.args.iter().find(|argument| argument.is_stream)
     }
 
-    /// Whether it takes or returns a stream.
-    pub(crate) fn has_streams(&self) -> bool {
-        self.input.is_some() || self.stream.is_some()
+    /// The alias of its `ReplyForm`, unless its reply is plain.
+    pub(crate) fn form(&self) -> Option<TokenStream> {
+        let alias = format_ident!("__Form{}", self.index, span = at(self.reply.declared.span()));
+        (!self.reply.is_plain()).then(|| quote!(#alias))
     }
 }
 
 const SERVICE: &str = "global, singleton, keyed, name, version, on, policy, timeout, max_extensions, max_concurrent, \
-                       queue, stragglers, wait_for_provider, no_wait, transparent, crate";
+                       queue, stragglers, wait_for_provider, no_wait, transparent, client, types, crate";
 const API: &str = "idempotent, timeout, idle, max_extensions, max_concurrent, queue, on, policy, stragglers, \
                    wait_for_provider, no_wait, spawn, name, version";
 
@@ -94,7 +117,16 @@ pub(crate) struct ServiceArgs {
     pub(crate) version: Option<LitStr>,
     pub(crate) calls: CallSettings,
     pub(crate) transparent: bool,
+    pub(crate) client: Option<Ident>,
+    pub(crate) types: Vec<Binding>,
     pub(crate) krate: Option<Path>,
+}
+
+impl ServiceArgs {
+    /// Whether the client implements the trait. With `keyed`, the option is an error.
+    pub(crate) fn is_transparent(&self) -> bool {
+        self.transparent && self.keyed.is_none()
+    }
 }
 
 /// The options of `#[api(..)]`.
@@ -136,6 +168,8 @@ pub(crate) fn service(tokens: TokenStream, errors: &mut CompileErrors) -> Servic
             "name" => args.name = option.wire_name(errors),
             "version" => args.version = option.text("1.2.0", fault_of_version, errors),
             "transparent" => args.transparent = option.flag(errors),
+            "client" => args.client = option.type_name(errors),
+            "types" => args.types = option.bindings(errors).unwrap_or_default(),
             "crate" => args.krate = option.path(errors),
             _ if args.calls.take(&option, errors) => {}
             _ => option.unknown("`#[service]`", SERVICE, &[(API, "in `#[api(..)]`")], errors),

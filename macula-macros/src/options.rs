@@ -7,9 +7,11 @@ use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::{ToTokens as _, format_ident};
 use syn::ext::IdentExt as _;
 use syn::parse::{ParseStream, Parser as _};
+use syn::punctuated::Punctuated;
 use syn::{Expr, ExprLit, Lit, LitStr, Member, Path, Token};
 
 use crate::recover::CompileErrors;
+use crate::signature::concrete::Binding;
 
 /// The policies without parameters, and the variants of nebula's `Policy`.
 const POLICIES: [(&str, &str); 5] = [
@@ -193,6 +195,29 @@ impl AttrOption {
         // The path has the span of the literal, so that errors about it are shown there.
         let parse = |text: &LitStr| text.parse_with(Path::parse_mod_style).map_err(|_| FORM);
         self.parsed("my::nebula", parse, errors)
+    }
+
+    /// The value of `client = Name`, with or without quotes.
+    pub(crate) fn type_name(&self, errors: &mut CompileErrors) -> Option<Ident> {
+        let name = match self.literal() {
+            Some(Lit::Str(text)) => text.parse().ok(),
+            _ => syn::parse2(self.value.to_token_stream()).ok(),
+        };
+        if name.is_none() {
+            self.lacks(&format!("a name: write `{} = RemoteUsers`", self.name), errors);
+        }
+        name
+    }
+
+    pub(crate) fn bindings(&self, errors: &mut CompileErrors) -> Option<Vec<Binding>> {
+        const EXAMPLE: &str = "Key = u64, Error = String";
+        let parse = |text: &LitStr| {
+            let bindings = text.parse_with(Punctuated::<Binding, Token![,]>::parse_terminated);
+            bindings
+                .map(Vec::from_iter)
+                .map_err(|_| format!("invalid types: write `\"{EXAMPLE}\"`"))
+        };
+        self.parsed(EXAMPLE, parse, errors)
     }
 
     /// The method of nebula's descriptions that sets this choice.

@@ -2,90 +2,109 @@
 
 use proc_macro2::{Ident, TokenStream};
 use quote::ToTokens as _;
-use syn::{ItemTrait, Meta, Pat, PatIdent, Path, TraitItem, TraitItemFn};
+use syn::{Attribute, ItemTrait, Meta, Pat, Path, Signature, TraitItem, Type, parse_quote};
 
-use crate::model::{self, ApiArgs, ApiMethod, ServiceArgs, ServiceTrait};
-use crate::recover::{CompileErrors, is_api};
-use crate::syntax::{is_context, parameters, reply_type};
-use crate::{check, keyed, streams, syntax};
+use crate::attributes::{self, Conditional, remove_api};
+use crate::model::{self, ApiArgs, ApiMethod, RejectedMethod, ServiceArgs, ServiceTrait};
+use crate::recover::CompileErrors;
+use crate::signature::arguments::Argument;
+use crate::signature::concrete::Concrete;
+use crate::signature::reply::Reply;
+use crate::syntax::{bare, is_context, parameters};
+use crate::{check, keyed, syntax};
 
 /// Converts the trait and checks every rule.
 pub(crate) fn read_service(
     mut item: ItemTrait,
-    args: ServiceArgs,
+    mut args: ServiceArgs,
     errors: &mut CompileErrors,
 ) -> ServiceTrait {
-    let krate = args.krate.as_ref();
-    let usable = check::the_trait(&item, krate, errors);
-    let mut methods: Vec<ApiMethod> = Vec::new();
-    let mut marked: Vec<Ident> = Vec::new();
-    let mut refused = Vec::new();
-    let mut api_paths = Vec::new();
+    let concrete = Concrete::read(&item, std::mem::take(&mut args.types), errors);
+    let usable = check::the_trait(&item, errors) && concrete.is_some();
+    let concrete = concrete.unwrap_or_default();
+    let (mut methods, mut rejected, mut api_paths) = (Vec::new(), Vec::new(), Vec::new());
+    let mut marked = 0;
     for member in &mut item.items {
-        let api = take_api(member, krate, &mut api_paths, errors);
-        if let (TraitItem::Fn(function), Some(options)) = (member, api) {
-            let index = u16::try_from(marked.len()).unwrap_or(u16::MAX);
-            marked.push(function.sig.ident.clone());
-            let before = errors.count();
-            check::the_method(function, args.keyed.is_some(), errors);
-            if errors.count() == before {
-                let taken = methods.iter().map(|method| &method.marker);
-                let marker = syntax::marker(&function.sig.ident, taken);
-                let method = method(function, options, index, marker);
+        let apis = take_api(member, args.krate.as_ref(), &mut api_paths, errors);
+        let TraitItem::Fn(function) = member else { continue };
+        for api in apis {
+            let index = u16::try_from(marked).unwrap_or(u16::MAX);
+            marked += 1;
+            let sig = concrete.signature(&function.sig);
+            let taken = methods.iter().map(|method: &ApiMethod| &method.marker);
+            let marker = syntax::marker(&sig.ident, taken);
+            let cfgs = [attributes::select(&function.attrs, "cfg"), api.cfgs].concat();
+            let mut own = CompileErrors::default();
+            let position = Position { index, marker, cfgs: cfgs.clone() };
+            let method = method(&sig, &function.attrs, api.options, position, &args, &mut own);
+            if own.count() > 0 {
+                rejected.push(RejectedMethod { sig, cfgs });
+                errors.extend(own);
+            } else if let Some(method) = method {
                 check::idle_stream(&method, errors);
                 if check::distinct_wire_name(&method, &methods, errors) {
                     methods.push(method);
                 }
-            } else {
-                refused.push(function.sig.ident.clone());
             }
         }
     }
-    check::has_api_methods(&item, marked.len(), errors);
+    check::has_api_methods(&item, marked, errors);
     if let Some(word) = &args.keyed {
         keyed::check(word, &args, &item, &methods, errors);
-    } else if args.transparent {
-        check::transparent(&item, &methods, &marked, errors);
     }
     ServiceTrait {
         wire_name: syntax::on_wire(args.name.as_ref(), &item.ident),
-        client: syntax::client(&item.ident),
+        client: args.client.clone().unwrap_or_else(|| syntax::client(&item.ident)),
         module: syntax::module(&item.ident),
-        krate: args.krate.clone().unwrap_or_else(|| syn::parse_quote!(::nebula)),
+        krate: args.krate.clone().unwrap_or_else(|| parse_quote!(::nebula)),
+        async_trait: attributes::select(&item.attrs, "async_trait").pop(),
         item,
+        concrete,
         methods,
-        refused,
+        rejected,
         args,
         api_paths,
         usable,
     }
 }
 
-/// Removes `#[api]` from a member and reads its options.
+/// One `#[api]`, with a `#[cfg]` for each `cfg_attr` around it.
+struct Api {
+    options: ApiArgs,
+    cfgs: Vec<Attribute>,
+}
+
+/// Removes `#[api]` from a member and reads its options. There are several only if each has a
+/// condition.
 fn take_api(
     member: &mut TraitItem,
     krate: Option<&Path>,
     paths: &mut Vec<Path>,
     errors: &mut CompileErrors,
-) -> Option<ApiArgs> {
+) -> Vec<Api> {
+    let is_method = matches!(member, TraitItem::Fn(_));
     let attrs = match member {
         TraitItem::Fn(member) => &mut member.attrs,
         TraitItem::Const(member) => &mut member.attrs,
         TraitItem::Type(member) => &mut member.attrs,
         TraitItem::Macro(member) => &mut member.attrs,
-        _ => return None,
+        _ => return Vec::new(),
     };
-    let mut options = None;
-    for attr in attrs.extract_if(.., |attr| is_api(attr, krate)) {
+    let mut apis: Vec<Api> = Vec::new();
+    for Conditional { predicates, meta } in remove_api(attrs, krate) {
         let text = |path: &Path| path.to_token_stream().to_string();
-        if paths.iter().all(|path| text(path) != text(attr.path())) {
-            paths.push(attr.path().clone());
+        if paths.iter().all(|path| text(path) != text(meta.path())) {
+            paths.push(meta.path().clone());
         }
-        if options.is_some() {
-            errors.at(attr, "`#[api]` is written twice: put all options into one");
+        if !is_method {
+            errors.at(meta, "`#[api]` goes on a method that is written in the trait itself");
             continue;
         }
-        let tokens = match attr.meta {
+        if apis.iter().any(|api| api.cfgs.is_empty() || predicates.is_empty()) {
+            errors.at(meta, "`#[api]` is written twice: put all options into one");
+            continue;
+        }
+        let tokens = match meta {
             Meta::List(list) => list.tokens,
             Meta::Path(_) => TokenStream::new(),
             Meta::NameValue(pair) => {
@@ -93,29 +112,47 @@ fn take_api(
                 TokenStream::new()
             }
         };
-        options = Some(model::api(tokens, errors));
+        let cfgs = predicates.iter().map(|predicate| parse_quote!(#[cfg(#predicate)])).collect();
+        apis.push(Api { options: model::api(tokens, errors), cfgs });
     }
-    options
+    apis
 }
 
-fn method(function: &TraitItemFn, options: ApiArgs, index: u16, marker: Ident) -> ApiMethod {
-    let sig = &function.sig;
-    let mut typed = parameters(sig).peekable();
-    let takes_context = typed.next_if(|first| is_context(&first.ty)).is_some();
-    let args = typed.filter_map(|typed| match &*typed.pat {
-        Pat::Ident(PatIdent { ident, .. }) => Some((ident.clone(), (*typed.ty).clone())),
+/// What identifies a method in the generated code.
+struct Position {
+    index: u16,
+    marker: Ident,
+    cfgs: Vec<Attribute>,
+}
+
+/// Returns `None` for a generic method, whose types would only cause further errors.
+fn method(
+    sig: &Signature,
+    attrs: &[Attribute],
+    options: ApiArgs,
+    Position { index, marker, cfgs }: Position,
+    service: &ServiceArgs,
+    errors: &mut CompileErrors,
+) -> Option<ApiMethod> {
+    if !check::the_method(sig, service.keyed.is_some(), errors) {
+        return None;
+    }
+    let context = parameters(sig).next().filter(|first| is_context(&first.ty));
+    let context = context.and_then(|first| match bare(&first.ty) {
+        Type::Reference(reference) => Some((*reference.elem).clone()),
+        _ => None,
+    });
+    let args = parameters(sig).filter(|typed| !is_context(&typed.ty));
+    let args = args.filter_map(|typed| match &*typed.pat {
+        Pat::Ident(pat) => Some(Argument::read(&pat.ident, &typed.ty, errors)),
         _ => None,
     });
     let args = args.collect::<Vec<_>>();
-    let reply = reply_type(&sig.output, sig.ident.span());
-    let only = |name: &str| {
-        let named = function.attrs.iter().filter(|attr| attr.path().is_ident(name));
-        named.cloned().collect::<Vec<_>>()
-    };
-    let (cfgs, docs) = (only("cfg"), only("doc"));
-    let client_attrs = [&docs[..], &cfgs, &only("deprecated")].concat();
-    ApiMethod {
+    check::the_arguments(&sig.ident, &args, errors);
+    let docs = attrs.iter().filter(|attr| attr.path().is_ident("doc")).cloned().collect::<Vec<_>>();
+    let method = ApiMethod {
         ident: sig.ident.clone(),
+        sig: sig.clone(),
         marker,
         wire_name: syntax::on_wire(options.name.as_ref(), &sig.ident),
         named_by: match &options.name {
@@ -123,14 +160,16 @@ fn method(function: &TraitItemFn, options: ApiArgs, index: u16, marker: Ident) -
             None => sig.ident.to_token_stream(),
         },
         index,
+        client_attrs: [&docs[..], &cfgs, &attributes::select(attrs, "deprecated")].concat(),
         cfgs,
-        client_attrs,
         documented: !docs.is_empty(),
-        takes_context,
-        input: args.iter().find_map(|(name, ty)| Some((name.clone(), streams::input(ty)?.clone()))),
+        context,
         args,
-        stream: streams::reply(&reply),
-        reply,
+        reply: Reply::read(sig, errors),
         options,
+    };
+    if service.is_transparent() && errors.count() == 0 {
+        check::transparent(&method, errors);
     }
+    Some(method)
 }

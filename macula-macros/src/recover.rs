@@ -1,8 +1,10 @@
 //! Collects errors, and keeps the user's item despite them.
 
-use proc_macro2::{Delimiter, Ident, Span, TokenStream, TokenTree};
+use proc_macro2::{Delimiter, Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote, quote_spanned};
-use syn::{Attribute, Error, ImplItem, Item, Path};
+use syn::{Error, ImplItem, Item, Path};
+
+use crate::attributes::remove_api;
 
 /// All errors found so far, which are reported together.
 #[derive(Debug, Default)]
@@ -31,6 +33,20 @@ impl CompileErrors {
         }
     }
 
+    /// Adds the errors of another collection.
+    pub(crate) fn extend(&mut self, other: Self) {
+        other.all.into_iter().flatten().for_each(|error| self.push(error));
+    }
+
+    /// Takes the first error, as the definition of the type `__Error`. The compiler reports nothing
+    /// about code that uses this type.
+    pub(crate) fn take_error_type(&mut self) -> Option<TokenStream> {
+        let mut errors = std::mem::take(self).all.into_iter().flatten();
+        let first = errors.next()?.to_compile_error();
+        errors.for_each(|error| self.push(error));
+        Some(quote!(type __Error = [(); #first];))
+    }
+
     /// The number of errors, to check whether a step added one.
     pub(crate) fn count(&self) -> usize {
         self.count
@@ -47,6 +63,11 @@ impl CompileErrors {
     }
 }
 
+/// The body of a function that is never compiled, whatever its return type.
+pub(crate) fn error_body() -> TokenStream {
+    quote!({ ::core::convert::identity::<__Error>([]) })
+}
+
 /// Creates an error at everything from one token to another.
 pub(crate) fn between(from: Span, to: Span, message: impl std::fmt::Display) -> Error {
     let mut tokens = quote_spanned!(from=> x);
@@ -61,21 +82,7 @@ pub(crate) fn ends(tokens: &impl ToTokens) -> (Span, Span) {
     (first, spans.last().unwrap_or(first))
 }
 
-/// Whether an attribute is `#[api]` or `#[api(..)]`, also with a path to nebula, which `crate =
-/// ".."` may have set.
-pub(crate) fn is_api(attr: &Attribute, krate: Option<&Path>) -> bool {
-    let path = attr.path();
-    let names = |path: &Path| -> Vec<Ident> {
-        path.segments.iter().map(|segment| segment.ident.clone()).collect()
-    };
-    match names(path).split_last() {
-        Some((last, from)) if last == "api" => {
-            from.last().is_none_or(|from| from == "nebula" || from == "prelude")
-                || krate.is_some_and(|krate| names(krate) == from)
-        }
-        _ => false,
-    }
-}
+const MOCK_ORDER: &str = "`#[service]` goes on the trait, above `#[automock]`";
 
 /// Expands `#[service]` on an item that is not a trait: the unchanged item and an error.
 pub(crate) fn not_a_trait(
@@ -84,11 +91,18 @@ pub(crate) fn not_a_trait(
     mut errors: CompileErrors,
 ) -> TokenStream {
     match &mut item {
+        // mockall copies the attributes of the trait to the items that it generates.
+        Item::Mod(module) if module.ident.to_string().starts_with("__mock") => {
+            errors.at_span(Span::call_site(), MOCK_ORDER);
+        }
+        Item::Struct(mock) if mock.ident.to_string().starts_with("Mock") => {
+            errors.at_span(Span::call_site(), MOCK_ORDER);
+        }
         Item::Impl(item) => {
             // Otherwise each `#[api]` would cause an error of its own.
             for member in &mut item.items {
                 if let ImplItem::Fn(method) = member {
-                    method.attrs.retain(|attr| !is_api(attr, krate));
+                    remove_api(&mut method.attrs, krate);
                 }
             }
             errors.at_span(
@@ -117,10 +131,22 @@ pub(crate) fn start(item: &Item) -> Span {
     token.map_or_else(Span::call_site, |token| token.span())
 }
 
-/// A span at the position of the user's code, for errors, but with the name resolution of the
-/// macro, even if a macro combined the two.
+/// A span at the position of the user's code, for errors, but marked as generated: names resolve as
+/// in the macro, and lints skip it.
 pub(crate) fn at(place: Span) -> Span {
     Span::call_site().located_at(place)
+}
+
+/// Moves all tokens to [`at`] of `place`.
+pub(crate) fn moved_to(place: Span, tokens: impl ToTokens) -> TokenStream {
+    let moved = tokens.into_token_stream().into_iter().map(|mut token| {
+        if let TokenTree::Group(group) = &token {
+            token = Group::new(group.delimiter(), moved_to(place, group.stream())).into();
+        }
+        token.set_span(at(place));
+        token
+    });
+    moved.collect()
 }
 
 /// Expands an item that cannot be parsed: the unchanged item and the error.
@@ -130,15 +156,8 @@ pub(crate) fn unread(item: TokenStream, error: Error, mut errors: CompileErrors)
     quote!(#item #errors)
 }
 
-/// The argument of the `#[api]` that `#[service]` generates.
-pub(crate) const SEEN: &str = "__seen_by_service";
-
-/// Expands `#[api]` outside a `#[service]` trait. The one that `#[service]` generates is removed
-/// together with its item.
-pub(crate) fn api_alone(args: TokenStream, item: TokenStream) -> TokenStream {
-    if args.to_string() == SEEN {
-        return TokenStream::new();
-    }
+/// Expands `#[api]` outside a `#[service]` trait.
+pub(crate) fn api_alone(item: TokenStream) -> TokenStream {
     let error = Error::new(
         Span::call_site(),
         "`#[api]` marks a method of a `#[service]` trait: write `#[service]` above the trait, \
@@ -173,26 +192,7 @@ mod tests {
         let text = not_a_trait(item, None, CompileErrors::default()).to_string();
         assert!(text.contains("struct S") && text.contains("goes on a trait"), "{text}");
 
-        let text = api_alone(TokenStream::new(), "async fn f() {}".parse().unwrap()).to_string();
+        let text = api_alone("async fn f() {}".parse().unwrap()).to_string();
         assert!(text.starts_with("async fn f") && text.contains("compile_error"), "{text}");
-        let left_behind = "const _: () = ();".parse().unwrap();
-        assert!(api_alone(SEEN.parse().unwrap(), left_behind).is_empty());
-    }
-
-    #[test]
-    fn api_is_known_behind_its_path_only() {
-        let is = |attr: Attribute| is_api(&attr, None);
-        assert!(is(syn::parse_quote!(#[api])));
-        assert!(is(syn::parse_quote!(#[nebula::api(idempotent)])));
-        assert!(is(syn::parse_quote!(#[nebula::prelude::api])));
-        assert!(!is(syn::parse_quote!(#[rocket::api])));
-        assert!(!is(syn::parse_quote!(#[cfg(api)])));
-        let is = |attr: Attribute| is_api(&attr, Some(&syn::parse_quote!(::my::neb)));
-        assert!(is(syn::parse_quote!(#[my::neb::api])));
-        assert!(is(syn::parse_quote!(#[::my::neb::api(idempotent)])));
-        assert!(is(syn::parse_quote!(#[my::neb::prelude::api])));
-        assert!(is(syn::parse_quote!(#[api])));
-        assert!(!is(syn::parse_quote!(#[neb::api])));
-        assert!(!is(syn::parse_quote!(#[my::neb::api::other])));
     }
 }

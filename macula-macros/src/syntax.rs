@@ -6,9 +6,11 @@ use quote::{ToTokens, format_ident, quote};
 use syn::ext::IdentExt as _;
 use syn::parse::Parser as _;
 use syn::{
-    Error, FnArg, GenericArgument, LitStr, PatType, Path, PathArguments, PathSegment, ReturnType,
-    Signature, Type,
+    Error, FnArg, GenericArgument, GenericParam, LitStr, PatType, Path, PathArguments, PathSegment,
+    ReturnType, Signature, Type,
 };
+
+use crate::recover::at;
 
 /// The name on the wire: that of the option `name`, or else that of the item.
 pub(crate) fn on_wire(option: Option<&LitStr>, item: &Ident) -> String {
@@ -17,12 +19,12 @@ pub(crate) fn on_wire(option: Option<&LitStr>, item: &Ident) -> String {
 
 /// `Users` → `UsersClient`.
 pub(crate) fn client(service: &Ident) -> Ident {
-    Ident::new(&format!("{}Client", service.unraw()), service.span())
+    Ident::new(&format!("{}Client", service.unraw()), at(service.span()))
 }
 
 /// `Users` → `__users`, the hidden module of the markers.
 pub(crate) fn module(service: &Ident) -> Ident {
-    Ident::new(&format!("__{}", snake(service)), service.span())
+    Ident::new(&format!("__{}", snake(service)), at(service.span()))
 }
 
 /// `NotFound` → `not_found`.
@@ -60,9 +62,9 @@ pub(crate) fn marker<'n>(method: &Ident, taken: impl Iterator<Item = &'n Ident> 
     if camel == "Self" || camel == "_" {
         camel.push('_');
     }
-    let mut marker = Ident::new(&camel, method.span());
+    let mut marker = Ident::new(&camel, at(method.span()));
     while taken.clone().any(|other| *other == marker) {
-        marker = format_ident!("{marker}_", span = method.span());
+        marker = format_ident!("{marker}_", span = marker.span());
     }
     marker
 }
@@ -127,6 +129,15 @@ fn write(tokens: TokenStream, gap: &str, out: &mut String) {
     }
 }
 
+/// The kind of a generic parameter, for messages.
+pub(crate) fn kind_of(param: &GenericParam) -> &'static str {
+    match param {
+        GenericParam::Lifetime(_) => "lifetime",
+        GenericParam::Type(_) => "type",
+        GenericParam::Const(_) => "const",
+    }
+}
+
 /// The parameters after `self`.
 pub(crate) fn parameters(sig: &Signature) -> impl Iterator<Item = &PatType> {
     sig.inputs.iter().filter_map(|input| match input {
@@ -170,6 +181,19 @@ pub(crate) fn is_context(ty: &Type) -> bool {
         Type::Reference(reference) => {
             last_segment(&reference.elem).is_some_and(|last| last.ident == "Context")
         }
+        _ => false,
+    }
+}
+
+/// Whether a type can always be sent; `()` is one of them.
+pub(crate) fn is_primitive(ty: &Type) -> bool {
+    const NAMES: [&str; 17] = [
+        "bool", "char", "u8", "u16", "u32", "u64", "u128", "usize", "i8", "i16", "i32", "i64",
+        "i128", "isize", "f32", "f64", "String",
+    ];
+    match bare(ty) {
+        Type::Tuple(tuple) => tuple.elems.is_empty(),
+        Type::Path(path) => NAMES.iter().any(|name| path.path.is_ident(name)),
         _ => false,
     }
 }

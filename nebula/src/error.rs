@@ -22,26 +22,40 @@ struct ErrorTexts {
     sentence: String,
     /// The sentence, followed by the log of attempts.
     full: String,
-    source: Option<io::Error>,
+    source: Option<BoxError>,
+    /// The typed error whose message this is. It is not the source, which would be printed twice.
+    origin: Option<BoxError>,
 }
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 impl Error {
     /// An error with this text alone.
     pub fn msg(sentence: impl Into<String>) -> Self {
         let sentence = sentence.into();
-        Self(Box::new(ErrorTexts { full: sentence.clone(), sentence, source: None }))
+        Self(Box::new(ErrorTexts { full: sentence.clone(), sentence, source: None, origin: None }))
     }
 
     /// An error with the short and the long text of another one.
     pub(crate) fn of(error: &impl fmt::Display) -> Self {
         let (sentence, full) = (error.to_string(), format!("{error:#}"));
-        Self(Box::new(ErrorTexts { sentence, full, source: None }))
+        Self(Box::new(ErrorTexts { sentence, full, source: None, origin: None }))
     }
 
-    /// Sets the I/O error that is returned as the source.
-    pub(crate) fn caused_by(mut self, source: io::Error) -> Self {
-        self.0.source = Some(source);
+    /// Sets the source.
+    pub(crate) fn caused_by(mut self, source: impl Into<BoxError>) -> Self {
+        self.0.source = Some(source.into());
         self
+    }
+
+    /// Keeps the typed error whose message this error has.
+    pub(crate) fn with_origin(mut self, origin: impl Into<BoxError>) -> Self {
+        self.0.origin = Some(origin.into());
+        self
+    }
+
+    pub(crate) fn origin(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.0.origin.as_deref().map(|error| error as _)
     }
 }
 
@@ -58,9 +72,8 @@ impl fmt::Debug for Error {
 }
 
 impl std::error::Error for Error {
-    /// The I/O error that caused this one, if there is one.
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.0.source.as_ref().map(|error| error as _)
+        self.0.source.as_deref().map(|error| error as _)
     }
 }
 

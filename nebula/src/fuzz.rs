@@ -103,6 +103,12 @@ fn reply(bytes: &[u8]) {
             assert!(written.is_ok());
             assert_eq!(read(&again), Ok(reply), "it reads back");
         }
+        if let Ok(error) = crate::codec::decode::<crate::RemoteError>(bytes, format) {
+            assert!(crate::codec::encode_checked(&error, format).is_ok(), "{error:#}");
+        }
+        if let Ok(error) = crate::codec::decode::<crate::CallError>(bytes, format) {
+            assert!(crate::codec::encode_checked(&error, format).is_ok(), "{error:#}");
+        }
     }
 }
 

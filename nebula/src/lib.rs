@@ -47,6 +47,7 @@
 //! | | with | page of the guide |
 //! |---|---|---|
 //! | serve a trait | [`#[service]`](macro@service), [`Node::builder`], [`Service`], [`Context`] | [Services](guide::services) |
+//! | serve a trait that I already have | [`#[service(transparent)]`](macro@service), [`RemoteError`] | [Bring your own trait](guide::your_own_trait) |
 //! | call one node, all, or a quorum | [`Call`], [`Selector`], [`Replies`] | [Calls](guide::calls) |
 //! | handle a failure | [`CallError`], [`Executed`], [`Status`] | [Errors](guide::errors) |
 //! | send many items or a file | [`stream`] | [Streams](guide::streams) |
@@ -118,6 +119,7 @@ pub mod plugins;
 pub mod prelude;
 pub mod pubsub;
 pub mod registry;
+pub mod remote_error;
 mod service;
 pub mod shared;
 #[cfg(test)]
@@ -170,6 +172,7 @@ pub use nodes::{
     VersionRequirement,
 };
 pub use registry::Registry;
+pub use remote_error::RemoteError;
 pub use service::children::{Children, Outcome, Restart, Strategy};
 pub use service::events::{Events, NodeEvent, ServiceEvent};
 pub use service::info::{BadServiceName, Stragglers};
@@ -202,21 +205,25 @@ pub type Running = ServiceState;
 /// Items for generated code. Not a public or stable API.
 #[doc(hidden)]
 pub mod __private {
+    pub use futures_util::stream::BoxStream;
+
+    pub use crate::client::declared::arguments::{IsContext, IsIncoming, ok_items};
+    pub use crate::client::declared::borrowed::{BorrowProbe, Lends};
+    pub use crate::client::declared::probe::{Code, ItemProbe, Probe, code};
+    pub use crate::client::declared::reply::{ReplyForm, Returns};
+    pub use crate::client::declared::transparent::{IntoDeclared, deferred};
     pub use crate::client::handle::Handle;
     pub use crate::client::key::HasKey;
-    pub use crate::client::streams::streaming::Streaming;
-    pub use crate::client::streams::streaming::{StreamShape, send_items};
     pub use crate::cluster::Policy;
     pub use crate::cluster::logic::topology::topology;
     pub use crate::keyed::objects::Turn;
     pub use crate::node::keyed::ProvidesKeyed;
     pub use crate::service::encoding::args::Args;
-    pub use crate::service::encoding::shape::{Probe, ProbeFallback, Shape, ShapeOf};
+    pub use crate::service::encoding::shape::{Shape, ShapeOf};
     pub use crate::service::encoding::wire::{Malformed, Unencodable, Wire, assert_wire};
     pub use crate::service::info::{MethodInfo, ServiceInfo, parse_selector};
     pub use crate::service::input::{Input, Started};
     pub use crate::service::method::{Error, Method, Service, Value};
-    pub use crate::service::method::{ErrorStatus, ErrorStatusFallback};
     pub use crate::service::payload::CallValues;
     pub use crate::service::serve::{Described, Dispatch, IntoService, Provider, Provides, Serve};
     pub use crate::service::streams::SentToMany;
@@ -238,6 +245,8 @@ mod pages {
     struct Readme;
     #[doc = include_str!("../../docs/guarantees.md")]
     struct Guarantees;
+    #[doc = include_str!("../../docs/guide/your-own-trait.md")]
+    struct YourOwnTrait;
     #[doc = include_str!("../../docs/guide/calls.md")]
     struct Calls;
     #[doc = include_str!("../../docs/guide/command-line.md")]

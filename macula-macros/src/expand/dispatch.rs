@@ -1,23 +1,23 @@
-//! Generates the dispatch of calls to the implementation, and the trait implementation for the
-//! client of a transparent service, for a block where `__nebula` is nebula's private module.
+//! Generates the dispatch of calls to the implementation, for a block where `__nebula` is nebula's
+//! private module.
 
 use proc_macro2::{Ident, Literal, Span, TokenStream};
 use quote::{quote, quote_spanned};
 use syn::spanned::Spanned as _;
 
-use crate::expand::client::shape;
-use crate::keyed;
 use crate::model::{ApiMethod, ServiceTrait};
+use crate::recover::at;
+use crate::signature::reply::{Reply, Style};
+use crate::{check, keyed};
 
-pub(crate) fn expand(service: &ServiceTrait, transparent: bool) -> TokenStream {
-    let (ident, client) = (&service.item.ident, &service.client);
-    // Hygienic, since an argument of the user may be called `cx` too.
-    let cx = Ident::new("cx", Span::mixed_site());
-    let arms = service.methods.iter().map(|method| arm(service, method, &cx));
-    let transparent = transparent.then(|| transparent_impl(service));
+pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
+    let (bound, client) = (service.bound(), &service.client);
+    let arms = service.methods.iter().map(|method| arm(service, method));
     if service.args.keyed.is_some() {
         return keyed_impl(service, quote!(#(#arms)*));
     }
+    let is_sized = service.methods.iter().any(|method| check::needs_sized_self(&method.sig));
+    let maybe_unsized = (!is_sized).then(|| quote!(+ ?::core::marker::Sized));
     let dispatch = quote! {
         fn dispatch(
             self: ::std::sync::Arc<Self>,
@@ -31,8 +31,8 @@ pub(crate) fn expand(service: &ServiceTrait, transparent: bool) -> TokenStream {
         }
     };
     // These spans make rustc show the names of the traits where it lists the services of a type.
-    let provides = quote_spanned! {ident.span()=>
-        impl<__T: #ident> __nebula::Provides<#client>
+    let provides = quote_spanned! {at(service.item.ident.span())=>
+        impl<__T: #bound #maybe_unsized> __nebula::Provides<#client>
             for __nebula::Provider<__T>
         {
             #dispatch
@@ -41,7 +41,6 @@ pub(crate) fn expand(service: &ServiceTrait, transparent: bool) -> TokenStream {
     quote! {
         #[automatically_derived]
         #provides
-        #transparent
     }
 }
 
@@ -51,17 +50,16 @@ fn turn() -> Ident {
 }
 
 fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
-    let (krate, ident, client, turn) =
-        (&service.krate, &service.item.ident, &service.client, turn());
+    let (krate, client, turn) = (&service.krate, &service.client, turn());
+    let (path, bound) = (service.path(), service.bound());
     let leave = match keyed::declares_on_leave(&service.item) {
         // That is an error, which should be the only one.
         true => quote!(::core::future::ready(::core::mem::drop((object, reason)))),
-        false => quote!(<__T as #ident>::on_leave(object, reason)),
+        false => quote!(<__T as #path>::on_leave(object, reason)),
     };
     quote! {
         #[automatically_derived]
-        #[allow(unused_mut, unused_variables)]
-        impl<__T: #ident> __nebula::ProvidesKeyed<#client, __T> for __nebula::Provider<__T> {
+        impl<__T: #bound> __nebula::ProvidesKeyed<#client, __T> for __nebula::Provider<__T> {
             fn dispatch(
                 mut #turn: __nebula::Turn<__T>,
                 method: u16,
@@ -83,61 +81,65 @@ fn keyed_impl(service: &ServiceTrait, arms: TokenStream) -> TokenStream {
     }
 }
 
-fn arm(service: &ServiceTrait, method: &ApiMethod, cx: &Ident) -> TokenStream {
-    let (module, contract) = (&service.module, &service.item.ident);
-    let ApiMethod { cfgs, index, ident, marker, .. } = method;
-    let (index, args) = (Literal::u16_unsuffixed(*index), method.arg_names());
-    let values = method.value_names();
-    // Called by path, since another trait in scope may have a method with this name that takes
-    // `self` by value.
-    let context = method.takes_context.then(|| quote!(&#cx,));
-    let turn = service.args.keyed.as_ref().map(|_| turn());
-    let call = match &turn {
-        Some(turn) => quote!(<__T as #contract>::#ident(#turn.begin(), #context #args).await),
-        None => quote!(#contract::#ident(&*self.0, #context #args).await),
+fn arm(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
+    let (module, ApiMethod { cfgs, index, marker, .. }) = (&service.module, method);
+    let (index, marker) = (Literal::u16_unsuffixed(*index), quote!(#module::#marker));
+    // Hygienic, since an argument of the user may be called `cx` too.
+    let cx = Ident::new("cx", Span::mixed_site());
+    let values = method.values().map(|argument| &argument.name);
+    let params = quote!(#cx, (#(#values,)*));
+    let input = method.input().map(|input| &input.name);
+    // A stream that borrows must be sent while the arguments and the service are in scope.
+    let (inner_form, outer_form) = if method.reply.may_borrow() || input.is_some() {
+        (method.form(), None)
+    } else {
+        (None, method.form())
     };
-    let body = match &method.stream {
-        Some(stream) => stream.send(&shape(&stream.item), cx, &call),
-        None if method.takes_context => call,
-        // Dropping the context cancels its calls, so it must live as long as the body.
-        None => quote!(let _ = &#cx; #call),
+    let handler = handler(service, method, &cx, inner_form);
+    let start = match (input, outer_form) {
+        (Some(input), _) => {
+            quote!(run_with_input::<#marker, _, _>(move |#params, #input| #handler))
+        }
+        (None, Some(form)) => quote!(run_as::<#marker, #form, _, _>(move |#params| #handler)),
+        (None, None) => quote!(run::<#marker, _, _>(move |#params| #handler)),
     };
-    let reply = Ident::new("reply", Span::mixed_site());
-    let body = match &turn {
-        Some(turn) => quote!(let #reply = { #body }; #turn.end(); #reply),
-        None => body,
-    };
-    match &method.input {
-        None => quote! {
-            #(#cfgs)*
-            #index => input.run::<#module::#marker, _, _>(move |#cx, (#values)| async move { #body }),
-        },
-        Some((stream, _)) => quote! {
-            #(#cfgs)*
-            #index => input.run_with_input::<#module::#marker, _, _>(
-                move |#cx, (#values), #stream| async move { #body },
-            ),
-        },
-    }
+    quote!(#(#cfgs)* #index => input.#start,)
 }
 
-fn transparent_impl(service: &ServiceTrait) -> TokenStream {
-    let (ident, client) = (&service.item.ident, &service.client);
-    let methods = service.methods.iter().map(|method| {
-        let ApiMethod { cfgs, ident, reply, .. } = method;
-        let params = method.args.iter().map(|(name, ty)| quote!(#name: #ty));
-        let args = method.arg_names();
-        // The span reports a missing `From<CallError>` at the reply.
-        let into_app = quote_spanned!(reply.span()=> |error| error.into_app());
-        quote! {
-            #(#cfgs)*
-            async fn #ident(&self, #(#params),*) -> #reply {
-                #client::#ident(self, #args).await.map_err(#into_app)
-            }
-        }
+/// The future that calls the method. With a `form`, it also turns the return value into the reply.
+fn handler(
+    service: &ServiceTrait,
+    method: &ApiMethod,
+    cx: &Ident,
+    form: Option<TokenStream>,
+) -> TokenStream {
+    let (path, ident, reply) = (service.path(), &method.ident, Reply::variable());
+    let turn = service.args.keyed.as_ref().map(|_| turn());
+    let receiver = match &turn {
+        Some(turn) => quote!(#turn.begin()),
+        None if check::takes_arc(&method.sig) => quote!(::std::sync::Arc::clone(&self.0)),
+        None => quote!(&*self.0),
+    };
+    let context = method.context.as_ref().map(|ty| {
+        let cast = quote_spanned!(at(ty.span())=> <#ty as __nebula::IsContext>::cast);
+        quote!(#cast(&#cx),)
     });
-    quote! {
-        #[automatically_derived]
-        impl #ident for #client { #(#methods)* }
+    let args = method.args.iter().map(|argument| &argument.name);
+    let wait = (method.reply.style != Style::Stream).then(|| quote!(.await));
+    // Called by path, since another trait in scope may have a method with this name that takes
+    // `self` by value.
+    let mut body = quote!(#path::#ident(#receiver, #context #(#args),*) #wait);
+    if let Some(copy) = &method.reply.copy {
+        body = quote!(let #reply = #body; #copy);
     }
+    if let Some(form) = form {
+        let span = at(method.reply.declared.span());
+        body = quote_spanned!(span=> <#form as __nebula::Returns<_>>::reply(&#cx, async { #body }).await);
+    }
+    if let Some(turn) = turn {
+        body = quote!(let #reply = { #body }; #turn.end(); #reply);
+    }
+    let receive = method.args.iter().map(|argument| &argument.receive);
+    // Dropping the context cancels its calls, so it must live as long as the body.
+    quote!(async move { let _ = &#cx; #(#receive)* #body })
 }

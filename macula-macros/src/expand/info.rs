@@ -7,21 +7,23 @@ use syn::{Attribute, Expr, ExprLit, Lit, Type};
 
 use crate::model::{ApiMethod, ServiceTrait};
 use crate::syntax;
-use crate::syntax::{last_segment, type_arguments};
+use crate::syntax::last_segment;
 
 pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenStream {
     let (service_name, name, index) = (&service.wire_name, &method.wire_name, method.index);
     let index = Literal::u16_unsuffixed(index);
-    let signature = syntax::signature(method.args.iter().map(|(_, ty)| ty), &method.reply);
+    let signature =
+        syntax::signature(method.args.iter().map(|it| &it.spelling), &method.reply.spelling);
     let (options, calls) = (&method.options, &method.options.calls);
     let mut chain = quote! {
         __nebula::MethodInfo::new(#service_name, #name, #signature).index(#index)
     };
-    let arguments: Vec<_> = method.values().map(|(name, _)| name.unraw().to_string()).collect();
+    let arguments: Vec<_> = method.values().map(|it| it.name.unraw().to_string()).collect();
     chain.extend((!arguments.is_empty()).then(|| quote!(.called_with(&[#(#arguments),*]))));
     chain.extend(source(method));
-    chain.extend(method.input.is_some().then(|| quote!(.takes_stream())));
-    chain.extend(method.stream.is_some().then(|| quote!(.returns_stream())));
+    chain.extend(method.input().is_some().then(|| quote!(.takes_stream())));
+    let form = method.form().filter(|_| method.reply.is_stream() != Some(false));
+    chain.extend(form.map(|form| quote!(.returns_stream(#form::IS_STREAM))));
     let shorter = shorter_signatures(method);
     chain.extend((!shorter.is_empty()).then(|| quote!(.shorter(&[#(#shorter),*]))));
     chain.extend(options.idempotent.then(|| quote!(.idempotent())));
@@ -40,14 +42,12 @@ pub(super) fn method_info(service: &ServiceTrait, method: &ApiMethod) -> TokenSt
 
 /// The method as it is written, for people and tools that do not have its code.
 fn source(method: &ApiMethod) -> TokenStream {
-    let arguments = method.args.iter().map(|(name, ty)| {
-        let (name, ty) = (name.unraw().to_string(), syntax::readable(ty));
+    let arguments = method.args.iter().map(|argument| {
+        let (name, ty) = (argument.name.unraw().to_string(), syntax::readable(&argument.spelling));
         quote!((#name, #ty))
     });
-    let returns = syntax::readable(&method.reply);
-    let error = last_segment(&method.reply).filter(|last| last.ident == "Result");
-    let error =
-        error.and_then(|result| type_arguments(result).get(1).map(|ty| syntax::readable(ty)));
+    let returns = syntax::readable(&method.reply.spelling);
+    let error = method.reply.error().map(syntax::readable);
     let (error, docs) = (setter("fails_with", error), documented(&method.client_attrs));
     quote!(.written(&[#(#arguments),*], #returns) #error #docs)
 }
@@ -69,10 +69,10 @@ fn documented(attributes: &[Attribute]) -> Option<TokenStream> {
 /// The signatures without the last arguments, as long as these are `Option`s.
 fn shorter_signatures(method: &ApiMethod) -> Vec<String> {
     let is_option = |ty: &Type| last_segment(ty).is_some_and(|last| last.ident == "Option");
-    let options = method.args.iter().rev().take_while(|(_, ty)| is_option(ty)).count();
+    let options = method.args.iter().rev().take_while(|it| is_option(&it.spelling)).count();
     let signature = |left_out| {
         let kept = method.args.iter().take(method.args.len() - left_out);
-        syntax::signature(kept.map(|(_, ty)| ty), &method.reply)
+        syntax::signature(kept.map(|it| &it.spelling), &method.reply.spelling)
     };
     (1..=options).map(signature).collect()
 }

@@ -156,31 +156,16 @@ fn invalid_traits_are_refused() {
         async fn f(&self);
     });
     for (item, says) in [
-        (quote!(trait T<A> #ok), "no type parameters"),
-        (quote!(trait T<'a> #ok), "no lifetime parameters"),
-        (quote!(trait T where Self: Sized #ok), "no `where` clause"),
+        (quote!(trait T<A, B> #ok), "types = \"A = String, B = String\""),
+        (quote!(trait T<'a> #ok), "cannot have lifetime parameters"),
         (quote!(unsafe trait T #ok), "not `unsafe`"),
         (quote!(auto trait T #ok), "not an `auto`"),
-        (quote!(trait T: Clone #ok), "no supertraits"),
+        (quote!(#[async_trait(?Send)] trait T #ok), "remove `(?Send)`"),
         (
             quote!(
-                trait T {
-                    type A;
-                    #[api]
-                    async fn f(&self);
-                }
+                struct MockT;
             ),
-            "no associated types",
-        ),
-        (
-            quote!(
-                trait T {
-                    const A: u8;
-                    #[api]
-                    async fn f(&self);
-                }
-            ),
-            "no associated constants",
+            "above `#[automock]`",
         ),
         (
             quote!(
@@ -219,9 +204,9 @@ fn transparent_services_need_a_complete_client() {
         },
     );
     assert_eq!(found.len(), 3, "{found:?}");
-    assert!(found[0].contains("write `Result<u8, E>`"));
-    assert!(found[1].contains("remove it from `context`"));
-    assert!(found[2].contains("cannot run `required`"));
+    assert!(found[0].contains("write `nebula::Result<u8>`"));
+    assert!(found[1].contains("cannot provide `required`"));
+    assert!(found[2].contains("remove it from `context`"));
 }
 
 #[test]
@@ -236,17 +221,14 @@ fn all_faults_come_at_once_and_the_rest_is_expanded() {
         }
     };
     let found = faults(quote!(bogus, global), item.clone());
-    assert_eq!(found.len(), 7, "{found:?}");
+    assert_eq!(found.len(), 4, "{found:?}");
     let text = expanded(quote!(bogus, global), item);
     for kept in
         ["pub struct UsersClient", "pub fn find", ".global_in(", "fn bad(&mut self", "const N"]
     {
         assert!(text.contains(kept), "{kept} is not in {text}");
     }
-    assert!(
-        !text.contains("pub fn bad") && !text.contains("#[api]\n") && !text.contains("#[api(t"),
-        "{text}"
-    );
+    assert!(!text.contains("#[api]\n") && !text.contains("#[api(t"), "{text}");
 }
 
 #[test]
@@ -305,7 +287,7 @@ fn no_input_panics() {
                 }
             }
             sel(tokens.clone());
-            recover::api_alone(quote!(), tokens);
+            recover::api_alone(tokens);
         }
     }
 }

@@ -25,11 +25,13 @@ use crate::cluster::{IntoSelector, NodeInfo, Nodes, Policy};
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Idempotent, Method, Service, Value};
 use crate::service::streams::SentToMany;
+use crate::util::not_a_future::not_a_future;
 
 /// A call of the method `M` that has not been made yet.
 ///
 /// Awaiting it sends the call to one node and returns `Result<T, CallError<E>>`;
-/// [`all`](Self::all), [`first`](Self::first) and [`quorum`](Self::quorum) send it to several. It
+/// [`all`](Self::all), [`first`](Self::first) and [`quorum`](Self::quorum) send it to several. Where
+/// a `Future` is expected, as in `join_all`, add [`.into_future()`](IntoFuture::into_future). A call
 /// borrows its client, so a task must own the client: `tokio::spawn(async move {
 /// users.find(1).await })`. `Targets` records whether the nodes were configured ([`Configured`]),
 /// picked by a closure ([`PickedTarget`]), or neither yet ([`AnyTarget`]): they can be set once.
@@ -307,6 +309,8 @@ impl<'a, M: Method, Targets> Call<'a, M, Targets> {
     }
 }
 
+not_a_future!([M: Method, Targets] Call<'a, M, Targets>);
+
 impl<'a, M: Method, Targets> IntoFuture for Call<'a, M, Targets> {
     type Output = Result<Value<M>, CallError<Error<M>>>;
     type IntoFuture = Unicast<'a, M>;
@@ -341,6 +345,8 @@ impl<'a, M: Method> Hedged<'a, M> {
     }
 }
 
+not_a_future!([M: Method] Hedged<'a, M>);
+
 impl<'a, M: Method> IntoFuture for Hedged<'a, M> {
     type Output = Result<Value<M>, CallError<Error<M>>>;
     type IntoFuture = Unicast<'a, M>;
@@ -360,6 +366,8 @@ impl<M: Method> fmt::Debug for Hedged<'_, M> {
 /// yet: see [`Call::reply`](crate::Call::reply).
 #[must_use = "a call does nothing until it is awaited"]
 pub struct CallWithMetadata<'a, M: Method>(pub(super) UnsentCall<'a, M>);
+
+not_a_future!([M: Method] CallWithMetadata<'a, M>);
 
 impl<'a, M: Method> IntoFuture for CallWithMetadata<'a, M> {
     type Output = Result<FullReply<Value<M>>, CallError<Error<M>>>;

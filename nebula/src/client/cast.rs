@@ -25,10 +25,13 @@ use crate::client::observe::{outcome, span_of, within};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::service::method::Method;
 use crate::service::payload::{CallPayload, CallValues};
+use crate::util::not_a_future::not_a_future;
 
 /// A one-way call of the method `M`: see [`Call::cast`](crate::Call::cast).
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Cast<'a, M: Method>(pub(super) UnsentCall<'a, M>);
+
+not_a_future!([M: Method] Cast<'a, M>);
 
 impl<'a, M: Method> IntoFuture for Cast<'a, M> {
     type Output = Result<(), CallError>;

@@ -63,9 +63,22 @@ impl<'v> Input<'v> {
             Ok(taken) => taken,
             Err(started) => return started,
         };
-        Started(DispatchResult::Handler(Box::pin(TypedHandlerFuture::<M, _>::new(method(
-            cx, args,
-        )))))
+        Started::handler::<M, Unchanged, _>(method(cx, args))
+    }
+
+    /// Like [`run`](Self::run), for a method whose return value `Form` turns into the reply.
+    #[inline(always)]
+    pub fn run_as<M, Form, F, Fut>(&mut self, method: F) -> Started
+    where
+        M: Method,
+        Form: Starts<Fut::Output, M>,
+        F: FnOnce(Context, M::Args) -> Fut,
+        Fut: Future + Send + 'static,
+    {
+        match self.take::<M>() {
+            Ok((cx, args, _)) => Form::start(method, cx, args),
+            Err(started) => started,
+        }
     }
 
     /// Like [`run`](Self::run), for a method that takes a stream.
@@ -80,9 +93,7 @@ impl<'v> Input<'v> {
             Err(started) => return started,
         };
         let Some(input) = values.take_input(&cx) else { return self.unknown() };
-        Started(DispatchResult::Handler(Box::pin(TypedHandlerFuture::<M, _>::new(method(
-            cx, args, input,
-        )))))
+        Started::handler::<M, Unchanged, _>(method(cx, args, input))
     }
 
     /// Takes the context and the arguments of a call of `M`. Returns the response if there is no
@@ -112,8 +123,52 @@ impl fmt::Debug for Input<'_> {
     }
 }
 
+/// Starts a handler of `M` that returns an `R`.
+pub trait Starts<R, M: Method> {
+    /// Creates the future of `method`, and of whatever turns its return value into the reply.
+    fn start<F, Fut>(method: F, cx: Context, args: M::Args) -> Started
+    where
+        F: FnOnce(Context, M::Args) -> Fut,
+        Fut: Future<Output = R> + Send + 'static;
+}
+
+/// Converts a return value of the type `R` into what is sent.
+pub trait Converts<R>: 'static {
+    /// The type that is sent.
+    type Sent;
+
+    /// Converts the value.
+    fn convert(returned: R) -> Self::Sent;
+}
+
+/// Sends a return value as it is.
+pub(crate) struct Unchanged;
+
+impl<R> Converts<R> for Unchanged {
+    type Sent = R;
+
+    #[inline(always)]
+    fn convert(returned: R) -> R {
+        returned
+    }
+}
+
 /// The response of a dispatcher.
 pub struct Started(pub(crate) DispatchResult);
+
+impl Started {
+    /// Returns the handler of `M`, whose output `C` converts into the reply.
+    #[inline(always)]
+    pub(crate) fn handler<M, C, F>(future: F) -> Self
+    where
+        M: Method,
+        C: Converts<F::Output, Sent = M::Reply>,
+        F: Future + Send + 'static,
+    {
+        let handler = TypedHandlerFuture::<M, C, F> { future, types: PhantomData };
+        Self(DispatchResult::Handler(Box::pin(handler)))
+    }
+}
 
 pub(crate) enum DispatchResult {
     Handler(Pin<Box<dyn ErasedHandlerFuture>>),
@@ -148,22 +203,18 @@ pub(crate) trait ErasedHandlerFuture: Send {
 
 pin_project! {
     /// The handler of the method `M`.
-    pub(super) struct TypedHandlerFuture<M, F> {
+    struct TypedHandlerFuture<M, C, F> {
         #[pin]
         future: F,
-        method: PhantomData<fn() -> M>,
+        types: PhantomData<fn(M, C)>,
     }
 }
 
-impl<M, F> TypedHandlerFuture<M, F> {
-    #[inline]
-    pub(super) fn new(future: F) -> Self {
-        Self { future, method: PhantomData }
-    }
-}
-
-impl<M: Method, F: Future<Output = M::Reply> + Send> ErasedHandlerFuture
-    for TypedHandlerFuture<M, F>
+impl<M, C, F> ErasedHandlerFuture for TypedHandlerFuture<M, C, F>
+where
+    M: Method,
+    C: Converts<F::Output, Sent = M::Reply>,
+    F: Future + Send,
 {
     fn poll(
         self: Pin<&mut Self>,
@@ -173,7 +224,7 @@ impl<M: Method, F: Future<Output = M::Reply> + Send> ErasedHandlerFuture
         let returned = ready!(self.project().future.poll(task));
         let values: &mut dyn Any = values;
         if let Some(values) = values.downcast_mut::<CallValues<M>>() {
-            values.set_reply(returned);
+            values.set_reply(C::convert(returned));
         }
         Poll::Ready(Ok(()))
     }

@@ -74,9 +74,10 @@ pub(crate) trait TypedPayload: CallPayload {
     fn receive_input(&mut self, call: &CallControl, codec: CallCodec);
     /// Encodes the reply, and appends it to `out`.
     fn write_reply(&self, codec: CallCodec, out: &mut Vec<u8>) -> Result<(), Unencodable>;
-    /// Returns the function that writes the public status of an item of its stream.
+    /// Returns the name of the service, and the function that writes the public status of an item
+    /// of the method's stream.
     #[cfg(feature = "json")]
-    fn item_status(&self) -> WriteStatus;
+    fn item_status(&self) -> (&'static str, WriteStatus);
     /// Returns samples of the reply, encoded with names.
     fn reply_samples(&self) -> Vec<Vec<u8>>;
     /// Returns the functions with which its schemas are found, unless it is a method of nebula itself.
@@ -232,18 +233,18 @@ impl<M: Method> TypedPayload for CallValues<M> {
             CallCodec::Json => M::Shape::encode_json(reply, out),
             #[cfg(feature = "json")]
             CallCodec::PublicJson => {
-                match for_service(M::INFO.service_name(), || M::error_status(reply)) {
+                for_service(M::INFO.service_name(), || match M::Shape::error_status(reply) {
                     Some(status) => encode_status(status, out),
                     None => M::Shape::encode_json(reply, out),
-                }
+                })
             }
             _ => M::Shape::encode(reply, codec.format(), out),
         })
     }
 
     #[cfg(feature = "json")]
-    fn item_status(&self) -> WriteStatus {
-        |item, out| write_item_status(M::INFO.service_name(), M::item_status, item, out)
+    fn item_status(&self) -> (&'static str, WriteStatus) {
+        (M::INFO.service_name(), |item, out| write_item_status(M::Shape::item_status, item, out))
     }
 
     fn reply_samples(&self) -> Vec<Vec<u8>> {
@@ -320,12 +321,11 @@ fn encode_status(status: Status, out: &mut Vec<u8>) -> Result<(), Unencodable> {
 
 #[cfg(feature = "json")]
 fn write_item_status(
-    service: &'static str,
     status_of: fn(&dyn Any) -> Option<Status>,
     item: &dyn Any,
     out: &mut Vec<u8>,
 ) -> Result<bool, String> {
-    catch_panic(|| match for_service(service, || status_of(item)) {
+    catch_panic(|| match status_of(item) {
         Some(status) => encode_status(status, out).map(|()| true),
         None => Ok(false),
     })

@@ -18,7 +18,7 @@ use crate::context::Context;
 /// Wraps a service implementation, so that generated code can implement [`Provides`] for every `T`
 /// that implements a foreign trait.
 #[derive(Debug)]
-pub struct Provider<T>(pub Arc<T>);
+pub struct Provider<T: ?Sized>(pub Arc<T>);
 
 /// A provider of the service `S`. It is generated once per trait.
 pub trait Provides<S>: Described<S> + Send + Sync + 'static {
@@ -48,6 +48,7 @@ impl<P, S: Service> Described<S> for P {
 ///
 /// An [`Arc`] of such a value can be served as well, so that the application can keep a reference
 /// to it. Then `S` is [`InArc`] of the client: `builder.serve_as::<InArc<UsersClient>>(store)`.
+/// That includes `Arc<dyn Users>`, if the trait has `#[async_trait]`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` implements no service",
     label = "no `#[service]` trait is implemented for this type",
@@ -109,7 +110,7 @@ where
 pub struct InArc<C>(PhantomData<fn() -> C>);
 
 #[diagnostic::do_not_recommend]
-impl<T, S: 'static> Serve<InArc<S>> for Arc<T>
+impl<T: ?Sized, S: 'static> Serve<InArc<S>> for Arc<T>
 where
     Provider<T>: Provides<S>,
 {
@@ -142,7 +143,7 @@ where
     }
 }
 
-impl<T, S: 'static> IntoService<S, InArc<S>> for Arc<T>
+impl<T: ?Sized, S: 'static> IntoService<S, InArc<S>> for Arc<T>
 where
     Provider<T>: Provides<S>,
 {
@@ -205,7 +206,7 @@ impl fmt::Debug for dyn Dispatch {
 }
 
 /// Erases the type of `service`.
-fn erase<S: 'static, T>(service: Arc<T>) -> Arc<dyn Dispatch>
+fn erase<S: 'static, T: ?Sized>(service: Arc<T>) -> Arc<dyn Dispatch>
 where
     Provider<T>: Provides<S>,
 {

@@ -12,8 +12,13 @@ thread_local! {
     static IS_SAMPLE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs code outside of a handler, so that what it withholds is logged with this service.
-#[cfg(feature = "json")]
+/// Whether this thread is writing a reply for a client outside the cluster.
+pub(crate) fn is_public_reply() -> bool {
+    REPLYING.get().is_some()
+}
+
+/// Runs code that writes a reply of this service for a client outside the cluster. What it
+/// withholds is logged with the service.
 pub(crate) fn for_service<T>(service: &'static str, run: impl FnOnce() -> T) -> T {
     struct OuterServiceGuard(Option<&'static str>);
     impl Drop for OuterServiceGuard {

@@ -1,5 +1,6 @@
 //! Code that the macros accept. `tests/ui` has what they reject.
 
 mod accepted;
+mod existing_traits;
 mod manual_expansion;
 mod topology_corpus;

@@ -1,25 +1,24 @@
-use std::borrow::Cow;
-
 use nebula::prelude::*;
 
-pub struct User;
+#[derive(serde::Deserialize, serde::Serialize)]
+pub struct Query<'a>(&'a str);
 
 #[service]
 trait Users {
     #[api]
-    async fn text(&self, name: &str) -> u64;
+    async fn fill(&self, buffer: &mut [u8]) -> u64;
     #[api]
-    async fn list(&self, names: &[User]) -> u64;
+    async fn forever(&self, name: &'static str) -> u64;
     #[api]
-    async fn value(&self, user: &User) -> u64;
+    async fn deep(&self, table: &[&[&std::path::Path]]) -> u64;
     #[api]
-    async fn nested(&self, name: Option<&str>, all: Vec<(u8, &mut User)>) -> u64;
+    async fn fields(&self, query: Query<'_>) -> u64;
     #[api]
-    async fn cow(&self, name: Cow<'_, str>) -> u64;
-    #[api]
-    async fn reply(&self) -> &str;
-    #[api]
-    async fn unsized_types(&self, a: str, b: [u8]) -> u64;
+    async fn object(&self, name: &dyn std::fmt::Display) -> u64;
+}
+
+async fn calls_add_no_errors(users: UsersClient) -> nebula::Result<u64> {
+    Ok(users.fill(&mut [0]).timeout(std::time::Duration::MAX).await? + users.forever("a").await?)
 }
 
 fn main() {}

@@ -18,13 +18,4 @@ trait OfConsts<const N: usize> {
     async fn find(&self, id: u64) -> u64;
 }
 
-#[service]
-trait WithClause
-where
-    Self: Sized,
-{
-    #[api]
-    async fn find(&self, id: u64) -> u64;
-}
-
 fn main() {}

@@ -1,15 +1,16 @@
 use nebula::prelude::*;
 
-#[service]
+#[service(transparent)]
 trait Users {
     #[api]
-    async fn types<T: Send>(&self, value: T) -> u64;
-    #[api]
-    async fn lifetimes<'a>(&'a self, id: u64) -> u64;
-    #[api]
-    async fn clause(&self) -> u64
+    async fn put<T>(&self, value: &T) -> nebula::Result<Option<T>>
     where
-        u64: Copy;
+        T: serde::Serialize + Sync;
+}
+
+async fn calls_add_no_errors(users: UsersClient) -> nebula::Result<()> {
+    users.put::<u8>(&1).await?;
+    Users::put(&users, &1).await.map(drop)
 }
 
 fn main() {}

@@ -1,5 +1,3 @@
-use std::sync::Arc;
-
 use nebula::prelude::*;
 
 #[service]
@@ -7,7 +5,7 @@ trait Users {
     #[api]
     async fn by_mut(&mut self) -> u64;
     #[api]
-    async fn by_arc(self: Arc<Self>) -> u64;
+    async fn by_box(self: Box<Self>) -> u64;
     #[api]
     async fn by_nothing(id: u64) -> u64;
     #[api]

@@ -5,8 +5,6 @@ use nebula::prelude::*;
 #[service(global)]
 trait Places {
     #[api]
-    async fn argument(&self, said: impl Stream<Item = u8>) -> u8;
-    #[api]
     async fn inside(&self) -> Vec<impl Stream<Item = u8>>;
     #[api]
     async fn two(&self, a: Incoming<u8>, b: Incoming<u8>);
@@ -16,12 +14,10 @@ trait Places {
     async fn borrowed(&self) -> impl Stream<Item = &str>;
     #[api(idle = "1s")]
     async fn plain(&self) -> u8;
+    #[api(idle = "1s")]
+    async fn aliased(&self) -> std::time::Duration;
     #[api(idle = 30)]
     async fn number(&self) -> impl Stream<Item = u8>;
-    #[api]
-    async fn dynamic(&self) -> std::pin::Pin<Box<dyn Stream<Item = u8> + Send>>;
-    #[api]
-    async fn as_called(&self) -> Result<nebula::Streaming<u8>, String>;
     #[api]
     async fn perhaps(&self, said: Option<Incoming<u8>>);
 }

@@ -8,6 +8,10 @@ trait Users {
     async fn nothing(&self);
     #[api]
     async fn context(&self, cx: &Context) -> Result<u64, String>;
+    #[api]
+    async fn aliased(&self) -> std::time::Duration;
+    #[api]
+    async fn lent(&self) -> nebula::Result<&str>;
     fn required(&self) -> u64;
 }
 

@@ -3,7 +3,7 @@ use nebula::prelude::*;
 #[service]
 trait Users {
     #[api]
-    async fn some(&self, name: impl Into<String>) -> u64;
+    async fn some(&self, name: impl ToString) -> u64;
     #[api]
     async fn object(&self, name: Box<dyn std::any::Any>) -> u64;
     #[api]

@@ -91,7 +91,20 @@ fn build_with_all_roles_runs_as_db_and_as_web_node() {
     );
 }
 
-/// A running `hello_server`; killed when dropped.
+#[test]
+fn repository_behaves_the_same_in_another_process() {
+    let (path, home) = (env!("CARGO_BIN_EXE_repository"), tempfile::tempdir().unwrap());
+    let monolith = output_of(path);
+    has_lines(&monolith, &["error: cannot save grace: the address has no @"]);
+    let store = Server::spawn(path, home.path(), &["store"]);
+    let app = program(path, home.path()).arg("app").output().unwrap();
+    let multicast =
+        "quorum: saved on 1\nfirst: Some(User { email: \"alan@example.com\" })\nall: 1 replied\n";
+    assert_eq!(text(&app.stdout), monolith + multicast, "{}", text(&app.stderr));
+    store.end(Signal::TERM);
+}
+
+/// A running server; killed when dropped.
 struct Server {
     child: Child,
     said: BufReader<ChildStdout>,
@@ -100,7 +113,11 @@ struct Server {
 
 impl Server {
     fn start(home: &Path, args: &[&str]) -> Self {
-        let mut command = program(env!("CARGO_BIN_EXE_hello_server"), home);
+        Self::spawn(env!("CARGO_BIN_EXE_hello_server"), home, args)
+    }
+
+    fn spawn(path: &str, home: &Path, args: &[&str]) -> Self {
+        let mut command = program(path, home);
         let mut child = command.args(args).stdout(Stdio::piped()).spawn().unwrap();
         let mut said = BufReader::new(child.stdout.take().unwrap());
         let mut ready = String::new();

@@ -258,6 +258,8 @@ struct KeptAttempts {
     lacks_budget: bool,
     /// The service and method that were called: `Users.find`.
     method: Option<Box<str>>,
+    /// The message of an error that was deserialized, and so has lost its attempts.
+    summary: Option<Box<str>>,
 }
 
 impl PartialEq for AttemptLog {
@@ -267,6 +269,7 @@ impl PartialEq for AttemptLog {
             && left_out(self) == left_out(other)
             && self.executed() == other.executed()
             && self.lacks_budget() == other.lacks_budget()
+            && self.summary() == other.summary()
     }
 }
 
@@ -282,6 +285,16 @@ impl AttemptLog {
     /// have in one, else `No`, as for an empty log.
     pub fn executed(&self) -> Executed {
         self.0.as_ref().map_or(Executed::No, |kept| kept.executed)
+    }
+
+    /// Creates the log of an error that was deserialized.
+    pub(super) fn from_summary(summary: &str, executed: Executed) -> Self {
+        let summary = Some(summary.into());
+        Self(Some(Box::new(KeptAttempts { summary, executed, ..KeptAttempts::default() })))
+    }
+
+    pub(super) fn summary(&self) -> Option<&str> {
+        self.0.as_ref()?.summary.as_deref()
     }
 
     /// Adds an attempt after the existing ones.
@@ -373,7 +386,7 @@ impl fmt::Display for AttemptLog {
 
 impl fmt::Debug for AttemptLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.attempts()).finish()
+        f.debug_list().entries(self.summary()).entries(self.attempts()).finish()
     }
 }
 

@@ -45,6 +45,8 @@ struct CandidateReportInner {
     alone: bool,
     /// The time that the call waited, and the missing nodes, as text.
     waited: Option<Box<str>>,
+    /// The message of a report that was deserialized, and so has lost its other fields.
+    summary: Option<Box<str>>,
 }
 
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -61,6 +63,12 @@ impl CandidateReport {
             method: method.into(),
             ..CandidateReportInner::default()
         }))
+    }
+
+    /// Creates the report of an error that was deserialized.
+    pub(super) fn from_summary(summary: &str) -> Self {
+        let summary = Some(summary.into());
+        Self(Box::new(CandidateReportInner { summary, ..CandidateReportInner::default() }))
     }
 
     /// Adds a known node, and the reason that excluded it: `lacks the tag db`.
@@ -172,6 +180,9 @@ impl CandidateReport {
 
 impl fmt::Display for CandidateReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(summary) = &self.0.summary {
+            return Safe(summary).fmt(f);
+        }
         self.write_reasons(f)?;
         match &self.0.waited {
             Some(waited) if f.alternate() => write!(f, "\n  {waited}"),

@@ -7,8 +7,10 @@
 
 pub(crate) mod attempt;
 pub(crate) mod candidate_report;
+mod convert;
 pub(crate) mod fanout_error;
 mod sentence;
+mod serialized;
 mod status;
 
 use std::convert::Infallible;
@@ -17,7 +19,6 @@ use std::time::Duration;
 
 use self::attempt::{Attempt, AttemptLog, Executed, Outcome};
 use self::candidate_report::{CandidateReport, NoTarget};
-use crate::error::Error;
 use crate::service::info::method::SignatureKey;
 use crate::service::plugin::Refusal;
 use crate::service::plugin::refusal::plugin_failure;
@@ -26,7 +27,12 @@ use crate::status::Status;
 /// The error of a call. `E` is the method's own error; [`Infallible`] if it returns no `Result`.
 ///
 /// At most 32 bytes while `E` is small. An `E` with `Debug + Display` makes it a
-/// [`std::error::Error`].
+/// [`std::error::Error`] without a source; [`flatten`](Self::flatten) keeps the causes of `E`.
+///
+/// A plain `CallError` implements serde's traits, so a method's error can have a variant for it.
+/// A deserialized one keeps its variant, fields, message and [`executed`](Self::executed), but not
+/// its attempts. It describes the call that its message names, which may be one that the handler
+/// made.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum CallError<E = Infallible> {
@@ -208,12 +214,6 @@ impl<E> From<NoTarget> for CallError<E> {
 }
 
 impl<E: fmt::Debug + fmt::Display> std::error::Error for CallError<E> {}
-
-impl<E: fmt::Display> From<CallError<E>> for Error {
-    fn from(error: CallError<E>) -> Self {
-        Self::of(&error)
-    }
-}
 
 #[cfg(test)]
 mod tests;

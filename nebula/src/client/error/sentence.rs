@@ -30,6 +30,9 @@ impl<E> CallError<E> {
             Self::NoProvider(why) => return fmt::Display::fmt(why, f),
             _ => self.log(),
         };
+        if let Some(summary) = log.and_then(AttemptLog::summary) {
+            return fmt::Display::fmt(&Safe(summary), f);
+        }
         if let Some(method) = log.and_then(AttemptLog::method) {
             write!(f, "`{}`: ", Safe(method))?;
         }

@@ -208,3 +208,38 @@ fn call_error_text_contains_no_control_characters_from_other_nodes() {
         assert!(!format!("{error}").contains('\n'), "{error}");
     }
 }
+
+#[test]
+fn serialized_call_error_keeps_variant_message_and_executed() {
+    use crate::service::encoding::wire::{decode, encode};
+    use crate::service::values::Format;
+
+    let denied = Outcome::Denied(Some(Status::forbidden("no")));
+    let denied = AttemptLog::from(Attempt::unsent(None, Duration::ZERO, denied));
+    let logs = [Executed::No, Executed::Unknown, Executed::Yes].map(|executed| log(&[executed]));
+    let errors = logs.iter().chain([&denied]).flat_map(every);
+    for error in errors.filter_map(|error| error.split().err()) {
+        for format in [Format::Postcard, Format::Cbor] {
+            let mut bytes = Vec::new();
+            encode(&error, format, &mut bytes).unwrap();
+            let read: CallError = decode(&bytes, format).unwrap();
+            assert_eq!(std::mem::discriminant(&read), std::mem::discriminant(&error));
+            assert_eq!((read.to_string(), read.executed()), (error.to_string(), error.executed()));
+            assert_eq!(read.denial(), error.denial());
+            let mut again = Vec::new();
+            encode(&read, format, &mut again).unwrap();
+            assert_eq!(again, bytes);
+        }
+    }
+    assert!(crate::service::values::shape::shape_of::<CallError>().is_ok());
+}
+
+#[test]
+fn call_error_of_a_later_release_is_read_as_protocol() {
+    use crate::service::encoding::wire::decode;
+    use crate::service::values::Format;
+
+    let read: CallError = decode(b"\x03new\x03a\nb\x01\x01\0\0\0\0\0", Format::Postcard).unwrap();
+    assert!(matches!(read, CallError::Protocol(_)));
+    assert_eq!((read.to_string().as_str(), read.executed()), ("a\\nb", Executed::Yes));
+}

@@ -13,6 +13,7 @@ use crate::client::reply::{Entry, Replies};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::CallValues;
+use crate::util::not_a_future::not_a_future;
 
 /// A call to every target, which has not been made yet.
 ///
@@ -50,6 +51,8 @@ impl<'a, M: Method> All<'a, M> {
         steps.flat_map(stream::iter).boxed()
     }
 }
+
+not_a_future!([M: Method] All<'a, M>);
 
 impl<'a, M: Method> IntoFuture for All<'a, M> {
     type Output = Result<Replies<Value<M>, Error<M>>, NoTarget>;

@@ -12,6 +12,7 @@ use crate::client::reply::{Reply, Votes};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
 use crate::service::method::{Error, Method, Value};
+use crate::util::not_a_future::not_a_future;
 
 /// A call to every target that needs enough successes, which has not been made yet.
 #[must_use = "a call does nothing until it is awaited"]
@@ -33,6 +34,8 @@ impl<'a, M: Method> Quorum<'a, M> {
         self
     }
 }
+
+not_a_future!([M: Method] Quorum<'a, M>);
 
 impl<'a, M: Method> IntoFuture for Quorum<'a, M> {
     type Output = Result<Votes<Value<M>, Error<M>>, QuorumError<Value<M>, Error<M>>>;
@@ -121,6 +124,8 @@ impl<'a, M: Method> First<'a, M> {
         self
     }
 }
+
+not_a_future!([M: Method] First<'a, M>);
 
 impl<'a, M: Method> IntoFuture for First<'a, M> {
     type Output = Result<Reply<Value<M>>, FirstError<Value<M>, Error<M>>>;

@@ -42,6 +42,7 @@ use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::types::TypesKey;
 use crate::service::values::{Format, drop_deep};
 use crate::status::Status;
+use crate::util::not_a_future::not_a_future;
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and
 /// [`Node::call_json`](crate::Node::call_json), whose arguments and results are JSON text.
@@ -254,6 +255,8 @@ enum RawRequest {
     /// The description of the service.
     Describe,
 }
+
+not_a_future!([V: Wire] RawCall<'a, V>);
 
 impl<'a, V: Wire> IntoFuture for RawCall<'a, V> {
     type Output = Result<V, CallError<V>>;

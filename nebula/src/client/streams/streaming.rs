@@ -18,6 +18,7 @@ use super::source::JsonItems;
 use super::source::{OpenedStream, ReplyStream, TypedItems};
 use crate::client::error::CallError;
 use crate::context::Context;
+use crate::service::encoding::error_codec::{ErrorCodec, PlainError};
 use crate::service::encoding::shape::ShapeOf;
 use crate::service::encoding::wire::{self, Malformed, Unencodable, Wire};
 #[cfg(feature = "json")]
@@ -26,7 +27,8 @@ use crate::service::method::Method;
 use crate::service::schema::{ReplyTypes, read_error};
 use crate::service::streams::output::send_all;
 use crate::service::values::Format;
-use crate::service::values::shape::{ShapeError, samples_of, shape_of};
+use crate::service::values::shape::{ShapeError, samples_of};
+use crate::status::Status;
 use crate::util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 
 /// The items that a method returns, as its caller reads them.
@@ -125,17 +127,17 @@ impl<T, E> fmt::Debug for Streaming<T, E> {
 }
 
 /// The shape of a stream (`false`), or of a `Result` with one (`true`). Its items have the type `R` and
-/// the shape `S`.
-pub struct StreamShape<const RESULT: bool, S, R>(PhantomData<fn() -> (S, R)>);
+/// the shape `S`. `C` is the [`ErrorCodec`] of the `Result`.
+pub struct StreamShape<const RESULT: bool, S, R, C = PlainError>(PhantomData<fn(S, R, C)>);
 
-impl<const RESULT: bool, S, R> fmt::Debug for StreamShape<RESULT, S, R> {
+impl<const RESULT: bool, S, R, C> fmt::Debug for StreamShape<RESULT, S, R, C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("StreamShape")
     }
 }
 
 /// Sends the items of a handler to its caller, and resolves when the last one is on its way.
-pub async fn send_items<S: ShapeOf<R>, R: Send + 'static, I: Stream<Item = R>>(
+pub(crate) async fn send_items<S: ShapeOf<R>, R: Send + 'static, I: Stream<Item = R>>(
     cx: &Context,
     stream: I,
 ) -> Streaming<S::Value, S::Error> {
@@ -205,16 +207,21 @@ where
     fn open(stream: &mut dyn Any) -> Option<Self::Value> {
         take::<S, R>(stream)
     }
+
+    fn item_status(item: &dyn Any) -> Option<Status> {
+        S::error_status(item.downcast_ref()?)
+    }
 }
 
-impl<S, R, E> ShapeOf<Result<Streaming<S::Value, S::Error>, E>> for StreamShape<true, S, R>
+impl<S, R, E, C> ShapeOf<Result<Streaming<S::Value, S::Error>, E>> for StreamShape<true, S, R, C>
 where
     S: ShapeOf<R>,
     R: Send + 'static,
     E: Wire,
+    C: ErrorCodec<E>,
 {
     type Value = Streaming<S::Value, S::Error>;
-    type Error = E;
+    type Error = C::Error;
 
     fn encode(
         reply: &Result<Self::Value, E>,
@@ -243,7 +250,7 @@ where
     }
 
     fn shape() -> Result<u64, ShapeError> {
-        Ok(fnv1a(shape_of_items::<S, R>()?, &shape_of::<E>()?.to_le_bytes()))
+        Ok(fnv1a(shape_of_items::<S, R>()?, &C::shape()?.to_le_bytes()))
     }
 
     fn samples() -> Vec<Vec<u8>> {
@@ -253,11 +260,14 @@ where
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes {
         let ReplyTypes { value, errors: [of_items, _] } = S::schema_types::<M>();
-        ReplyTypes { value, errors: [Some(read_error::<M, Self::Value, E>), of_items] }
+        ReplyTypes {
+            value,
+            errors: [C::CAN_FAIL.then_some(read_error::<M, Self::Value, E>), of_items],
+        }
     }
 
-    fn split(reply: Result<Self::Value, E>) -> Result<Self::Value, E> {
-        reply
+    fn split(reply: Result<Self::Value, E>) -> Result<Self::Value, C::Error> {
+        reply.map_err(C::receive)
     }
 
     fn whole(value: Self::Value) -> Result<Self::Value, E> {
@@ -270,5 +280,13 @@ where
 
     fn open(stream: &mut dyn Any) -> Option<Result<Self::Value, E>> {
         take::<S, R>(stream).map(Ok)
+    }
+
+    fn error_status(reply: &Result<Self::Value, E>) -> Option<Status> {
+        C::status(reply.as_ref().err()?)
+    }
+
+    fn item_status(item: &dyn Any) -> Option<Status> {
+        S::error_status(item.downcast_ref()?)
     }
 }

@@ -4,6 +4,7 @@
 
 pub(crate) mod args;
 pub(crate) mod codec;
+pub(crate) mod error_codec;
 #[cfg(feature = "json")]
 mod named_args;
 pub(crate) mod reply_samples;

@@ -1,8 +1,4 @@
 //! Distinguishes methods that return a plain value from methods that return a `Result`.
-//!
-//! The distinction is made by type, not by the text of the signature, so that an alias of `Result`
-//! is recognised: the inherent constant of `Probe<Result<T, E>>` shadows the constant that
-//! [`ProbeFallback`] provides for every other type.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -10,6 +6,7 @@ use std::any::Any;
 use std::convert::Infallible;
 use std::marker::PhantomData;
 
+use super::error_codec::{ErrorCodec, PlainError};
 use super::wire::{self, Malformed, Unencodable, Wire};
 #[cfg(feature = "json")]
 use crate::service::method::Method;
@@ -17,35 +14,19 @@ use crate::service::method::Method;
 use crate::service::schema::{ReplyTypes, read_error, read_value};
 use crate::service::values::Format;
 use crate::service::values::shape::{ShapeError, samples_of, shape_of};
+use crate::status::Status;
 use crate::util::fnv::fnv1a;
 
-/// Determines whether a type is a `Result`: `Probe::<R>::RESULT`, with [`ProbeFallback`] in scope.
+/// The shape of a reply that is a `Result` (`true`) or a plain value (`false`). `C` is the
+/// [`ErrorCodec`] of a `Result`.
 #[derive(Debug)]
-pub struct Probe<R>(PhantomData<R>);
-
-impl<T, E> Probe<Result<T, E>> {
-    /// The type is a `Result`.
-    pub const RESULT: bool = true;
-}
-
-/// The fallback for every type that is no `Result`.
-pub trait ProbeFallback {
-    /// The type is no `Result`.
-    const RESULT: bool = false;
-}
-
-impl<R> ProbeFallback for Probe<R> {}
-
-/// The shape of a reply that is a `Result` (`true`) or a plain value (`false`).
-#[derive(Debug)]
-pub struct Shape<const RESULT: bool>;
+pub struct Shape<const RESULT: bool, C = PlainError>(PhantomData<fn() -> C>);
 
 /// Encodes and decodes a reply of type `R`, and splits it into value and error.
 #[diagnostic::on_unimplemented(
     message = "`{R}` cannot be the reply of a service method",
-    label = "not a wire type, or not the `Result` that its name says",
-    note = "derive `Serialize` and `Deserialize` for the value and for the error, and use owned \
-            types"
+    label = "not serializable",
+    note = "derive `Serialize` and `Deserialize` for the value and for the error"
 )]
 pub trait ShapeOf<R>: Send + Sync + 'static {
     /// The value that a successful call returns.
@@ -78,6 +59,16 @@ pub trait ShapeOf<R>: Send + Sync + 'static {
     /// the caller.
     fn open(stream: &mut dyn Any) -> Option<R> {
         let _ = stream;
+        None
+    }
+    /// The public status of a reply, if it is an error that has one.
+    fn error_status(reply: &R) -> Option<Status> {
+        let _ = reply;
+        None
+    }
+    /// The same for an item, if the reply is a stream.
+    fn item_status(item: &dyn Any) -> Option<Status> {
+        let _ = item;
         None
     }
 }
@@ -125,9 +116,9 @@ impl<T: Wire> ShapeOf<T> for Shape<false> {
     }
 }
 
-impl<T: Wire, E: Wire> ShapeOf<Result<T, E>> for Shape<true> {
+impl<T: Wire, E: Wire, C: ErrorCodec<E>> ShapeOf<Result<T, E>> for Shape<true, C> {
     type Value = T;
-    type Error = E;
+    type Error = C::Error;
 
     fn encode(reply: &Result<T, E>, format: Format, out: &mut Vec<u8>) -> Result<(), Unencodable> {
         wire::encode_result(reply, format, out)
@@ -143,7 +134,7 @@ impl<T: Wire, E: Wire> ShapeOf<Result<T, E>> for Shape<true> {
     }
 
     fn shape() -> Result<u64, ShapeError> {
-        Ok(fnv1a(shape_of::<T>()?, &shape_of::<E>()?.to_le_bytes()))
+        Ok(fnv1a(shape_of::<T>()?, &C::shape()?.to_le_bytes()))
     }
 
     fn samples() -> Vec<Vec<u8>> {
@@ -152,11 +143,14 @@ impl<T: Wire, E: Wire> ShapeOf<Result<T, E>> for Shape<true> {
 
     #[cfg(feature = "json")]
     fn schema_types<M: Method>() -> ReplyTypes {
-        ReplyTypes { value: read_value::<T>, errors: [Some(read_error::<M, T, E>), None] }
+        ReplyTypes {
+            value: read_value::<T>,
+            errors: [C::CAN_FAIL.then_some(read_error::<M, T, E>), None],
+        }
     }
 
-    fn split(reply: Result<T, E>) -> Result<T, E> {
-        reply
+    fn split(reply: Result<T, E>) -> Result<T, C::Error> {
+        reply.map_err(C::receive)
     }
 
     fn whole(value: T) -> Result<T, E> {
@@ -166,32 +160,26 @@ impl<T: Wire, E: Wire> ShapeOf<Result<T, E>> for Shape<true> {
     fn value(reply: &mut Result<T, E>) -> Option<&mut T> {
         reply.as_mut().ok()
     }
+
+    fn error_status(reply: &Result<T, E>) -> Option<Status> {
+        C::status(reply.as_ref().err()?)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    type Alias<T> = Result<T, String>;
-    type AliasOfAlias = Alias<u8>;
-
-    #[test]
-    fn probe_recognises_a_result_behind_aliases() {
-        const { assert!(Probe::<Result<(), u8>>::RESULT) };
-        const { assert!(Probe::<AliasOfAlias>::RESULT) };
-        const { assert!(!Probe::<Option<u8>>::RESULT) };
-        const { assert!(!Probe::<()>::RESULT) };
-    }
+    type Reply = Result<u8, String>;
 
     #[test]
     fn result_replies_round_trip_in_postcard_and_cbor() {
-        type Kind = Shape<{ Probe::<AliasOfAlias>::RESULT }>;
         for reply in [Ok(7), Err("no".to_owned())] {
             let mut out = Vec::new();
             for format in [Format::Postcard, Format::Cbor] {
                 out.clear();
-                <Kind as ShapeOf<AliasOfAlias>>::encode(&reply, format, &mut out).unwrap();
-                assert_eq!(<Kind as ShapeOf<AliasOfAlias>>::decode(&out, format).unwrap(), reply);
+                <Shape<true> as ShapeOf<Reply>>::encode(&reply, format, &mut out).unwrap();
+                assert_eq!(<Shape<true> as ShapeOf<Reply>>::decode(&out, format).unwrap(), reply);
             }
         }
         assert!(<Shape<false> as ShapeOf<u8>>::decode(&[1, 2], Format::Postcard).is_err());

@@ -26,9 +26,10 @@ use crate::service::values::write::{WriteError, put_varint, write};
 /// A value that can be an argument, a reply or an error of a service method: owned, sendable, and
 /// serializable with serde. The trait is implemented for every such type.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot cross the mesh",
-    label = "not a wire type",
-    note = "derive `Serialize` and `Deserialize`, and use owned types (`String`, not `&str`)"
+    message = "`{Self}` cannot be sent to another node",
+    label = "not serializable",
+    note = "derive `Serialize` and `Deserialize` for it",
+    note = "nebula's `&Context` and `Incoming<T>` must be written with these names, as whole arguments"
 )]
 pub trait Wire: Serialize + DeserializeOwned + Send + 'static {}
 

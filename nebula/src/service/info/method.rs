@@ -140,9 +140,9 @@ impl MethodInfo {
         self
     }
 
-    /// Marks the method as one that returns a stream.
-    pub const fn returns_stream(mut self) -> Self {
-        self.returns_stream = true;
+    /// Sets whether the method returns a stream.
+    pub const fn returns_stream(mut self, returns_stream: bool) -> Self {
+        self.returns_stream = returns_stream;
         self
     }
 

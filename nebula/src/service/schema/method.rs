@@ -13,6 +13,7 @@ use super::notes::Refusal;
 use super::reader::SampleReader;
 use super::sample::TEXT;
 use super::wanted::pascal_case;
+use crate::service::encoding::shape::ShapeOf as _;
 use crate::service::encoding::wire::Wire;
 use crate::service::method::Method;
 use crate::status::Status;
@@ -67,7 +68,7 @@ pub(crate) fn read_error<M: Method, T: 'static, E: Wire>(
     }
     write_value(&error, written);
     let failed: &dyn Any = &Err::<T, E>(error);
-    Ok(failed.downcast_ref().map_or_else(|| M::item_status(failed), M::error_status))
+    Ok(failed.downcast_ref().map_or_else(|| M::Shape::item_status(failed), M::Shape::error_status))
 }
 
 impl MethodSchemas {

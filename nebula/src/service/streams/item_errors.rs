@@ -1,4 +1,4 @@
-//! Replaces the errors among the items of a stream by their public status, for gateways.
+//! Withholds the internal errors among the items of a stream from clients of a gateway.
 
 use std::any::Any;
 
@@ -6,13 +6,14 @@ use macula::rpc::ItemBuffer;
 
 use crate::service::encoding::codec::CallCodec;
 use crate::service::payload::TypedPayload;
+use crate::status::withheld::for_service;
 
 /// Appends the public status of an item as JSON. Returns whether the item is an error that has one.
 pub(crate) type WriteStatus = fn(&dyn Any, &mut Vec<u8>) -> Result<bool, String>;
 
-/// How the errors among the items of one call are sent.
+/// How the errors among the items of one call are sent. For a gateway, it has the service's name.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct ItemErrors(Option<WriteStatus>);
+pub(crate) struct ItemErrors(Option<(&'static str, WriteStatus)>);
 
 impl ItemErrors {
     pub(crate) fn of(codec: CallCodec, values: &dyn TypedPayload) -> Self {
@@ -23,19 +24,23 @@ impl ItemErrors {
         }
     }
 
-    /// Appends the status of the item in its place, behind the byte `form`. Returns whether it has.
+    /// Appends the item with `write`, or its status in its place, behind the byte `form`.
     ///
     /// # Errors
     ///
-    /// Returns the reason as text if the status cannot be encoded.
+    /// Returns the reason if the item or its status cannot be encoded.
     #[inline]
-    pub(super) fn replace(
+    pub(super) fn write<R: 'static>(
         self,
-        item: &dyn Any,
+        item: R,
         form: u8,
         items: &mut ItemBuffer,
-    ) -> Result<bool, String> {
-        self.0.map_or(Ok(false), |write| push_status(write, item, form, items))
+        write: impl FnOnce(R, &mut ItemBuffer) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let Some((service, write_status)) = self.0 else { return write(item, items) };
+        for_service(service, || {
+            if push_status(write_status, &item, form, items)? { Ok(()) } else { write(item, items) }
+        })
     }
 }
 

@@ -21,4 +21,4 @@ use super::encoding::shape::Shape;
 pub trait SentToMany {}
 
 impl SentToMany for () {}
-impl<const RESULT: bool> SentToMany for Shape<RESULT> {}
+impl<const RESULT: bool, C> SentToMany for Shape<RESULT, C> {}

@@ -177,10 +177,7 @@ fn write_output<S: ShapeOf<R>, R: 'static>(
     errors: ItemErrors,
     items: &mut ItemBuffer,
 ) -> Result<(), String> {
-    match errors.replace(&item, LIKE_THE_CALL, items)? {
-        true => Ok(()),
-        false => write_item::<S, R>(item, codec, items),
-    }
+    errors.write(item, LIKE_THE_CALL, items, |item, items| write_item::<S, R>(item, codec, items))
 }
 
 // The encoding of a single item.

@@ -88,13 +88,7 @@ impl ::nebula::__private::Method for __users::Put {
     type Args = (User,);
     type Input = ();
     type Reply = Alias<()>;
-    type Shape = ::nebula::__private::Shape<
-        {
-            #[allow(unused_imports)]
-            use ::nebula::__private::ProbeFallback as _;
-            ::nebula::__private::Probe::<Alias<()>>::RESULT
-        },
-    >;
+    type Shape = ::nebula::__private::Shape<true>;
     const INFO: &'static ::nebula::__private::MethodInfo =
         &::nebula::__private::MethodInfo::new("Users", "put", "(User)->Alias<()>")
             .index(1)
@@ -108,13 +102,7 @@ impl ::nebula::__private::Method for __users::Remaining {
     type Args = (u64,);
     type Input = ();
     type Reply = Duration;
-    type Shape = ::nebula::__private::Shape<
-        {
-            #[allow(unused_imports)]
-            use ::nebula::__private::ProbeFallback as _;
-            ::nebula::__private::Probe::<Duration>::RESULT
-        },
-    >;
+    type Shape = ::nebula::__private::Shape<false>;
     const INFO: &'static ::nebula::__private::MethodInfo =
         &::nebula::__private::MethodInfo::new("Users", "remaining", "(u64)->Duration").index(2);
 }

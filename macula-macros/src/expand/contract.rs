@@ -1,0 +1,134 @@
+//! Writes the user's trait again, with the bounds that a service needs.
+
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::{ToTokens, quote, quote_spanned};
+use syn::{Block, FnArg, Pat, ReturnType, Signature, TraitItem, TraitItemFn, Type, parse_quote};
+
+use crate::attributes::{self, split};
+use crate::keyed;
+use crate::model::ServiceTrait;
+use crate::recover::at;
+use crate::signature::streams::{opaque_item, with_send};
+use crate::signature::walk::{result_arguments, rewrite};
+use crate::syntax::{bare, reply_type};
+
+pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
+    let item = &service.item;
+    let (outer, inner) = split(&item.attrs);
+    let (vis, unsafety, auto) = (&item.vis, item.unsafety, item.modifiers.auto_token);
+    let (trait_token, ident) = (item.trait_token, &item.ident);
+    let generics = &item.generics;
+    let clause = &generics.where_clause;
+    let bounds =
+        quote_spanned!(at(ident.span())=> ::core::marker::Send + ::core::marker::Sync + 'static);
+    let supertraits = item.supertraits.iter().map(|bound| quote!(#bound +));
+    let members = item.items.iter().map(|member| match member {
+        TraitItem::Fn(function) => method(service, function),
+        other => other.to_token_stream(),
+    });
+    let docs = service.usable.then(|| {
+        let link =
+            format!(" - [`{0}`]: calls this service, wherever it is provided.", service.client);
+        quote!(#[doc = ""] #[doc = " # Generated items"] #[doc = ""] #[doc = #link])
+    });
+    let hint = transparent_hint(service);
+    let mut expanded = quote! {
+        #(#outer)* #docs #hint
+        #vis #unsafety #auto #trait_token #ident #generics: #(#supertraits)* #bounds #clause
+    };
+    let on_leave = keyed::on_leave(service);
+    let members = quote!(#(#inner)* #(#members)* #on_leave);
+    item.brace_token.surround(&mut expanded, |body| body.extend(members));
+    expanded
+}
+
+/// The note for a client that is used as the trait.
+fn transparent_hint(service: &ServiceTrait) -> Option<TokenStream> {
+    // mockall would copy it to an `impl`, where it causes a warning.
+    let is_mocked = !attributes::select(&service.item.attrs, "automock").is_empty();
+    let has_choice = !service.args.transparent && service.args.keyed.is_none();
+    let note = format!(
+        "`{}` implements `{}` only with `#[service(transparent)]`",
+        service.client, service.item.ident
+    );
+    (has_choice && !is_mocked).then(|| quote!(#[diagnostic::on_unimplemented(note = #note)]))
+}
+
+fn method(service: &ServiceTrait, function: &TraitItemFn) -> TokenStream {
+    let mut function = function.clone();
+    let sig = &mut function.sig;
+    let is_api = service.methods.iter().any(|method| method.ident == sig.ident);
+    let is_desugared = sig.asyncness.is_some() && service.async_trait.is_none();
+    if let ReturnType::Type(_, ty) = &mut sig.output
+        && (is_api || is_desugared && spells_a_stream(ty))
+    {
+        **ty = with_send(ty);
+    }
+    if !is_desugared {
+        return function.to_token_stream();
+    }
+    // Prevents another error about the size of a rejected `-> Option<Self>`.
+    if service.rejected.iter().any(|method| method.sig.ident == sig.ident) {
+        let sized = parse_quote!(Self: ::core::marker::Sized);
+        sig.generics.make_where_clause().predicates.push(sized);
+    }
+    desugared(function)
+}
+
+fn spells_a_stream(ty: &Type) -> bool {
+    let result = result_arguments(ty).filter(|(_, error)| error.is_some());
+    opaque_item(result.map_or(ty, |(value, _)| value)).is_some()
+}
+
+/// `async fn f(..) -> T` as `fn f(..) -> impl Future<Output = T> + Send`.
+fn desugared(TraitItemFn { attrs, mut sig, default, semi_token, .. }: TraitItemFn) -> TokenStream {
+    let (outer, inner) = split(&attrs);
+    // An error about the function points where `async` stood, not past it.
+    if let Some(word) = sig.asyncness.take() {
+        sig.fn_token.span = word.span;
+    }
+    let name = sig.ident.span();
+    let reply = reply_type(&sig.output, name);
+    // With the span of the name, "required by this bound" is shown at the method.
+    let output = quote_spanned! {name=>
+        -> impl ::core::future::Future<Output = #reply> + ::core::marker::Send
+    };
+    sig.output = ReturnType::Default;
+    let clause = sig.generics.where_clause.take();
+    let Some(block) = default else { return quote!(#(#outer)* #sig #output #clause #semi_token) };
+    let body = default_body(&mut sig, &reply, &block);
+    quote!(#(#outer)* #sig #output #clause { #(#inner)* #body })
+}
+
+/// The body of an `async fn` as an async block. Each `mut` moves from the signature into it.
+fn default_body(sig: &mut Signature, reply: &Type, block: &Block) -> TokenStream {
+    // An `async fn` keeps its arguments until it ends, even unused ones.
+    let kept = sig.inputs.iter_mut().filter_map(|input| {
+        let FnArg::Typed(typed) = input else { return None };
+        let Pat::Ident(pat) = &mut *typed.pat else { return None };
+        let (attrs, name) = (&typed.attrs, &pat.ident);
+        let attrs = attrs.iter().filter(|attr| !attr.path().is_ident("expect"));
+        pat.by_ref.is_none().then(|| {
+            let mutability = pat.mutability.take();
+            quote!(#(#attrs)* let #mutability #name = #name;)
+        })
+    });
+    let statements = &block.stmts;
+    let [future, value] = ["future", "value"].map(|name| Ident::new(name, Span::mixed_site()));
+    let reply = rewrite(reply, &mut |ty| {
+        matches!(bare(ty), Type::ImplTrait(_) | Type::Never(_)).then(|| parse_quote!(_))
+    });
+    // An async block has no declared type to which `return` and its last expression could coerce.
+    // The first `return`, which never runs, gives it one. The variable `future` keeps clippy from
+    // suggesting `async fn`.
+    quote! {
+        let #future = async move {
+            if let ::core::option::Option::Some(#value) = ::core::option::Option::None::<#reply> {
+                return #value;
+            }
+            #(#kept)*
+            #(#statements)*
+        };
+        #future
+    }
+}

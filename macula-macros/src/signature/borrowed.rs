@@ -1,0 +1,192 @@
+//! Types that borrow: the owned type that is sent for one, and the conversions between the two.
+
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::{quote, quote_spanned};
+use syn::spanned::Spanned as _;
+use syn::{Index, PathArguments, Type, parse_quote, parse_quote_spanned};
+
+use super::walk::{any, has_lifetimes, only_argument, rewrite};
+use crate::recover::at;
+use crate::syntax::{bare, is_primitive, last_segment, type_arguments};
+
+const OWNED_NAMES: [(&str, &str); 4] =
+    [("str", "String"), ("Path", "PathBuf"), ("OsStr", "OsString"), ("CStr", "CString")];
+const COLLECTIONS: [&str; 6] = ["Vec", "VecDeque", "HashSet", "BTreeSet", "HashMap", "BTreeMap"];
+
+/// The `T` of `&T` or `Cow<'_, T>`. A `Cow<'static, T>` is sent as it is.
+fn target(ty: &Type) -> Option<&Type> {
+    match bare(ty) {
+        Type::Reference(reference) => Some(&reference.elem),
+        _ => only_argument(ty, "Cow").filter(|_| has_lifetimes(ty)),
+    }
+}
+
+pub(super) fn borrows(ty: &Type) -> bool {
+    any(ty, |ty| target(ty).is_some())
+}
+
+/// The owned type as a user would write it: `String` for `&str`.
+pub(super) fn spelling(ty: &Type) -> Type {
+    rewrite(ty, &mut |ty| target(ty).map(owned_spelling))
+}
+
+/// The same for the type behind a reference: `String` for `str`.
+pub(super) fn owned_spelling(target: &Type) -> Type {
+    match spelling(bare(target)) {
+        Type::Slice(slice) => {
+            let item = slice.elem;
+            parse_quote!(Vec<#item>)
+        }
+        Type::Path(mut path) => {
+            if let Some(last) = path.path.segments.last_mut()
+                && let Some((_, owned)) = OWNED_NAMES.iter().find(|(name, _)| last.ident == name)
+            {
+                last.ident = Ident::new(owned, last.ident.span());
+            }
+            Type::Path(path)
+        }
+        other => other,
+    }
+}
+
+/// The owned type for generated code, which the compiler finds.
+pub(super) fn sent(ty: &Type) -> Type {
+    rewrite(ty, &mut |ty| target(ty).map(owned_sent))
+}
+
+pub(super) fn owned_sent(target: &Type) -> Type {
+    match bare(target) {
+        Type::Slice(slice) if borrows(target) => {
+            let item = sent(&slice.elem);
+            parse_quote!(::std::vec::Vec<#item>)
+        }
+        _ if borrows(target) => sent(target),
+        _ => {
+            let borrowed = as_borrowed(target);
+            parse_quote_spanned!(at(target.span())=> #borrowed::Owned)
+        }
+    }
+}
+
+/// The implementation that copies and lends the type behind a reference.
+pub(super) fn as_borrowed(target: &Type) -> TokenStream {
+    let is_cloned = match bare(target) {
+        Type::Slice(slice) => is_primitive(&slice.elem),
+        Type::Path(path) if path.path.is_ident("str") => true,
+        other => is_primitive(other),
+    };
+    let code = if is_cloned {
+        quote!(0)
+    } else {
+        quote!({ __nebula::code(|| <__nebula::BorrowProbe<#target>>::NEW.nebula_code()) })
+    };
+    quote_spanned!(at(target.span())=> <__nebula::Code<#code> as __nebula::Lends<#target>>)
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Direction {
+    /// From the declared type to the sent one.
+    Copy,
+    /// From the sent type to the declared one, which borrows from it.
+    Lend,
+}
+
+/// The expression that copies the variable `name` of the declared type. `None` if the type borrows
+/// inside a container that is not known.
+pub(super) fn copy(ty: &Type, name: &Ident) -> Option<TokenStream> {
+    convert(ty, &quote!(&#name), Direction::Copy)
+}
+
+/// The statements that shadow the sent variable `name` by one of the declared type. `None` also if
+/// references nest deeper than in `Option<&[&str]>`.
+pub(super) fn lend(ty: &Type, name: &Ident) -> Option<TokenStream> {
+    let lent = |ty, value| convert(ty, &value, Direction::Lend);
+    let option = quote!(::core::option::Option);
+    // A reference to references points into a temporary collection, which needs a variable.
+    if let Some(inner) = reference_to_borrowed(ty) {
+        let inner = lent(inner, quote!(&#name))?;
+        return Some(quote!(let #name = #inner; let #name = &#name;));
+    }
+    if let Some(inner) = only_argument(ty, "Option").and_then(reference_to_borrowed) {
+        let is_slice = matches!(bare(inner), Type::Slice(_));
+        let borrow = if is_slice { quote!(as_deref) } else { quote!(as_ref) };
+        let inner = lent(&parse_quote!(Option<#inner>), quote!(&#name))?;
+        return Some(quote!(let #name = #inner; let #name = #option::#borrow(&#name);));
+    }
+    let lent = lent(ty, quote!(&#name))?;
+    Some(quote!(let #name = #lent;))
+}
+
+fn reference_to_borrowed(ty: &Type) -> Option<&Type> {
+    let Type::Reference(reference) = bare(ty) else { return None };
+    Some(&*reference.elem).filter(|inner| borrows(inner))
+}
+
+/// Converts the value to which the expression `value` refers.
+fn convert(ty: &Type, value: &TokenStream, direction: Direction) -> Option<TokenStream> {
+    if !borrows(ty) {
+        return Some(quote!(::core::clone::Clone::clone(#value)));
+    }
+    if let Some(target) = target(ty) {
+        let (borrowed, is_cow) = (as_borrowed(target), last_segment(ty).is_some());
+        let span = at(target.span());
+        return match direction {
+            Direction::Copy if borrows(target) => convert(target, &quote!(&**#value), direction),
+            Direction::Copy => Some(quote_spanned!(span=> #borrowed::copy(&**#value))),
+            Direction::Lend if borrows(target) => None,
+            Direction::Lend if is_cow => {
+                Some(quote_spanned!(span=> ::std::borrow::Cow::Borrowed(#borrowed::lend(#value))))
+            }
+            Direction::Lend => Some(quote_spanned!(span=> #borrowed::lend(#value))),
+        };
+    }
+    let [key, item] = ["key", "item"].map(|name| Ident::new(name, Span::mixed_site()));
+    let each = |ty, name: &Ident| convert(ty, &quote!(#name), direction);
+    let collect = |collection: TokenStream, closure: TokenStream| {
+        quote!(::core::iter::Iterator::collect::<#collection>(::core::iter::Iterator::map(
+            ::core::iter::IntoIterator::into_iter(#value),
+            #closure,
+        )))
+    };
+    match bare(ty) {
+        Type::Slice(slice) => {
+            let each = each(&slice.elem, &item)?;
+            Some(collect(quote!(::std::vec::Vec<_>), quote!(|#item| #each)))
+        }
+        Type::Array(array) => {
+            let each = each(&array.elem, &item)?;
+            Some(quote!((#value).each_ref().map(|#item| #each)))
+        }
+        Type::Tuple(tuple) => {
+            let fields = tuple.elems.iter().enumerate().map(|(index, ty)| {
+                let index = Index::from(index);
+                convert(ty, &quote!(&(#value).#index), direction)
+            });
+            let fields = fields.collect::<Option<Vec<_>>>()?;
+            Some(quote!((#(#fields,)*)))
+        }
+        Type::Path(path) => {
+            let last = path.path.segments.last()?;
+            let is_collection = COLLECTIONS.iter().any(|name| last.ident == name);
+            let mut collection = path.path.clone();
+            collection.segments.last_mut()?.arguments = PathArguments::None;
+            match type_arguments(last)[..] {
+                [inner] if last.ident == "Option" => {
+                    let each = each(inner, &item)?;
+                    Some(quote!(::core::option::Option::as_ref(#value).map(|#item| #each)))
+                }
+                [inner] if is_collection => {
+                    let each = each(inner, &item)?;
+                    Some(collect(quote!(#collection<_>), quote!(|#item| #each)))
+                }
+                [key_type, inner] if is_collection => {
+                    let (each_key, each) = (each(key_type, &key)?, each(inner, &item)?);
+                    let closure = quote!(|(#key, #item)| (#each_key, #each));
+                    Some(collect(quote!(#collection<_, _>), closure))
+                }
+                _ => None,
+            }
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,148 @@
+//! The option `types`, which fixes the type parameters and associated types of a trait for its
+//! service.
+
+use proc_macro2::{Ident, TokenStream};
+use quote::quote;
+use syn::parse::{Parse, ParseStream};
+use syn::{
+    FnArg, GenericParam, ItemTrait, ReturnType, Signature, Token, TraitItem, Type, TypeParamBound,
+    WherePredicate, parse_quote,
+};
+
+use super::walk::rewrite;
+use crate::recover::CompileErrors;
+use crate::syntax::kind_of;
+
+/// `Key = u64`.
+pub(crate) struct Binding {
+    pub(crate) name: Ident,
+    pub(crate) ty: Type,
+}
+
+impl Parse for Binding {
+    fn parse(input: ParseStream<'_>) -> syn::Result<Self> {
+        let name = input.parse()?;
+        input.parse::<Token![=]>()?;
+        Ok(Self { name, ty: input.parse()? })
+    }
+}
+
+/// A trait with concrete types.
+#[derive(Default)]
+pub(crate) struct Concrete {
+    /// In the order of the trait, each with its first bound.
+    parameters: Vec<(Binding, Option<syn::Path>)>,
+    pub(crate) associated: Vec<Binding>,
+}
+
+impl Concrete {
+    /// Returns `None` if a parameter of the trait is left open.
+    pub(crate) fn read(
+        item: &ItemTrait,
+        mut bindings: Vec<Binding>,
+        errors: &mut CompileErrors,
+    ) -> Option<Self> {
+        let mut parameters = Vec::new();
+        for parameter in &item.generics.params {
+            let GenericParam::Type(parameter) = parameter else {
+                let kind = kind_of(parameter);
+                errors.at(parameter, format!("a service cannot have {kind} parameters"));
+                return None;
+            };
+            let name = &parameter.ident;
+            let Some(index) = bindings.iter().position(|binding| binding.name == *name) else {
+                let all = item.generics.type_params().map(|it| format!("{} = String", it.ident));
+                let all = all.collect::<Vec<_>>().join(", ");
+                let advice = format!("fix each one, as in `#[service(types = \"{all}\")]`");
+                errors.at(name, format!("a service has no open type parameters: {advice}"));
+                return None;
+            };
+            parameters.push((bindings.remove(index), first_bound(item, name)));
+        }
+        bindings.retain(|Binding { name, .. }| {
+            let is_it = |member: &_| matches!(member, TraitItem::Type(it) if it.ident == *name);
+            let is_known = item.items.iter().any(is_it);
+            if !is_known {
+                errors.at(name, format!("`{}` has no type `{name}` left to fix", item.ident));
+            }
+            is_known
+        });
+        Some(Self { parameters, associated: bindings })
+    }
+
+    /// The trait with its type arguments: `Store::<u64>`.
+    pub(crate) fn path(&self, name: &Ident) -> TokenStream {
+        self.with_arguments(name, &[])
+    }
+
+    /// The same as a bound: `Store<u64, Error = String>`.
+    pub(crate) fn bound(&self, name: &Ident) -> TokenStream {
+        self.with_arguments(name, &self.associated)
+    }
+
+    fn with_arguments(&self, name: &Ident, associated: &[Binding]) -> TokenStream {
+        if self.parameters.is_empty() && associated.is_empty() {
+            return quote!(#name);
+        }
+        let parameters = self.parameters.iter().map(|(binding, _)| &binding.ty);
+        let associated = associated.iter().map(|Binding { name, ty }| quote!(#name = #ty));
+        quote!(#name::<#(#parameters,)* #(#associated,)*>)
+    }
+
+    /// The signature with the concrete types.
+    pub(crate) fn signature(&self, sig: &Signature) -> Signature {
+        let mut sig = sig.clone();
+        let substitute = |ty: &mut Type| *ty = rewrite(ty, &mut |ty| self.substitute(ty));
+        for input in &mut sig.inputs {
+            if let FnArg::Typed(typed) = input {
+                substitute(&mut typed.ty);
+            }
+        }
+        if let ReturnType::Type(_, ty) = &mut sig.output {
+            substitute(ty);
+        }
+        for predicate in sig.generics.where_clause.iter_mut().flat_map(|it| &mut it.predicates) {
+            if let WherePredicate::Type(predicate) = predicate {
+                substitute(&mut predicate.bounded_ty);
+            }
+        }
+        sig
+    }
+
+    fn substitute(&self, ty: &Type) -> Option<Type> {
+        let Type::Path(path) = ty else { return None };
+        let segments = path.path.segments.iter().collect::<Vec<_>>();
+        let parameter = |name: &Ident| self.parameters.iter().find(|(it, _)| it.name == *name);
+        match segments[..] {
+            _ if path.qself.is_some() || path.path.leading_colon.is_some() => None,
+            [only] => Some(parameter(&only.ident)?.0.ty.clone()),
+            [first, second] if first.ident == "Self" => {
+                Some(self.associated.iter().find(|it| it.name == second.ident)?.ty.clone())
+            }
+            [first, second] => {
+                let (Binding { ty, .. }, bound) = parameter(&first.ident)?;
+                bound.as_ref().map(|bound| parse_quote!(<#ty as #bound>::#second))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The trait that `T::Name` is taken to mean: the first bound of `T` that is not a common marker.
+fn first_bound(item: &ItemTrait, name: &Ident) -> Option<syn::Path> {
+    let own = item.generics.type_params().filter(|it| it.ident == *name).flat_map(|it| &it.bounds);
+    let predicates = item.generics.where_clause.iter().flat_map(|clause| &clause.predicates);
+    let in_clause = predicates.filter_map(|predicate| match predicate {
+        WherePredicate::Type(predicate) => {
+            matches!(&predicate.bounded_ty, Type::Path(it) if it.path.is_ident(name))
+                .then_some(&predicate.bounds)
+        }
+        _ => None,
+    });
+    own.chain(in_clause.flatten()).find_map(|bound| {
+        let TypeParamBound::Trait(bound) = bound else { return None };
+        let last = &bound.path.segments.last()?.ident;
+        let is_marker = ["Send", "Sync", "Sized", "Clone", "Debug"].iter().any(|it| last == it);
+        (!is_marker).then(|| bound.path.clone())
+    })
+}

@@ -1,0 +1,189 @@
+//! The return type of a method.
+
+use proc_macro2::{Ident, Span, TokenStream};
+use quote::quote;
+use syn::{Signature, Type, parse_quote};
+
+use super::walk::{
+    associated_type, boxed, has_lifetimes, impl_bound, result_arguments, rewrite, with_lifetimes,
+};
+use super::{borrowed, sendable, streams};
+use crate::recover::CompileErrors;
+use crate::syntax::{self, bare, last_segment, reply_type};
+
+/// How a method is asynchronous.
+#[derive(Clone, Copy, Eq, PartialEq)]
+pub(crate) enum Style {
+    AsyncFn,
+    /// It returns `impl Future`.
+    Future,
+    /// It returns a boxed future, as after `#[async_trait]`.
+    BoxedFuture,
+    /// It returns a stream directly.
+    Stream,
+}
+
+/// What a method returns when it is awaited.
+pub(crate) struct Reply {
+    pub(crate) style: Style,
+    /// Without named lifetimes.
+    pub(crate) declared: Type,
+    pub(crate) spelling: Type,
+    /// With a stream that can be named. The compiler decides how its errors and items are sent.
+    pub(crate) sent: Type,
+    /// For a borrowed reply, the expression that copies the [variable](Self::variable).
+    pub(crate) copy: Option<TokenStream>,
+}
+
+impl Reply {
+    pub(crate) fn read(sig: &Signature, errors: &mut CompileErrors) -> Self {
+        let (style, output) = style(sig, errors);
+        let declared = with_lifetimes(&output, "_");
+        let (value, error) = result_arguments(&declared).unwrap_or((&declared, None));
+        let mut copy = None;
+        if let Some(item) = streams::reply_item(&declared) {
+            check_item(item, errors);
+        } else if borrowed::borrows(value) {
+            copy = copy_value(&declared, value, errors);
+        } else if !may_borrow_a_stream(value) {
+            sendable::check(value, "a reply", true, errors);
+        }
+        error.inspect(|error| check_error(error, errors));
+        let owned = |owned: fn(&Type) -> Type| match copy {
+            Some(_) => with_value(&declared, &owned(value)),
+            None => declared.clone(),
+        };
+        let spelling = streams::unboxed(&owned(borrowed::spelling));
+        let sent = with_lifetimes(&streams::nameable(&owned(borrowed::sent)), "static");
+        Self { style, declared, spelling, sent, copy }
+    }
+
+    /// The variable that holds the return value in the dispatcher.
+    pub(crate) fn variable() -> Ident {
+        Ident::new("reply", Span::mixed_site())
+    }
+
+    /// Whether its spelling shows that it is neither a `Result` nor a stream.
+    pub(crate) fn is_plain(&self) -> bool {
+        is_plain(&self.spelling)
+    }
+
+    /// Whether it is a stream, if its spelling shows that.
+    pub(crate) fn is_stream(&self) -> Option<bool> {
+        let result = result_arguments(&self.spelling).filter(|_| self.is_result());
+        if streams::opaque_item(result.map_or(&self.spelling, |(value, _)| value)).is_some() {
+            return Some(true);
+        }
+        (self.is_plain() || result.is_some_and(|(value, _)| is_plain(value))).then_some(false)
+    }
+
+    /// Whether it is spelled `Result<T, E>`.
+    pub(crate) fn is_result(&self) -> bool {
+        self.error().is_some()
+    }
+
+    /// The `E` of `Result<T, E>`.
+    pub(crate) fn error(&self) -> Option<&Type> {
+        last_segment(&self.spelling).filter(|last| last.ident == "Result")?;
+        result_arguments(&self.spelling)?.1
+    }
+
+    /// Whether it may be a stream that borrows from the service or the arguments.
+    pub(crate) fn may_borrow(&self) -> bool {
+        let declared = &self.declared;
+        streams::reply_item(declared).is_some()
+            || streams::is_named_stream(declared)
+            || self.copy.is_none() && has_lifetimes(declared)
+    }
+}
+
+fn style(sig: &Signature, errors: &mut CompileErrors) -> (Style, Type) {
+    let returned = reply_type(&sig.output, sig.ident.span());
+    if sig.asyncness.is_some() {
+        return (Style::AsyncFn, returned);
+    }
+    if let Some(output) = impl_bound(&returned, "Future").and_then(associated_type) {
+        return (Style::Future, output.clone());
+    }
+    if let Some(output) = boxed(&returned, "Future") {
+        return (Style::BoxedFuture, output.clone());
+    }
+    if last_segment(&returned).is_some_and(|last| last.ident.to_string().ends_with("Future")) {
+        let future = with_lifetimes(&returned, "static");
+        return (Style::BoxedFuture, parse_quote!(<#future as ::core::future::Future>::Output));
+    }
+    if streams::reply_item(&returned).is_none() && !streams::is_named_stream(&returned) {
+        let name = &sig.ident;
+        errors.at(
+            sig.fn_token,
+            format!("a call may cross the network: write `async fn {name}`, or remove `#[api]`"),
+        );
+    }
+    (Style::Stream, returned)
+}
+
+/// Whether a type such as `Rows<'_>` may be the alias of a stream.
+fn may_borrow_a_stream(ty: &Type) -> bool {
+    has_lifetimes(ty) && !is_plain(ty) && last_segment(ty).is_some()
+}
+
+fn check_item(item: &Type, errors: &mut CompileErrors) {
+    let (value, error) = result_arguments(item).unwrap_or((item, None));
+    sendable::check(value, "an item", true, errors);
+    error.inspect(|error| check_error(error, errors));
+}
+
+/// An error may be any `'static` type that both nodes know.
+fn check_error(error: &Type, errors: &mut CompileErrors) {
+    rewrite(error, &mut |ty| {
+        let is_rejected = match ty {
+            Type::Path(path) => sendable::rejects_self(path, "an error", errors),
+            Type::Reference(reference)
+                if reference.lifetime.as_ref().is_some_and(|it| it.ident == "static") =>
+            {
+                false
+            }
+            Type::Reference(_) | Type::ImplTrait(_) | Type::Never(_) => {
+                sendable::check(ty, "an error", true, errors);
+                true
+            }
+            _ => false,
+        };
+        is_rejected.then(|| ty.clone())
+    });
+}
+
+/// The expression that copies a reply whose `value` borrows.
+fn copy_value(declared: &Type, value: &Type, errors: &mut CompileErrors) -> Option<TokenStream> {
+    let reply = Reply::variable();
+    let Some(copy) = borrowed::copy(value, &reply) else {
+        sendable::must_be_owned(value, "a reply", errors);
+        return None;
+    };
+    sendable::check(&borrowed::spelling(value), "a reply", true, errors);
+    Some(match result_arguments(declared) {
+        Some(_) => quote!(::core::result::Result::map(#reply, |#reply| #copy)),
+        None => copy,
+    })
+}
+
+/// Replaces the value of a `Result`, or the whole of any other type.
+fn with_value(ty: &Type, value: &Type) -> Type {
+    if result_arguments(ty).is_none() {
+        return value.clone();
+    }
+    // The first type that is visited is the `Result` itself.
+    let mut visited = 0;
+    rewrite(bare(ty), &mut |_| {
+        visited += 1;
+        (visited == 2).then(|| value.clone())
+    })
+}
+
+fn is_plain(ty: &Type) -> bool {
+    let is_container = |name| last_segment(ty).is_some_and(|last| last.ident == name);
+    matches!(bare(ty), Type::Tuple(_))
+        || is_container("Option")
+        || is_container("Vec")
+        || syntax::is_primitive(ty)
+}

@@ -1,0 +1,151 @@
+//! Searches and rewrites the types inside a type.
+
+use proc_macro2::{Group, Ident, TokenStream, TokenTree};
+use quote::ToTokens as _;
+use syn::punctuated::Punctuated;
+use syn::{GenericArgument, Path, PathArguments, PathSegment, Token, Type, TypeParamBound};
+
+use crate::syntax::{bare, last_segment, type_arguments};
+
+pub(crate) type Bounds = Punctuated<TypeParamBound, Token![+]>;
+type Replace<'f> = dyn FnMut(&Type) -> Option<Type> + 'f;
+
+/// Replaces the outermost types for which `replace` returns another one.
+pub(crate) fn rewrite(ty: &Type, replace: &mut Replace<'_>) -> Type {
+    let mut ty = ty.clone();
+    in_type(&mut ty, replace);
+    ty
+}
+
+fn in_type(ty: &mut Type, replace: &mut Replace<'_>) {
+    if let Some(replacement) = replace(ty) {
+        *ty = replacement;
+        return;
+    }
+    match ty {
+        Type::Array(array) => in_type(&mut array.elem, replace),
+        Type::Group(group) => in_type(&mut group.elem, replace),
+        Type::Paren(paren) => in_type(&mut paren.elem, replace),
+        Type::Reference(reference) => in_type(&mut reference.elem, replace),
+        Type::Slice(slice) => in_type(&mut slice.elem, replace),
+        Type::Tuple(tuple) => tuple.elems.iter_mut().for_each(|ty| in_type(ty, replace)),
+        Type::ImplTrait(opaque) => in_bounds(&mut opaque.bounds, replace),
+        Type::TraitObject(object) => in_bounds(&mut object.bounds, replace),
+        Type::Path(path) => {
+            path.qself.iter_mut().for_each(|qself| in_type(&mut qself.ty, replace));
+            in_path(&mut path.path, replace);
+        }
+        _ => {}
+    }
+}
+
+fn in_bounds(bounds: &mut Bounds, replace: &mut Replace<'_>) {
+    for bound in bounds {
+        if let TypeParamBound::Trait(bound) = bound {
+            in_path(&mut bound.path, replace);
+        }
+    }
+}
+
+fn in_path(path: &mut Path, replace: &mut Replace<'_>) {
+    for segment in &mut path.segments {
+        let PathArguments::AngleBracketed(arguments) = &mut segment.arguments else { continue };
+        for argument in &mut arguments.args {
+            match argument {
+                GenericArgument::Type(ty) => in_type(ty, replace),
+                GenericArgument::AssocType(assoc) => in_type(&mut assoc.ty, replace),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Whether the type or one inside it matches.
+pub(crate) fn any(ty: &Type, matches: impl Fn(&Type) -> bool) -> bool {
+    let mut found = false;
+    rewrite(ty, &mut |ty| {
+        found |= matches(ty);
+        None
+    });
+    found
+}
+
+/// Renames each lifetime but `'static`: to `_` or to `static`.
+pub(crate) fn with_lifetimes(ty: &Type, name: &str) -> Type {
+    fn rename(tokens: TokenStream, name: &str) -> TokenStream {
+        let mut follows_quote = false;
+        let renamed = tokens.into_iter().map(|token| {
+            let is_quote = matches!(&token, TokenTree::Punct(punct) if punct.as_char() == '\'');
+            match (std::mem::replace(&mut follows_quote, is_quote), token) {
+                (true, TokenTree::Ident(old)) if old != "static" => {
+                    Ident::new(name, old.span()).into()
+                }
+                (_, TokenTree::Group(old)) => {
+                    let mut group = Group::new(old.delimiter(), rename(old.stream(), name));
+                    group.set_span(old.span());
+                    group.into()
+                }
+                (_, token) => token,
+            }
+        });
+        renamed.collect()
+    }
+    syn::parse2(rename(ty.to_token_stream(), name)).unwrap_or_else(|_| ty.clone())
+}
+
+/// Whether the type has a lifetime other than `'static`.
+pub(crate) fn has_lifetimes(ty: &Type) -> bool {
+    let text = |name| with_lifetimes(ty, name).to_token_stream().to_string();
+    text("_") != text("static")
+}
+
+/// The bound with this trait's name.
+pub(crate) fn bound<'b>(bounds: &'b Bounds, name: &str) -> Option<&'b PathSegment> {
+    bounds.iter().find_map(|bound| match bound {
+        TypeParamBound::Trait(bound) => {
+            bound.path.segments.last().filter(|last| last.ident == name)
+        }
+        _ => None,
+    })
+}
+
+/// The bound with this name of `impl Trait`.
+pub(crate) fn impl_bound<'t>(ty: &'t Type, name: &str) -> Option<&'t PathSegment> {
+    let Type::ImplTrait(opaque) = bare(ty) else { return None };
+    bound(&opaque.bounds, name)
+}
+
+/// The `T` of `Trait<Item = T>`, or of `Trait<Output = T>`.
+pub(crate) fn associated_type(bound: &PathSegment) -> Option<&Type> {
+    let PathArguments::AngleBracketed(arguments) = &bound.arguments else { return None };
+    arguments.args.iter().find_map(|argument| match argument {
+        GenericArgument::AssocType(assoc) => Some(&assoc.ty),
+        _ => None,
+    })
+}
+
+/// The `T` of a type that is spelled `Name<T>`, with any lifetimes.
+pub(crate) fn only_argument<'t>(ty: &'t Type, name: &str) -> Option<&'t Type> {
+    match type_arguments(last_segment(ty).filter(|last| last.ident == name)?)[..] {
+        [only] => Some(only),
+        _ => None,
+    }
+}
+
+/// The output of a boxed future or the item of a boxed stream: the `T` of `BoxName<'_, T>` or of
+/// `Pin<Box<dyn Name<.. = T>>>`.
+pub(crate) fn boxed<'t>(ty: &'t Type, name: &str) -> Option<&'t Type> {
+    only_argument(ty, &format!("Box{name}")).or_else(|| {
+        let pinned = only_argument(ty, "Pin").unwrap_or(ty);
+        let Type::TraitObject(object) = bare(only_argument(pinned, "Box")?) else { return None };
+        associated_type(bound(&object.bounds, name)?)
+    })
+}
+
+/// The arguments of a type whose name ends in `Result`: its value, and its error unless an alias
+/// fixes that.
+pub(crate) fn result_arguments(ty: &Type) -> Option<(&Type, Option<&Type>)> {
+    let last = last_segment(ty).filter(|last| last.ident.to_string().ends_with("Result"))?;
+    let arguments = type_arguments(last);
+    Some((arguments.first()?, arguments.get(1).copied()))
+}

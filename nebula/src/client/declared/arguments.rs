@@ -1,0 +1,50 @@
+//! Arguments that the macro recognises by their spelling.
+
+use futures_util::stream::{self, Stream, StreamExt as _};
+
+use crate::context::Context;
+use crate::service::streams::incoming::Incoming;
+
+/// Checks that a parameter which is spelled `&Context` is nebula's.
+#[diagnostic::on_unimplemented(
+    message = "a parameter `&Context` is taken for the context of the call, but `{Self}` is another type",
+    label = "not `nebula::Context`",
+    note = "to send it as an argument, write it here with an alias: `type RequestContext = {Self};`"
+)]
+pub trait IsContext {
+    /// Returns its argument.
+    fn cast(cx: &Context) -> &Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl IsContext for Context {
+    #[inline(always)]
+    fn cast(cx: &Context) -> &Self {
+        cx
+    }
+}
+
+/// Checks that a parameter which is spelled `Incoming<T>` is nebula's.
+#[diagnostic::on_unimplemented(
+    message = "a parameter `Incoming<T>` is taken for a stream, but `{Self}` is another type",
+    label = "not `nebula::Incoming`",
+    note = "to send it as a value, write it here with an alias: `type Message = {Self};`"
+)]
+pub trait IsIncoming<T> {
+    /// Returns its argument.
+    fn cast(items: Incoming<T>) -> Self;
+}
+
+#[diagnostic::do_not_recommend]
+impl<T> IsIncoming<T> for Incoming<T> {
+    fn cast(items: Self) -> Self {
+        items
+    }
+}
+
+/// Wraps each item of an input stream in `Ok`, for a method that takes a stream of `Result`s.
+pub fn ok_items<S: Stream, E>(items: S) -> stream::Map<S, OkFn<S::Item, E>> {
+    items.map(Ok as _)
+}
+
+type OkFn<T, E> = fn(T) -> Result<T, E>;

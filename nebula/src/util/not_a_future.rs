@@ -1,0 +1,41 @@
+//! A compiler error that names the remedy where a builder is used as a future.
+//!
+//! Builders such as `Call` implement `IntoFuture`, so they cannot implement `Future`. The
+//! implementation here has a bound that never holds, and the compiler prints the message of that
+//! bound instead of a bare "is not a future".
+
+/// Never implemented. As a bound on the builder itself, the compiler would not print its message.
+#[diagnostic::on_unimplemented(
+    message = "this request is a builder, not yet a future",
+    label = "add `.into_future()`",
+    note = "`.await` converts it by itself; `join_all`, `buffer_unordered` and `.instrument(..)` need \
+            `.into_future()`",
+    note = "it borrows its client or node, so for `tokio::spawn`, clone that and write \
+            `async move {{ client.method(..).await }}`"
+)]
+pub trait NeedsIntoFuture {
+    /// Cannot be called.
+    fn never<T>(&self) -> T;
+}
+
+/// Adds the error to a type that implements `IntoFuture`.
+macro_rules! not_a_future {
+    ([$($generics:tt)*] $builder:ty) => {
+        #[doc(hidden)]
+        impl<'a, $($generics)*> Future for $builder
+        where
+            std::marker::PhantomData<Self>: $crate::util::not_a_future::NeedsIntoFuture,
+        {
+            type Output = std::convert::Infallible;
+
+            fn poll(
+                self: std::pin::Pin<&mut Self>,
+                _: &mut std::task::Context<'_>,
+            ) -> std::task::Poll<Self::Output> {
+                $crate::util::not_a_future::NeedsIntoFuture::never(&std::marker::PhantomData::<Self>)
+            }
+        }
+    };
+}
+
+pub(crate) use not_a_future;

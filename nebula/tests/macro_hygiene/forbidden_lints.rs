@@ -1,0 +1,51 @@
+//! A `forbid` rejects every `allow` below it, so generated code must need none.
+#![forbid(dead_code, deprecated, missing_copy_implementations, missing_debug_implementations)]
+#![forbid(non_camel_case_types, non_snake_case, unnameable_types, unreachable_code)]
+#![forbid(unreachable_pub, unused_imports, unused_mut, unused_qualifications, unused_variables)]
+#![forbid(clippy::manual_async_fn, clippy::unwrap_used, clippy::use_self)]
+#![deny(warnings, clippy::pedantic, clippy::nursery)]
+
+use std::io;
+
+use nebula::{Context, Incoming, Stream, api, service};
+
+/// Never served, never called.
+#[service(global)]
+pub trait Files {
+    /// Takes a stream.
+    #[api]
+    async fn import(&self, cx: &Context, ids: Incoming<u64>, tags: &[&str]) -> io::Result<u64>;
+    /// Returns one.
+    #[api]
+    async fn list(&self, prefix: Option<&str>) -> impl Stream<Item = io::Result<String>>;
+    /// Has a body that diverges.
+    #[api(idempotent)]
+    async fn _sort(&self, mut ids: Vec<u64>) -> Vec<u64> {
+        ids.sort_unstable();
+        std::process::exit(ids.len().try_into().unwrap_or(1))
+    }
+}
+
+mod private {
+    #[nebula::service(transparent)]
+    pub(crate) trait Store {
+        #[api]
+        async fn get(&self, key: &str) -> std::io::Result<Vec<u8>>;
+    }
+
+    #[nebula::service(keyed)]
+    trait Cart {
+        #[api]
+        async fn add(&mut self, item: &str);
+    }
+}
+
+fn main() {
+    use nebula::api;
+
+    #[service]
+    trait Local {
+        #[api]
+        async fn find(&self) -> u64;
+    }
+}
