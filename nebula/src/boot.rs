@@ -4,7 +4,7 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use macula::sorted::SortedSet;
+use std::collections::BTreeSet;
 
 use crate::cluster::short_name;
 
@@ -71,7 +71,7 @@ pub(crate) fn boot(
     let Some(roles) = roles.filter(|roles| !roles.is_whole()) else {
         return NodeStartDecision::Serve;
     };
-    let own: SortedSet<&str> = tags.iter().map(String::as_str).chain([short_name(name)]).collect();
+    let own: BTreeSet<&str> = tags.iter().map(String::as_str).chain([short_name(name)]).collect();
     let missing: Vec<_> = roles.left_out().filter(|role| own.contains(role)).collect();
     let fits = roles.carried().any(|role| own.contains(role));
     // A node without any role, such as a client or a job, needs a build without any role.
@@ -105,9 +105,8 @@ fn mismatch(node: &str, missing: &[&str], carried: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use Expected::{Mismatch, Serves};
-
     use super::*;
+    use Expected::{Mismatch, Serves};
 
     #[derive(Clone, Copy, Debug, Eq, PartialEq)]
     enum Expected {

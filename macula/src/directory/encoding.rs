@@ -3,7 +3,7 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -12,7 +12,6 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::record::{MAX_METADATA, MAX_TAGS};
-use crate::sorted::SortedMap;
 
 /// Information about a service from its operator, as pairs of key and value: `zone`, `eu-1`.
 ///
@@ -77,7 +76,7 @@ impl MetadataBuilder {
 impl<K: AsRef<str>, V: AsRef<str>> FromIterator<(K, V)> for Metadata {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(pairs: I) -> Self {
         let pairs: Vec<(K, V)> = pairs.into_iter().collect();
-        let by_key: SortedMap<&str, &str> =
+        let by_key: BTreeMap<&str, &str> =
             pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())).collect();
         let mut making = MetadataBuilder::default();
         for (key, value) in by_key {

@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 
 use super::encoding::{ListCodecError, decode_list, encode_list};
 use crate::identity::NodeId;
-use crate::sorted::sort_by_key;
 
 /// The most bytes of one fact.
 pub(crate) const MAX_FACT_BYTES: usize = 192;
@@ -144,7 +143,7 @@ impl LoadReportTable {
             others.select_nth_unstable_by_key(fit, order);
             others.truncate(fit);
         }
-        sort_by_key(&mut others, order);
+        others.sort_by_key(order);
 
         let mut batch = Vec::new();
         let mut spent = 0;

@@ -10,7 +10,6 @@ use rustls::sign::SigningKey;
 use rustls::{CipherSuite, SignatureScheme};
 
 use super::NodeId;
-use crate::sorted::sort_by_key;
 
 /// The bytes before the 32 bytes of a seed in PKCS #8 (RFC 8410, section 7).
 const PKCS8_PREFIX: [u8; 16] =
@@ -47,18 +46,17 @@ const fn edges(first: u8, between: u8, last: u8) -> [u8; 32] {
 }
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-    #[cfg(feature = "ring")]
-    use rustls::crypto::ring as chosen;
-
     #[cfg(all(feature = "aws-lc-rs", not(feature = "ring")))]
     use rustls::crypto::aws_lc_rs as chosen;
+    #[cfg(feature = "ring")]
+    use rustls::crypto::ring as chosen;
 
     // Later versions deprecate this function because it lacks post-quantum key exchange, which wire
     // protocol 1 does not have.
     #[allow(deprecated)]
     let mut provider = chosen::default_provider();
     let preferred = CipherSuite::TLS13_AES_128_GCM_SHA256;
-    sort_by_key(&mut provider.cipher_suites, |suite| suite.suite() != preferred);
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != preferred);
     Arc::new(provider)
 });
 

@@ -3,14 +3,13 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The first and the longest pause between attempts for a seed at which no member is known.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
@@ -19,7 +18,7 @@ const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::fro
 const RECHECK: Duration = Duration::from_secs(30);
 
 /// The addresses of one seed or local node, with the node that last answered at each.
-pub(crate) type KnownAddrs = SortedMap<SocketAddr, Option<NodeId>>;
+pub(crate) type KnownAddrs = BTreeMap<SocketAddr, Option<NodeId>>;
 
 /// The state of the attempts for a seed or a local node.
 #[derive(Debug)]
@@ -61,7 +60,7 @@ pub(crate) struct JoinAttemptResult {
 pub(crate) struct KnownMembers {
     pub(crate) me: NodeId,
     pub(crate) nodes: BTreeSet<NodeId>,
-    pub(crate) addrs: SortedSet<SocketAddr>,
+    pub(crate) addrs: BTreeSet<SocketAddr>,
 }
 
 /// Whether members are known at none, some or all of the addresses.

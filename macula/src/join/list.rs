@@ -1,6 +1,7 @@
 //! Reads the seeds of a node from its code, the environment and files. The files are read again
 //! while the node runs.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Read;
@@ -8,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use super::{Seed, SeedError};
 use crate::limits::{SEED_FILE, SEEDS};
-use crate::sorted::SortedSet;
 use crate::text::{NoText, decode};
 
 /// The environment variable that holds seeds.
@@ -61,7 +61,7 @@ impl SeedLists {
     /// Returns each seed once, in the order of the lists.
     pub(crate) fn seeds(&self) -> Vec<Seed> {
         let all = self.fixed.iter().chain(self.files.iter().flat_map(|(_, seeds)| seeds));
-        let mut seen = SortedSet::new();
+        let mut seen = BTreeSet::new();
         all.filter(|seed| seen.insert(&seed.text)).cloned().collect()
     }
 

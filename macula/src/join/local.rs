@@ -14,6 +14,7 @@
 //! Limits: at most 4096 files are read. An address is a hint, because the node may have ended
 //! since.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -26,7 +27,6 @@ use crate::disk;
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
 use crate::identity::{FileError, NodeId};
-use crate::sorted::{SortedMap, SortedSet};
 use crate::sync::Mutex;
 
 /// The number of files that are read.
@@ -40,9 +40,9 @@ const ATTEMPTS: usize = 16;
 #[derive(Debug)]
 pub(crate) struct RealmDir {
     path: PathBuf,
-    published: Mutex<SortedSet<NodeId>>,
+    published: Mutex<BTreeSet<NodeId>>,
     /// The node and the address in each file, by its name. No file changes, and no name is used twice.
-    read: Mutex<SortedMap<OsString, (NodeId, SocketAddr)>>,
+    read: Mutex<BTreeMap<OsString, (NodeId, SocketAddr)>>,
 }
 
 /// The address file of a node. It is removed when this value is dropped, and so is the program file
@@ -144,12 +144,12 @@ impl RealmDir {
             Some((name, found?))
         });
         *read = found.collect();
-        let found: SortedSet<_> = read.values().filter(|(id, _)| !own.contains(id)).collect();
+        let found: BTreeSet<_> = read.values().filter(|(id, _)| !own.contains(id)).collect();
         Ok(found.into_iter().copied().collect())
     }
 
     /// Returns the known programs of the nodes in this directory.
-    pub(crate) fn programs(&self) -> SortedMap<NodeId, String> {
+    pub(crate) fn programs(&self) -> BTreeMap<NodeId, String> {
         local_peers::list(&self.path)
     }
 
@@ -274,7 +274,7 @@ pub fn local_realms(runtime_dir: Option<PathBuf>) -> Vec<String> {
             peers.is_some_and(|peers| !peers.is_empty())
         })
     });
-    let names: SortedSet<String> = names.collect();
+    let names: BTreeSet<String> = names.collect();
     names.into_iter().collect()
 }
 

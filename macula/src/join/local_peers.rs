@@ -4,6 +4,7 @@
 //! works. A directory may be removed, for example at the end of a login session, and created again.
 //! Then the node publishes its address there again.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::net::SocketAddr;
@@ -15,7 +16,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::local::{AddressFile, LocalError, RealmDir, RuntimeDir};
 use crate::identity::realm::DEFAULT_REALM;
 use crate::identity::{FileError, NodeId};
-use crate::sorted::SortedMap;
 use crate::sync::Mutex;
 use crate::text::Safe;
 
@@ -25,7 +25,7 @@ const ATTEMPTS: usize = 8;
 /// The files of a node in the runtime directories, which are removed when it stops.
 #[derive(Debug, Default)]
 pub(crate) struct OwnAddressFiles {
-    published: Mutex<SortedMap<RuntimeDir, AddressFile>>,
+    published: Mutex<BTreeMap<RuntimeDir, AddressFile>>,
     /// The node has stopped. It is set before the files are removed.
     has_left: AtomicBool,
 }
@@ -59,7 +59,7 @@ pub(crate) struct LocalDiscovery {
     /// None if this node is hidden.
     itself: Option<(NodeId, SocketAddr)>,
     place: Arc<OwnAddressFiles>,
-    directories: SortedMap<RuntimeDir, RealmDir>,
+    directories: BTreeMap<RuntimeDir, RealmDir>,
     /// The reason why no directory can be used, after it was logged.
     fault: Option<String>,
     /// The realm is the default one, and no node of another program has been found in it yet.
@@ -73,7 +73,7 @@ impl LocalDiscovery {
         itself: Option<(NodeId, SocketAddr)>,
         place: Arc<OwnAddressFiles>,
     ) -> Self {
-        let (realm, directories) = (realm.to_owned(), SortedMap::new());
+        let (realm, directories) = (realm.to_owned(), BTreeMap::new());
         let checks_programs = realm == DEFAULT_REALM && itself.is_some();
         Self { given, realm, itself, place, directories, fault: None, checks_programs }
     }
@@ -88,7 +88,7 @@ impl LocalDiscovery {
         if self.place.has_left.load(SeqCst) {
             return Vec::new();
         }
-        let (mut peers, mut fault, mut is_seen) = (SortedMap::new(), None, false);
+        let (mut peers, mut fault, mut is_seen) = (BTreeMap::new(), None, false);
         let bases = RuntimeDir::all(self.given.clone());
         for base in bases.unwrap_or_else(|error| {
             fault = Some(error);
@@ -214,7 +214,7 @@ pub(super) fn own_program() -> Option<String> {
 }
 
 /// Returns the programs of the nodes in this directory. Removes the files of nodes that have ended.
-pub(super) fn list(directory: &Path) -> SortedMap<NodeId, String> {
+pub(super) fn list(directory: &Path) -> BTreeMap<NodeId, String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());
     files.filter_map(|path| read_or_remove(&path)).collect()
@@ -335,7 +335,7 @@ mod programs_tests {
         assert_eq!(list(dir.path()), [(id, "macula".to_owned())].into());
         // A killed node leaves both files, and any reader removes the first.
         fs::remove_file(&address).unwrap();
-        assert_eq!(list(dir.path()), SortedMap::new());
+        assert_eq!(list(dir.path()), BTreeMap::new());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -7,6 +7,7 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,6 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
-use crate::sorted::SortedMap;
 use crate::sync::Mutex;
 
 /// The time for which a result is kept that no caller received. It is longer than the pause of a
@@ -33,7 +33,7 @@ pub(crate) struct HostLookups<T: Clone> {
     permits: Arc<Semaphore>,
 }
 
-type DnsLookups<T> = Mutex<SortedMap<String, HostLookup<T>>>;
+type DnsLookups<T> = Mutex<BTreeMap<String, HostLookup<T>>>;
 type LookupResult<T> = Result<T, Arc<io::Error>>;
 
 #[derive(Debug)]
@@ -111,7 +111,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
 
     fn forget_old(&self) {
         let mut hosts = self.hosts.lock();
-        let (kept, old): (_, SortedMap<_, _>) =
+        let (kept, old): (_, BTreeMap<_, _>) =
             std::mem::take(&mut *hosts).into_iter().partition(|(_, known)| !known.is_old());
         *hosts = kept;
         drop(hosts);

@@ -5,6 +5,7 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::time::Duration;
@@ -18,7 +19,6 @@ use super::Seed;
 use super::lookups::HostLookups;
 use super::seed::{DEFAULT_PORT, SeedLocation, SrvRecord, in_order, named};
 use crate::limits::MAX_SEED_ADDRS;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::text::Safe;
 
 /// The time for all lookups of one seed.
@@ -127,7 +127,7 @@ pub(crate) async fn look_up(
     let found = timeout(LOOKUP_TIMEOUT, found).await;
     let ResolvedSeed { addrs, is_complete } =
         found.map_err(|_| timeout_error(resolver, seed.name()))??;
-    let mut seen = SortedSet::new();
+    let mut seen = BTreeSet::new();
     let addrs = addrs.into_iter().filter(|addr| addr.port() > 0 && seen.insert(*addr));
     let addrs: Vec<_> = addrs.take(MAX_SEED_ADDRS).collect();
     if addrs.is_empty() {
@@ -190,7 +190,7 @@ async fn hosts(
     let targets: Vec<_> = records.iter().map(|record| record.target.clone()).collect();
     let lookups: Vec<_> = records.into_iter().enumerate().map(lookup).collect();
     let mut lookups = pin!(stream::iter(lookups).buffer_unordered(MAX_CONCURRENT_HOSTS));
-    let (mut found, mut fault) = (SortedMap::new(), SeedLookupError::NoAddress);
+    let (mut found, mut fault) = (BTreeMap::new(), SeedLookupError::NoAddress);
     let until = Instant::now() + HOSTS_TIMEOUT;
     loop {
         match timeout_at(until, lookups.next()).await {

@@ -10,7 +10,6 @@ use std::path::PathBuf;
 use rand::{Rng, RngExt};
 
 use crate::limits::{SEED_FILE, SEEDS};
-use crate::sorted::sort_by_key;
 use crate::text::Safe;
 
 /// The port of a seed without a port for which DNS has no SRV record.
@@ -289,7 +288,7 @@ pub(crate) struct SrvRecord {
 pub(crate) fn in_order(mut records: Vec<SrvRecord>, rng: &mut impl Rng) -> Vec<SrvRecord> {
     // Records without a weight come first, in random order, so that only the draw 0 selects them.
     let mut keyed: Vec<_> = records.drain(..).map(|record| (rng.random::<u64>(), record)).collect();
-    sort_by_key(&mut keyed, |(key, record)| (record.priority, record.weight != 0, *key));
+    keyed.sort_by_key(|(key, record)| (record.priority, record.weight != 0, *key));
     let mut rest: Vec<_> = keyed.into_iter().map(|(_, record)| record).collect();
     let mut ordered = Vec::with_capacity(rest.len());
     while let Some(priority) = rest.first().map(|record| record.priority) {

@@ -1,5 +1,6 @@
 //! Synchronizes the directory of a node with those of its peers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,6 @@ use crate::directory::replica::{
 use crate::identity::NodeId;
 use crate::limits;
 use crate::membership::{Member, MembershipInput, RecordVersionHint};
-use crate::sorted::SortedSet;
 use crate::transport::link::PeerLink;
 use crate::transport::{DialError, LaneClosed};
 use crate::util::log_throttle::{LogSubject, LogTopic};
@@ -332,7 +332,7 @@ impl MeshInner {
     /// Contacts members that are missing in the directory of a peer. Those that cannot be reached are
     /// dead.
     pub(super) fn check_members_missing_in(self: &Arc<Self>, theirs: &[NodeRecordVersion]) {
-        let known: SortedSet<NodeId> = theirs.iter().map(|entry| entry.node).collect();
+        let known: BTreeSet<NodeId> = theirs.iter().map(|entry| entry.node).collect();
         let missing: Vec<Member> = {
             let state = self.state();
             let missing = state.alive.values().filter(|member| !known.contains(&member.id));

@@ -1,6 +1,7 @@
 //! Runs the join task, which dials seeds and local nodes when that is due, as long as the node
 //! runs.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -26,7 +27,6 @@ use crate::join::local_peers::LocalDiscovery;
 use crate::join::resolve::NameResolver;
 use crate::join::{Joining, Seed, SeedError, Tried};
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
-use crate::sorted::{SortedMap, sort_by};
 use crate::text::Safe;
 
 /// The interval at which the runtime directory is read and due attempts begin.
@@ -74,7 +74,7 @@ pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_
         sources,
         read: Instant::now(),
         errors: Vec::new(),
-        attempts: SortedMap::new(),
+        attempts: BTreeMap::new(),
         met: false,
     };
     inner.spawn(joiner.run());
@@ -100,7 +100,7 @@ struct JoinTask {
     read: Instant,
     /// The errors in the files at that time.
     errors: Vec<String>,
-    attempts: SortedMap<JoinTarget, JoinRetries>,
+    attempts: BTreeMap<JoinTarget, JoinRetries>,
     /// A member has joined or left.
     met: bool,
 }
@@ -185,7 +185,7 @@ impl JoinTask {
         let lan = self.sources.lan_seeds();
         let seeds = self.seeds.iter().chain(&lan);
         let seeds = seeds.map(|seed| (JoinTarget::Seed(seed.clone()), seed.literal()));
-        let mut targets: SortedMap<JoinTarget, Option<SocketAddr>> = seeds.collect();
+        let mut targets: BTreeMap<JoinTarget, Option<SocketAddr>> = seeds.collect();
         // A node that was restarted has another address, and a new file.
         let is_member = |node: &NodeId, addr| {
             self.inner.state().alive.get(node).is_some_and(|member| member.addr == addr)
@@ -216,7 +216,7 @@ impl JoinTask {
             Some((attempts.due(&live_nodes, now)?, target.clone()))
         });
         let mut due: Vec<_> = due.collect();
-        sort_by(&mut due, Ord::cmp);
+        due.sort();
         let chosen: Vec<_> = due.into_iter().take(most).map(|(_, target)| target).collect();
         for target in &chosen {
             if let Some(attempts) = self.attempts.get_mut(target) {

@@ -16,7 +16,6 @@ use super::own_relays::spread;
 use super::reach::{relays_of, source_towards};
 use crate::identity::NodeId;
 use crate::rpc::channel::Channel;
-use crate::sorted::sort_by_key;
 use crate::transport::DialError;
 use crate::transport::relay::frame::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
@@ -214,10 +213,10 @@ impl MeshInner {
         let mut relays: Vec<_> = self.known_relays().into_iter().collect();
         relays
             .retain(|(relay, _)| NodeIdPrefix::new(relay) != prefix && self.may_reach_relay(relay));
-        sort_by_key(&mut relays, |(relay, _)| rank(relay));
+        relays.sort_by_cached_key(|(relay, _)| rank(relay));
         relays.truncate(TRIED_RELAYS);
         // A connected relay says at once if it lacks the node, while the way to another one may be filtered too.
-        sort_by_key(&mut relays, |(relay, _)| {
+        relays.sort_by_cached_key(|(relay, _)| {
             let (doubt, _, is_unconnected, _) = rank(relay);
             (doubt, is_unconnected)
         });

@@ -1,5 +1,6 @@
 //! Finds out whether this node is behind a NAT, and keeps its connections to relays.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,6 @@ use crate::directory::NodeRecord;
 use crate::identity::NodeId;
 use crate::membership::MembershipInput;
 use crate::rpc::channel::Channel;
-use crate::sorted::{SortedMap, SortedSet, sort_by_key};
 use crate::transport::DialError;
 use crate::transport::relay::frame::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
@@ -137,7 +137,7 @@ impl MeshInner {
     }
 
     /// The relays among the live nodes.
-    pub(super) fn known_relays(&self) -> SortedMap<NodeId, SocketAddr> {
+    pub(super) fn known_relays(&self) -> BTreeMap<NodeId, SocketAddr> {
         let (view, me) = (self.view.load(), self.me().id);
         let nodes = view.nodes().iter().filter(|node| node.id != me);
         let relays = nodes.filter(|node| node.record.as_deref().is_some_and(NodeRecord::is_relay));
@@ -167,8 +167,8 @@ impl MeshInner {
         if channel.link.is_relayed { Err(DialError::NoRelay) } else { Ok(channel) }
     }
 
-    async fn update_relays(self: &Arc<Self>, known: &SortedMap<NodeId, SocketAddr>) {
-        let (former, mut relays) = (self.reach.relays(), SortedMap::new());
+    async fn update_relays(self: &Arc<Self>, known: &BTreeMap<NodeId, SocketAddr>) {
+        let (former, mut relays) = (self.reach.relays(), BTreeMap::new());
         for (relay, addr) in self.choose_relays(known) {
             let Ok(channel) = self.channel_to_relay(relay, addr).await else { continue };
             // A packet of QUIC, so that the relay follows if a NAT has given this node another address.
@@ -200,7 +200,7 @@ impl MeshInner {
 
     /// The relays that this node should be connected to: those that it has a connection to, and others in an order that
     /// differs from node to node.
-    fn choose_relays(&self, known: &SortedMap<NodeId, SocketAddr>) -> Vec<(NodeId, SocketAddr)> {
+    fn choose_relays(&self, known: &BTreeMap<NodeId, SocketAddr>) -> Vec<(NodeId, SocketAddr)> {
         let me = self.me().id;
         let rank = |relay: &NodeId| {
             let channel = self.channel(relay).filter(|channel| !channel.is_silent());
@@ -209,7 +209,7 @@ impl MeshInner {
         };
         let mut relays: Vec<_> = known.iter().map(|(relay, addr)| (*relay, *addr)).collect();
         relays.retain(|(relay, _)| self.may_reach_relay(relay));
-        sort_by_key(&mut relays, |(relay, _)| rank(relay));
+        relays.sort_by_cached_key(|(relay, _)| rank(relay));
         relays.truncate(OWN_RELAYS);
         relays
     }
@@ -229,8 +229,8 @@ impl MeshInner {
 
     /// The nodes to which connections must stay open although no calls use them: the relays, and for a relay those
     /// that it serves, which it could not dial.
-    pub(super) fn needed_nodes(&self) -> SortedSet<NodeId> {
-        let Some(socket) = &self.endpoint.relays else { return SortedSet::new() };
+    pub(super) fn needed_nodes(&self) -> BTreeSet<NodeId> {
+        let Some(socket) = &self.endpoint.relays else { return BTreeSet::new() };
         let mut needed: Vec<_> = self.known_relays().into_keys().collect();
         if self.reach.is_relay {
             let me = NodeIdPrefix::new(&self.me().id);
@@ -247,7 +247,7 @@ impl MeshInner {
             let tunnelled = self.channels().into_iter().filter(|it| it.link.is_tunnelled);
             needed.extend(tunnelled.map(|channel| channel.link.peer.id));
         }
-        SortedSet::from_iter(needed)
+        BTreeSet::from_iter(needed)
     }
 
     /// Passes packets on to where those of a node come from at present: a NAT may give it another address. Dials

@@ -1,5 +1,6 @@
 //! How others reach a node: the addresses that it listens on and advertises, and its relays.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -11,7 +12,6 @@ use crate::identity::NodeId;
 use crate::join::Seed;
 use crate::join::list::SeedLists;
 use crate::membership::Member;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::sync::Mutex;
 use crate::transport::relay::frame::NodeIdPrefix;
 use crate::transport::tunnel::{TCP_PORT_MARK, TunnelTarget, is_tunnel};
@@ -71,13 +71,13 @@ pub(crate) struct Reachability {
     /// A packet is being watched for its acknowledgement. One at a time is enough.
     pub(super) expects_acknowledgement: AtomicBool,
     /// Where the last tunnel to each relay went.
-    pub(super) tunnel_targets: Mutex<SortedMap<NodeId, TunnelTarget>>,
+    pub(super) tunnel_targets: Mutex<BTreeMap<NodeId, TunnelTarget>>,
     /// Some nodes have relays. Read for each call.
     has_relayed_nodes: AtomicBool,
     /// The relays that this node is connected to, and its address as each of them sees it.
-    relays: Mutex<SortedMap<NodeId, ObservedAddr>>,
+    relays: Mutex<BTreeMap<NodeId, ObservedAddr>>,
     /// The last known addresses in its own network.
-    own: Mutex<SortedSet<SocketAddr>>,
+    own: Mutex<BTreeSet<SocketAddr>>,
 }
 
 /// The address of a node as a relay sees it, and as the node has it.
@@ -123,13 +123,13 @@ impl Reachability {
         self.has_relayed_nodes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn relays(&self) -> SortedMap<NodeId, ObservedAddr> {
+    pub(super) fn relays(&self) -> BTreeMap<NodeId, ObservedAddr> {
         self.relays.lock().clone()
     }
 
     /// Returns whether other relays are connected than before.
-    pub(super) fn set_relays(&self, new: SortedMap<NodeId, ObservedAddr>) -> bool {
-        let own: SortedSet<_> = new.values().filter_map(|addr| addr.own).collect();
+    pub(super) fn set_relays(&self, new: BTreeMap<NodeId, ObservedAddr>) -> bool {
+        let own: BTreeSet<_> = new.values().filter_map(|addr| addr.own).collect();
         if !own.is_empty() {
             *self.own.lock() = own;
         }
@@ -149,7 +149,7 @@ impl Reachability {
     }
 
     /// Where another node may reach this one directly.
-    pub(super) fn candidates(&self, me: &Member) -> SortedSet<SocketAddr> {
+    pub(super) fn candidates(&self, me: &Member) -> BTreeSet<SocketAddr> {
         let relays = self.relays();
         let observed = relays.values().flat_map(|addr| [Some(addr.seen), addr.own]).flatten();
         let observed = observed.filter(|addr| !is_tunnel(addr));

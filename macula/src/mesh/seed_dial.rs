@@ -18,7 +18,6 @@ use crate::join::resolve::{NameResolver, ResolvedSeed, look_up};
 use crate::limits::MAX_SEED_ADDRS;
 use crate::mesh::MeshInner;
 use crate::rpc::channel::Channel;
-use crate::sorted::SortedSet;
 use crate::transport::DialError;
 
 /// The delay before the next address of a seed is dialled while the previous ones have not
@@ -67,7 +66,7 @@ pub(crate) async fn dial_seed_addrs(
     let mut waiting = addrs.into_iter().filter(|addr| !live_nodes.is_at(*addr, answered(addr)));
 
     // A successful dial makes the peer a member, so the members are recorded first.
-    let members: SortedSet<_> = inner.state().alive.keys().copied().collect();
+    let members: BTreeSet<_> = inner.state().alive.keys().copied().collect();
 
     // Once a node answers, the attempt does not wait for programs to start at other addresses.
     let has_met = Arc::new(AtomicBool::new(false));
@@ -169,7 +168,7 @@ impl MeshInner {
         &self,
         known_addrs: impl IntoIterator<Item = (&'a SocketAddr, &'a Option<NodeId>)>,
     ) -> KnownMembers {
-        let (mut addrs, mut nodes) = (SortedSet::new(), BTreeSet::new());
+        let (mut addrs, mut nodes) = (BTreeSet::new(), BTreeSet::new());
         for (addr, node) in known_addrs {
             addrs.insert(*addr);
             nodes.extend(*node);

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering::{self, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -27,7 +27,6 @@ use crate::limits::{LANE_THRESHOLD, Limits, MAX_TIME_LEFT};
 use crate::rpc::admission::Entry;
 use crate::rpc::channel::Channel;
 use crate::rpc::{Answer, CallControl, Caller, DeadlineBudget, HandlerError, Incoming, Service};
-use crate::sorted::SortedMap;
 use crate::transport::link::ProtocolViolation;
 use crate::util::log_throttle::LogThrottle;
 use crate::wire::{Message, ReplyStatus};
@@ -258,7 +257,7 @@ const REASONS: [&str; 8] = [
 
 /// A counter for each reason.
 #[derive(Debug)]
-pub(crate) struct RejectionCounters(SortedMap<&'static str, AtomicU64>);
+pub(crate) struct RejectionCounters(BTreeMap<&'static str, AtomicU64>);
 
 impl RejectionCounters {
     /// Counts a reply with this status, if it means that the request has not run.

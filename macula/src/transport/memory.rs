@@ -17,7 +17,7 @@ mod fault;
 mod nat;
 mod streams;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
@@ -40,7 +40,6 @@ pub use self::nat::NatMapping;
 use self::streams::ListenerEntry;
 pub(crate) use self::streams::MemoryListener;
 use crate::reports::TrafficCount;
-use crate::sorted::{SortedMap, SortedSet};
 use crate::sync::Mutex;
 
 /// The first port that is assigned for port 0, from the dynamic range of IANA.
@@ -61,17 +60,17 @@ pub struct MemoryNetwork {
 
 struct MemoryNetworkState {
     seed: u64,
-    inboxes: SortedMap<SocketAddr, Arc<SocketInbox>>,
+    inboxes: BTreeMap<SocketAddr, Arc<SocketInbox>>,
     next_port: u16,
     nats: Vec<Nat>,
-    cuts: SortedSet<LinkDirection>,
-    without_udp: SortedSet<SocketAddr>,
-    listeners: SortedMap<SocketAddr, ListenerEntry>,
+    cuts: BTreeSet<LinkDirection>,
+    without_udp: BTreeSet<SocketAddr>,
+    listeners: BTreeMap<SocketAddr, ListenerEntry>,
     /// Ends the present TCP connections.
     tcp_reset: CancellationToken,
     faults: Faults,
     /// The faults of directions that have their own.
-    link_faults: SortedMap<LinkDirection, Faults>,
+    link_faults: BTreeMap<LinkDirection, Faults>,
     paths: BTreeMap<LinkDirection, SimulatedPath>,
     sent: TrafficCount,
 }
@@ -82,15 +81,15 @@ impl MemoryNetwork {
     pub fn new(seed: u64) -> Self {
         let state = MemoryNetworkState {
             seed,
-            inboxes: SortedMap::new(),
+            inboxes: BTreeMap::new(),
             next_port: FIRST_FREE_PORT,
             nats: Vec::new(),
-            cuts: SortedSet::new(),
-            without_udp: SortedSet::new(),
-            listeners: SortedMap::new(),
+            cuts: BTreeSet::new(),
+            without_udp: BTreeSet::new(),
+            listeners: BTreeMap::new(),
             tcp_reset: CancellationToken::new(),
             faults: Faults::none(),
-            link_faults: SortedMap::new(),
+            link_faults: BTreeMap::new(),
             paths: BTreeMap::new(),
             sent: TrafficCount::default(),
         };

@@ -6,13 +6,13 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::identity::NodeId;
-use crate::sorted::SortedMap;
 use crate::sync::Mutex;
 
 /// The period in which lines are counted.
@@ -71,12 +71,12 @@ impl LogTopic {
 
 /// Decides which lines are written.
 #[derive(Debug, Default)]
-pub(crate) struct LogThrottle(Mutex<SortedMap<LogTopic, TopicLogBudget>>);
+pub(crate) struct LogThrottle(Mutex<BTreeMap<LogTopic, TopicLogBudget>>);
 
 /// The lines of one kind.
 #[derive(Debug, Default)]
 struct TopicLogBudget {
-    peers: SortedMap<LogSubject, PeerLogBudget>,
+    peers: BTreeMap<LogSubject, PeerLogBudget>,
     /// The number of omitted lines about all other peers.
     others: u64,
 }

@@ -1,6 +1,7 @@
 //! What a node remembers of the methods that it calls: their latency, the encodings that other nodes
 //! take, and the nodes that serve them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,7 +10,6 @@ use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::{Provider, View};
 use macula::identity::NodeId;
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 
 use crate::client::attempt::encoding::NegotiatedEncoding;
@@ -20,7 +20,7 @@ use crate::service::types::{NO_KEY, TypesKey};
 /// The histories of all methods for which a node has clients, by wire id. A client keeps those of
 /// its own methods.
 #[derive(Debug, Default)]
-pub(crate) struct MethodHistories(Mutex<SortedMap<u64, Arc<MethodHistory>>>);
+pub(crate) struct MethodHistories(Mutex<BTreeMap<u64, Arc<MethodHistory>>>);
 
 impl MethodHistories {
     /// Returns the history of this method.
@@ -40,7 +40,7 @@ pub(crate) struct MethodHistory {
     /// The encodings of nodes that do not take the first one, each with the incarnation of its
     /// node. Two clients of one method may have different types, so the encodings are kept for each
     /// key of types.
-    encodings: Mutex<SortedMap<EncodingKey, (u64, NegotiatedEncoding)>>,
+    encodings: Mutex<BTreeMap<EncodingKey, (u64, NegotiatedEncoding)>>,
     has_encodings: AtomicBool,
 }
 
@@ -92,7 +92,7 @@ type ProviderCacheKey = (u64, [u8; 8]);
 /// The nodes that serve each method, cached for as long as none of them changes. Calls without a
 /// selector use it.
 #[derive(Debug, Default)]
-pub(crate) struct ProviderCache(ArcSwap<SortedMap<ProviderCacheKey, CachedProviders>>);
+pub(crate) struct ProviderCache(ArcSwap<BTreeMap<ProviderCacheKey, CachedProviders>>);
 
 #[derive(Clone, Debug)]
 struct CachedProviders {
@@ -114,7 +114,7 @@ impl ProviderCache {
     /// found again.
     pub(crate) fn put(&self, view: &View, key: ProviderCacheKey, nodes: &Arc<[NodeRef]>) {
         let Some(providers) = view.provider_list(key.0).cloned() else { return };
-        let mut next = SortedMap::clone(&self.0.load());
+        let mut next = BTreeMap::clone(&self.0.load());
         // Entries of methods without a provider are removed.
         next.retain(|(method, _), _| view.provider_list(*method).is_some());
         next.insert(key, CachedProviders { providers, nodes: nodes.clone() });

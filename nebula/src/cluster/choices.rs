@@ -5,12 +5,12 @@
 //!
 //! Limits: 4096 counters, and one more for each method beyond those.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use macula::text::Safe;
 use rand::rngs::SmallRng;
@@ -31,7 +31,7 @@ pub(crate) struct CallRandomSource {
     seed: u64,
     calls: AtomicU64,
     ejections: AtomicU64,
-    turns: Mutex<SortedMap<RoundRobinKey, u64>>,
+    turns: Mutex<BTreeMap<RoundRobinKey, u64>>,
 }
 
 /// Identifies a round-robin counter, which the calls of a method with the same selector share. With

@@ -9,7 +9,6 @@ use arc_swap::ArcSwap;
 use macula::Mesh;
 use macula::directory::{MAX_METHODS, NodeRecord, NodeStatus, View};
 use macula::identity::NodeId;
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use macula::text::Safe;
 
@@ -64,7 +63,7 @@ struct SeenProvider {
 struct LastRefresh {
     view: Arc<View>,
     /// The callers, each with the record that it was made from.
-    callers: SortedMap<NodeId, (Arc<NodeRecord>, Arc<Caller>)>,
+    callers: BTreeMap<NodeId, (Arc<NodeRecord>, Arc<Caller>)>,
 }
 
 impl LiveCluster {
@@ -364,7 +363,7 @@ pub(crate) struct CallerDirectory(Arc<CallerTables>);
 #[derive(Default)]
 struct CallerTables {
     /// The nodes that were live at the last update.
-    known: ArcSwap<SortedMap<NodeId, Arc<Caller>>>,
+    known: ArcSwap<BTreeMap<NodeId, Arc<Caller>>>,
     /// Finds the records of other nodes. It is set when the node has started.
     records: OnceLock<RecordLookup>,
 }
@@ -374,7 +373,7 @@ type RecordLookup = Box<dyn Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync
 
 impl CallerDirectory {
     /// Replaces the known nodes by those that are live now.
-    pub(crate) fn store(&self, known: SortedMap<NodeId, Arc<Caller>>) {
+    pub(crate) fn store(&self, known: BTreeMap<NodeId, Arc<Caller>>) {
         self.0.known.store(Arc::new(known));
     }
 
@@ -502,7 +501,7 @@ mod tests {
         let callers = &node.server().callers;
         let known = callers.get(node.id());
         assert_eq!((&*known.name, known.tags.len()), ("a", 1));
-        callers.store(SortedMap::new());
+        callers.store(BTreeMap::new());
         assert_eq!(callers.get(node.id()), known);
         let stranger = NodeId::from_bytes([7; 32]);
         assert_eq!((callers.get(stranger).id, &*callers.get(stranger).name), (stranger, ""));

@@ -17,7 +17,6 @@ use std::task::{self, Poll};
 
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use macula::identity::NodeId;
-use macula::sorted::sort_by;
 use serde::{Serialize, Serializer};
 
 use super::{Selector, Topology};
@@ -170,7 +169,7 @@ impl Routes {
     /// Sorts the methods.
     pub fn sorted(mut self, sort: RouteOrder) -> Self {
         let serving = |route: &Route| route.cells.iter().filter(|cell| cell.serves()).count();
-        sort_by(&mut self.methods, |a, b| {
+        self.methods.sort_by(|a, b| {
             let by_service = || (&a.service, &a.method).cmp(&(&b.service, &b.method));
             match sort {
                 RouteOrder::Service => by_service(),

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::identity::NodeId;
-use macula::sorted::sort_by_key;
 use tokio::time::{Instant, timeout_at};
 
 use super::contract::{NodeDiagnosticsClient, NodeReport};
@@ -49,7 +48,7 @@ pub(crate) async fn report(node: &Node, of: NodeId) -> Result<NodeReport, CallEr
 /// The other nodes. First those that can tell the most at the lowest cost.
 fn witnesses(node: &Node) -> Vec<NodeInfo> {
     let mut others: Vec<_> = node.nodes().iter().filter(|other| !other.is_self()).collect();
-    sort_by_key(&mut others, |other| {
+    others.sort_by_cached_key(|other| {
         let is_connected = node.mesh().peer(&other.id()).connected;
         let uptime = other.runtime().map(|runtime| runtime.uptime);
         // Older releases tell neither their machine nor a history.

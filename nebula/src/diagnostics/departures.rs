@@ -3,11 +3,11 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::is_internal_service;
@@ -118,7 +118,7 @@ fn own_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct DepartureTable {
     /// Each with its time.
-    by_name: SortedMap<String, (Departure, Duration)>,
+    by_name: BTreeMap<String, (Departure, Duration)>,
 }
 
 impl DepartureTable {

@@ -1,10 +1,10 @@
 //! Follows the events that all nodes publish.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{FutureExt as _, StreamExt as _};
-use macula::sorted::SortedMap;
 use nebula::call::{CallError, NodeRef};
 use nebula::codec::{self, Format};
 use nebula::{Node, NodeId};
@@ -80,8 +80,8 @@ impl fmt::Debug for EventWatch {
 /// Reads the events of each node that publishes, until nobody wants them any more.
 async fn follow_publishers(node: Node, wanted: WantedEvents, events: mpsc::Sender<WatchedEvent>) {
     let mut publishers = crate::builtin::watch_providers(&node, PUBLISHER.into());
-    let mut listed = SortedMap::<NodeId, NodeRef>::new();
-    let (mut followed, mut streams) = (SortedMap::new(), JoinSet::new());
+    let mut listed = BTreeMap::<NodeId, NodeRef>::new();
+    let (mut followed, mut streams) = (BTreeMap::new(), JoinSet::new());
     loop {
         for (id, publisher) in &listed {
             followed.entry(*id).or_insert_with(|| {

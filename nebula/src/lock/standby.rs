@@ -3,10 +3,10 @@
 //! All nodes but one wait for each of them, for as long as they run. So that they leave room for other locks, a node
 //! queues only a few requests at the voters. For the others it asks with one call which locks are free.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 use tokio::time::sleep;
@@ -27,7 +27,7 @@ pub(super) struct Standby {
     /// One permit for each request that may queue.
     places: Semaphore,
     /// The jobs that have no permit, by the names of their locks.
-    unqueued: Mutex<SortedMap<Arc<str>, Vec<oneshot::Sender<Turn<'static>>>>>,
+    unqueued: Mutex<BTreeMap<Arc<str>, Vec<oneshot::Sender<Turn<'static>>>>>,
     added: Notify,
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::directory::{NodeRecord, NodeStatus, View};
-use macula::sorted::sort_by;
 #[cfg(feature = "json")]
 use serde_json::Value;
 
@@ -61,7 +60,7 @@ impl ClusterHandle<'_> {
                 services.map(|known| ServiceInstance::of(record, known, false))
             })
             .collect();
-        sort_by(&mut others, |a, b| (&a.node_name, a.node).cmp(&(&b.node_name, b.node)));
+        others.sort_by(|a, b| (&a.node_name, a.node).cmp(&(&b.node_name, b.node)));
         here.into_iter().chain(others).collect()
     }
 

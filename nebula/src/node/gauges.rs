@@ -1,9 +1,9 @@
 //! Reports the metrics of a node through the crate `metrics`. Their names are listed in the guide:
 //! `docs/guide/observability.md`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use macula::sorted::SortedMap;
 use macula::{IncidentKind, Mesh};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
@@ -23,9 +23,9 @@ pub(crate) struct PeriodicNodeMetrics {
     sent: [(Counter, Counter); 3],
     dials: Counter,
     /// Refused calls, by reason.
-    refused: SortedMap<&'static str, Counter>,
+    refused: BTreeMap<&'static str, Counter>,
     /// All calls and queued calls, by service.
-    services: SortedMap<&'static str, (Gauge, Gauge)>,
+    services: BTreeMap<&'static str, (Gauge, Gauge)>,
 }
 
 impl PeriodicNodeMetrics {
@@ -50,8 +50,8 @@ impl PeriodicNodeMetrics {
             members: gauge!("nebula_members", "node" => node.clone()),
             connections: gauge!("nebula_connections", "node" => node.clone()),
             dials: counter!("nebula_dials_total", "node" => node.clone()),
-            refused: SortedMap::new(),
-            services: SortedMap::new(),
+            refused: BTreeMap::new(),
+            services: BTreeMap::new(),
             sent,
             node,
         }
@@ -88,7 +88,7 @@ impl PeriodicNodeMetrics {
     }
 
     /// Updates the numbers of all calls and of queued calls of each service.
-    fn set_services(&mut self, here: &SortedMap<&'static str, (f64, f64)>) {
+    fn set_services(&mut self, here: &BTreeMap<&'static str, (f64, f64)>) {
         for service in here.keys() {
             let node = || self.node.clone();
             self.services.entry(service).or_insert_with(|| {
@@ -113,7 +113,7 @@ impl Drop for PeriodicNodeMetrics {
         self.connections.set(0.0);
         self.lost_nodes.set(0.0);
         self.warnings.iter().for_each(|(_, gauge)| gauge.set(0.0));
-        self.set_services(&SortedMap::new());
+        self.set_services(&BTreeMap::new());
     }
 }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::directory::{NodeView, View};
-use macula::sorted::sort_by;
 use macula::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
@@ -86,7 +85,7 @@ fn lacking_nodes(view: &View, count: usize) -> String {
     /// The most nodes that are listed.
     const LISTED: usize = 20;
     let list = |mut names: Vec<String>| {
-        sort_by(&mut names, Ord::cmp);
+        names.sort();
         let more = names.split_off(names.len().min(LISTED)).len();
         names.extend((more > 0).then(|| format!("{more} more")));
         Safe(&names.join(", ")).to_string()

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -68,7 +67,7 @@ impl ConcurrencyLimitConfig {
 #[derive(Debug, Default)]
 struct RunningCallCounts {
     all: u32,
-    by_method: SortedMap<&'static str, u32>,
+    by_method: BTreeMap<&'static str, u32>,
 }
 
 /// Counts a call as running until dropped.

@@ -1,5 +1,6 @@
 //! Workers of a group: each event goes to one of them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
@@ -10,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use nebula::call::NodeRef;
 use nebula::codec::{self, Format};
@@ -273,7 +273,7 @@ pub(super) struct WorkerSlots {
     /// Notified when none has for some time.
     stalled: Notify,
     /// Those that are kept for nodes that have asked for one, each until some time.
-    kept: Mutex<SortedMap<NodeId, (Instant, OwnedSemaphorePermit)>>,
+    kept: Mutex<BTreeMap<NodeId, (Instant, OwnedSemaphorePermit)>>,
 }
 
 /// The slot of an event until this is dropped.

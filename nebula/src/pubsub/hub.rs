@@ -1,11 +1,11 @@
 //! All types of events that a node publishes or subscribes to.
 
 use std::any::{TypeId, type_name};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use macula::sorted::SortedMap;
 use macula::sync::RwLock;
 use nebula::call::NodeRef;
 use nebula::{Context, Node, NodeId, Service, ServiceError};
@@ -33,7 +33,7 @@ const DIRECTORY_PERIOD: Duration = Duration::from_millis(5);
 /// The events of a node.
 #[derive(Default)]
 pub(super) struct EventHub {
-    topics: RwLock<SortedMap<(&'static str, u32), Arc<Topic>>>,
+    topics: RwLock<BTreeMap<(&'static str, u32), Arc<Topic>>>,
     /// Whether the service for publishers runs. Locked while it starts.
     is_publishing: tokio::sync::Mutex<bool>,
     follows_publishers: AtomicBool,

@@ -1,8 +1,8 @@
 //! The JSON schemas of the types of events that a node knows. Each is found when it is first wanted.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use nebula::{Node, codec};
 use serde_json::Value;
@@ -13,7 +13,7 @@ type LazySchema = Arc<LazyLock<Value>>;
 
 /// By name and version.
 #[derive(Default)]
-struct EventSchemas(Mutex<SortedMap<(&'static str, u32), LazySchema>>);
+struct EventSchemas(Mutex<BTreeMap<(&'static str, u32), LazySchema>>);
 
 /// Notes that the node publishes or receives events of this type.
 pub(super) fn note_type<E: Event>(node: &Node) {

@@ -1,16 +1,16 @@
 //! A service that a node serves: its implementation, its admission gates, and its plugins.
 
 use std::any::TypeId;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Deref;
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::{self, SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use macula::rpc::admission::Gate;
-use macula::sorted::{SortedMap, sort_by_key};
 use macula::sync::Mutex;
 use tokio::sync::Notify;
 
@@ -251,7 +251,7 @@ impl ServiceCore {
             }
         });
         let mut others = Vec::from_iter(own.iter().flatten().cloned());
-        sort_by_key(&mut others, Arc::as_ptr);
+        others.sort_by_key(Arc::as_ptr);
         others.dedup_by(|one, next| Arc::ptr_eq(one, next));
         let closed = AtomicU8::new(0);
         let owner = Mutex::new(Some(service));
@@ -375,7 +375,7 @@ impl Deref for ServedServiceRef<'_> {
 
 /// All slots of a node, by wire name. A slot is never removed.
 #[derive(Debug, Default)]
-pub(crate) struct ServiceSlots(Mutex<SortedMap<String, Arc<ServiceSlot>>>);
+pub(crate) struct ServiceSlots(Mutex<BTreeMap<String, Arc<ServiceSlot>>>);
 
 impl ServiceSlots {
     /// Returns the slot of this name, and creates it if necessary. The number of slots is bounded

@@ -1,11 +1,11 @@
 //! The state of a node that its services share, and these services by name.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use macula::Mesh;
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use tokio::sync::watch;
 
@@ -59,7 +59,7 @@ pub(crate) struct LocalServiceRegistry(Mutex<ServiceNames>);
 #[derive(Debug, Default)]
 struct ServiceNames {
     /// `None` while the service is being created.
-    taken: SortedMap<Arc<str>, Option<ServiceHandle>>,
+    taken: BTreeMap<Arc<str>, Option<ServiceHandle>>,
     /// The node is shutting down, and accepts no new services.
     closed: bool,
 }

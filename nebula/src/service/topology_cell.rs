@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use macula::Mesh;
-use macula::sorted::SortedSet;
 use macula::sync::Mutex;
 use tokio::runtime::Handle;
 
@@ -34,7 +33,7 @@ pub(crate) struct TopologyCell {
     replacing: Mutex<()>,
     /// The services of clients whose attributes were checked, each with the hash of the topology
     /// that was current at the time.
-    clients: Mutex<SortedSet<(TopologyHash, &'static str)>>,
+    clients: Mutex<BTreeSet<(TopologyHash, &'static str)>>,
     /// The runtime of the node. A reload may be called from any thread.
     runtime: Handle,
 }

@@ -6,8 +6,8 @@
 //! types.
 
 use std::any::TypeId;
+use std::collections::BTreeMap;
 
-use macula::sorted::SortedMap;
 use macula::sync::RwLock;
 
 use super::encoding::args::Args as _;
@@ -65,7 +65,7 @@ pub(crate) fn key_text(key: [u8; 8]) -> String {
 }
 
 /// The cached result for each method.
-static FOUND: RwLock<SortedMap<TypeId, TypesKey>> = RwLock::new(SortedMap::new());
+static FOUND: RwLock<BTreeMap<TypeId, TypesKey>> = RwLock::new(BTreeMap::new());
 
 /// Returns the key of the types of `M`. The first call takes some microseconds for each type, and
 /// runs the application's `Deserialize` and `Serialize` with samples.

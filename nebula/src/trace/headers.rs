@@ -3,10 +3,9 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
-
-use macula::sorted::SortedSet;
 
 /// Characters of a header of version 00.
 const LENGTH: usize = 55;
@@ -152,7 +151,7 @@ const VALUE: usize = 256;
 
 /// Whether the header is valid and may be passed on.
 pub(super) fn is_valid(text: &str) -> bool {
-    let (mut keys, mut members) = (SortedSet::new(), 0);
+    let (mut keys, mut members) = (BTreeSet::new(), 0);
     for member in text.split(',') {
         members += 1;
         let member = member.trim_matches([' ', '\t']);

@@ -1,7 +1,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::identity::{Member, NodeId};
 use crate::rpc::channel::Channel;
-use crate::sorted::{SortedSet, sort_by_key};
 use crate::transport::DialError;
 use crate::transport::link::PeerLink;
 
@@ -176,7 +175,7 @@ impl ConnectionPool {
         &mut self,
         kept: usize,
         unused: Duration,
-        needed: &SortedSet<NodeId>,
+        needed: &BTreeSet<NodeId>,
     ) -> Vec<Arc<Channel>> {
         // A younger channel may still be compared with one from a simultaneous dial.
         let unused = unused.max(SIMULTANEOUS);
@@ -186,7 +185,7 @@ impl ConnectionPool {
         channels.retain(|(_, channel)| !needed.contains(&channel.link.peer.id));
         let surplus = channels.len().saturating_sub(kept);
         channels.retain(|(time, _)| *time >= unused);
-        sort_by_key(&mut channels, |(time, channel)| (Reverse(*time), channel.link.peer.id));
+        channels.sort_by_key(|(time, channel)| (Reverse(*time), channel.link.peer.id));
         let channels = channels.into_iter().map(|(_, channel)| channel);
         let ended: Vec<_> =
             channels.filter(|channel| channel.shut_if_idle()).take(surplus).collect();

@@ -3,8 +3,6 @@
 use std::hash::{BuildHasherDefault, Hasher};
 use std::task::{Poll, Waker};
 
-use crate::sorted::sort_by;
-
 /// The requests of one connection that wait for their reply, and the results that their callers
 /// have not polled yet.
 ///
@@ -193,7 +191,7 @@ impl<W, E> CallTable<W, E> {
         let waits = |state: &CallTableEntry<W, E>| matches!(state, CallTableEntry::Waiting(w, _) if which(w));
         let calls = self.calls.iter().filter(|(_, state)| waits(state));
         let mut waiting_ids: Vec<_> = calls.map(|(id, _)| *id).collect();
-        sort_by(&mut waiting_ids, Ord::cmp);
+        waiting_ids.sort();
         waiting_ids
     }
 }

@@ -3,13 +3,12 @@
 //! Promise: a request finds its method in one snapshot, that before a change or that after it, and
 //! takes no lock. A running call keeps the service that it found, whatever changes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::directory::{MAX_RECORD_BYTES, ServiceRecord};
 use crate::error::ServeError;
 use crate::rpc::{Method, Service};
-use crate::sorted::{SortedMap, SortedSet};
 
 /// Services, and where each method is found.
 #[derive(Default)]
@@ -34,11 +33,11 @@ impl ServiceTable {
     /// Refuses two services of one name, two methods of one wire id, and a service that no record
     /// could name.
     pub(crate) fn with(&self, services: &[Arc<Service>]) -> Result<Self, ServeError> {
-        let known: SortedMap<_, _> =
+        let known: BTreeMap<_, _> =
             self.services.iter().map(Arc::as_ptr).zip(self.sizes.iter().copied()).collect();
         let mut sizes = Vec::with_capacity(services.len());
         let mut methods: BTreeMap<u64, (Arc<Service>, usize)> = BTreeMap::new();
-        let mut names = SortedSet::new();
+        let mut names = BTreeSet::new();
         for service in services {
             if !names.insert(&service.name) {
                 return Err(ServeError::DuplicateService(service.name.clone()));

@@ -10,6 +10,7 @@ mod credit;
 mod receiver;
 mod sender;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -22,7 +23,6 @@ use self::credit::{SendCredit, WindowBudget};
 pub use self::receiver::ItemReader;
 pub use self::sender::ItemWriter;
 use crate::limits::STREAMING_CALLS;
-use crate::sorted::SortedMap;
 use crate::sync::Mutex;
 use crate::wire::{FrameDecoder, Headers, ItemStreamId, StreamReplyState};
 
@@ -72,8 +72,8 @@ pub(crate) struct ItemStreams {
 
 #[derive(Debug, Default)]
 struct OpenItemStreams {
-    sending: SortedMap<ItemStreamId, Arc<SendCredit>>,
-    receiving: SortedMap<ItemStreamId, ExpectedItems>,
+    sending: BTreeMap<ItemStreamId, Arc<SendCredit>>,
+    receiving: BTreeMap<ItemStreamId, ExpectedItems>,
     /// The number of calls of this node whose results may come.
     calls: usize,
     /// The connection has ended.

@@ -1,5 +1,6 @@
 //! Tracks when a link last received something from its peer, and which pings are not answered yet.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,7 +9,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::PeerLink;
-use crate::sorted::SortedSet;
 use crate::sync::Mutex;
 
 impl PeerLink {
@@ -55,7 +55,7 @@ impl PeerLink {
 /// answers may come together. Pings of the number zero ask for any sign of life, and are not here.
 #[derive(Debug, Default)]
 pub(crate) struct PendingPings {
-    open: Mutex<SortedSet<u64>>,
+    open: Mutex<BTreeSet<u64>>,
     answered: Notify,
 }
 

@@ -2,9 +2,8 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The first port that a NAT uses for its own side.
 const FIRST_PORT: u16 = 20_000;
@@ -24,15 +23,15 @@ pub enum NatMapping {
 #[derive(Debug)]
 pub(super) struct Nat {
     outside: IpAddr,
-    inside: SortedSet<SocketAddr>,
+    inside: BTreeSet<SocketAddr>,
     mapping: NatMapping,
     keeps_addrs: bool,
     /// The ports of inner addresses, for all destinations or for each one.
-    ports: SortedMap<(SocketAddr, Option<SocketAddr>), u16>,
+    ports: BTreeMap<(SocketAddr, Option<SocketAddr>), u16>,
     /// The inner address behind each port.
-    inner: SortedMap<u16, SocketAddr>,
+    inner: BTreeMap<u16, SocketAddr>,
     /// Where packets have gone out to, by port.
-    permitted: SortedSet<(u16, SocketAddr)>,
+    permitted: BTreeSet<(u16, SocketAddr)>,
     next_port: u16,
 }
 
@@ -43,9 +42,9 @@ impl Nat {
             inside: inside.iter().copied().collect(),
             mapping,
             keeps_addrs: false,
-            ports: SortedMap::new(),
-            inner: SortedMap::new(),
-            permitted: SortedSet::new(),
+            ports: BTreeMap::new(),
+            inner: BTreeMap::new(),
+            permitted: BTreeSet::new(),
             next_port: FIRST_PORT,
         }
     }

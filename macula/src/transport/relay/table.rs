@@ -3,7 +3,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::frame::{LinkToken, NodeIdPrefix};
-use crate::sorted::{SortedMap, SortedSet};
 
 /// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
 /// forgotten.
@@ -22,11 +21,11 @@ const MAX_UNCONNECTED: usize = 64;
 /// The connections of a node that go through no relay, and the nodes that it reaches through relays.
 #[derive(Debug, Default)]
 pub(crate) struct RelayTable {
-    links: SortedMap<LinkToken, DirectLink>,
-    nodes: SortedMap<NodeIdPrefix, DirectPeer>,
-    moved: SortedSet<LinkToken>,
+    links: BTreeMap<LinkToken, DirectLink>,
+    nodes: BTreeMap<NodeIdPrefix, DirectPeer>,
+    moved: BTreeSet<LinkToken>,
     /// Nodes for which packets have come, and to which there is no connection.
-    unconnected: SortedSet<NodeIdPrefix>,
+    unconnected: BTreeSet<NodeIdPrefix>,
     routes: BTreeMap<NodeIdPrefix, RelayRoute>,
     /// Increases with each use of a route.
     uses: u64,
@@ -106,12 +105,12 @@ impl RelayTable {
     }
 
     /// The connections that were noted since the last call.
-    pub(crate) fn take_moved(&mut self) -> SortedSet<LinkToken> {
+    pub(crate) fn take_moved(&mut self) -> BTreeSet<LinkToken> {
         std::mem::take(&mut self.moved)
     }
 
     /// The nodes to which there was [no route](Forwarding::NoRoute) since the last call.
-    pub(crate) fn take_unconnected(&mut self) -> SortedSet<NodeIdPrefix> {
+    pub(crate) fn take_unconnected(&mut self) -> BTreeSet<NodeIdPrefix> {
         std::mem::take(&mut self.unconnected)
     }
 
@@ -225,7 +224,7 @@ impl RelayTable {
     }
 
     /// The nodes for which this one has passed on something within this time.
-    pub(crate) fn users(&self, time: Duration, now: Instant) -> SortedSet<NodeIdPrefix> {
+    pub(crate) fn users(&self, time: Duration, now: Instant) -> BTreeSet<NodeIdPrefix> {
         let is_user = |node: &DirectPeer| {
             node.forwarded.is_some_and(|at| now.saturating_duration_since(at) < time)
         };
@@ -282,8 +281,8 @@ fn burst(bytes_per_second: u64) -> f64 {
 #[derive(Debug, Default)]
 pub(crate) struct PendingProbes {
     /// The searches for a direct way to the other end of a connection.
-    searches: SortedMap<LinkToken, HolePunch>,
-    addr_requests: SortedMap<[u8; 8], oneshot::Sender<SocketAddr>>,
+    searches: BTreeMap<LinkToken, HolePunch>,
+    addr_requests: BTreeMap<[u8; 8], oneshot::Sender<SocketAddr>>,
 }
 
 /// The probes that one search may send, since the peer names the addresses.

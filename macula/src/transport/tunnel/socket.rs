@@ -1,5 +1,6 @@
 //! A socket that sends some datagrams through tunnels: [`TunnelSocket`]. It lies between the relay socket and UDP.
 
+use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -19,7 +20,6 @@ use tokio_util::sync::CancellationToken;
 use super::stream::{first_datagram, put_datagram};
 use super::{TunnelId, is_tunnel};
 use crate::limits::{Limits, SHORT_TUNNEL_QUEUE, TUNNEL_QUEUE, TUNNEL_READS};
-use crate::sorted::SortedMap;
 use crate::sync::Mutex;
 use crate::transport::MemoryNetwork;
 
@@ -36,7 +36,7 @@ pub(crate) struct TunnelSocket {
     /// The network of the streams, if it is not the real one.
     pub(super) memory: Option<MemoryNetwork>,
     pub(super) limits: Limits,
-    tunnels: Mutex<SortedMap<SocketAddr, Arc<Tunnel>>>,
+    tunnels: Mutex<BTreeMap<SocketAddr, Arc<Tunnel>>>,
     pub(super) to_inbox: mpsc::Sender<Arrival>,
     inbox: Mutex<Inbox>,
 }

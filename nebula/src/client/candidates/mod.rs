@@ -9,13 +9,13 @@ pub(crate) mod order;
 pub(crate) mod query;
 mod waiting;
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use macula::directory::{NodeView, View};
 use macula::identity::NodeId;
-use macula::sorted::SortedMap;
 use tokio_util::sync::CancellationToken;
 
 use self::order::{CandidateOrder, CandidateRanking};
@@ -227,7 +227,7 @@ impl Candidates {
                 (Vec::new(), format!("the closure that picks panicked: {message}"))
             }
         };
-        let mut serving: SortedMap<_, _> =
+        let mut serving: BTreeMap<_, _> =
             self.nodes.iter().map(|node| (node.id, Some(node))).collect();
         let chosen = chosen.iter().filter_map(|info| serving.get_mut(&info.id())?.take().cloned());
         let chosen: Vec<_> = chosen.collect();

@@ -6,9 +6,10 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::collections::BTreeSet;
+
 use macula::directory::{NodeRecord, NodeStatus, NodeView, ServiceRecord, View};
 use macula::identity::NodeId;
-use macula::sorted::{SortedSet, sort_by};
 
 use super::far::is_bridged;
 use crate::client::calling_node::CallingNode;
@@ -105,7 +106,7 @@ impl ProviderQuery<'_> {
         }
         let node = |(name, id): (String, NodeId)| NodeRef { id, name: name.into() };
         let other_shape = other_shape.map(|(target, theirs)| (node(target), theirs));
-        let named = SortedSet::from_iter(named);
+        let named = BTreeSet::from_iter(named);
         FoundProviders { nodes: named.into_iter().map(node).collect(), other_shape }
     }
 
@@ -122,7 +123,7 @@ impl ProviderQuery<'_> {
             }),
         };
         let mut reasons: Vec<_> = view.nodes().iter().map(reason).collect();
-        sort_by(&mut reasons, |(a, kept), (b, also)| {
+        reasons.sort_by(|(a, kept), (b, also)| {
             kept.is_some().cmp(&also.is_some()).then_with(|| a.cmp(b))
         });
         let why = reasons.into_iter().fold(self.plan.why(), |why, (name, reason)| match reason {

@@ -1,11 +1,11 @@
 //! Waits for a candidate while no node is known to serve the method.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::pin::pin;
 use std::time::Duration;
 
 use macula::directory::View;
-use macula::sorted::SortedSet;
 use macula::text::Safe;
 use tokio::time::{Instant, sleep_until};
 
@@ -58,7 +58,7 @@ fn lacks_nodes(own_node: &CallingNode, plan: &CallPlan, view: &View) -> bool {
 /// Returns the nodes that the topology declares, that match the call, and that are not up.
 fn missing(own_node: &CallingNode, plan: &CallPlan, view: &View) -> Vec<String> {
     let records = view.nodes().iter().filter_map(|node| node.record.as_ref());
-    let up: SortedSet<_> = records.map(|record| &*record.name).collect();
+    let up: BTreeSet<_> = records.map(|record| &*record.name).collect();
     let declared = own_node.declared();
     let names = declared.iter().flat_map(|declared| match &plan.targets {
         TargetFilter::Selector(selector) => declared.topology.configured(selector),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use macula::sorted::sort_by_key;
 
 use super::{CallDriver, CandidateSearch};
 use crate::client::calling_node::in_runtime;
@@ -42,7 +41,7 @@ impl CallDriver {
                         alive = own_node.mesh.answering(&ids, patience) => alive,
                     };
                     if !alive.is_empty() {
-                        sort_by_key(&mut next, |at| !id(at).is_some_and(|id| alive.contains(&id)));
+                        next.sort_by_key(|at| !id(at).is_some_and(|id| alive.contains(&id)));
                         order.put_back(next);
                         break;
                     }

@@ -3,15 +3,13 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeSet;
-
-use macula::sorted::SortedMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::calling_node::CallingNode;
 use crate::cluster::closest;
 
 /// The known methods, by the names of their services.
-type KnownMethodNames = SortedMap<String, BTreeSet<String>>;
+type KnownMethodNames = BTreeMap<String, BTreeSet<String>>;
 
 /// Returns the known name that is at most two letters away: of the method, or of the service if
 /// that has no such method.

@@ -2,13 +2,12 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use macula::directory::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeStatus, ServiceRecord, View};
 use macula::identity::NodeId;
-use macula::sorted::{SortedMap, SortedSet, sort_by};
 use macula::text::{Safe, is_hidden};
 use serde::{Deserialize, Serialize};
 
@@ -56,13 +55,13 @@ pub(crate) fn conflicts(view: &View, itself: &NodeId) -> Vec<TopologyConflict> {
             (theirs != ours).then_some(TopologyConflict { node, ours, theirs })
         })
         .collect();
-    sort_by(&mut found, |a, b| (&a.node.name, a.node.id).cmp(&(&b.node.name, b.node.id)));
+    found.sort_by(|a, b| (&a.node.name, a.node.id).cmp(&(&b.node.name, b.node.id)));
     found
 }
 
 /// The conflicts that have been logged: for each node, its hash and that of this node.
 #[derive(Debug, Default)]
-pub(crate) struct ConflictLog(SortedMap<NodeId, (TopologyHash, TopologyHash)>);
+pub(crate) struct ConflictLog(BTreeMap<NodeId, (TopologyHash, TopologyHash)>);
 
 impl ConflictLog {
     /// Returns those of `conflicts`, the complete current list, that have not been logged yet. A
@@ -73,7 +72,7 @@ impl ConflictLog {
         conflicts: &'a [TopologyConflict],
         known: impl Fn(&NodeId) -> bool,
     ) -> Vec<&'a TopologyConflict> {
-        let now: SortedMap<_, _> =
+        let now: BTreeMap<_, _> =
             conflicts.iter().map(|found| (found.node.id, (found.theirs, found.ours))).collect();
         let is_full = self.0.len() + now.len() > REMEMBERED;
         self.0.retain(|node, _| now.contains_key(node) || !is_full && !known(node));
@@ -125,7 +124,7 @@ pub(crate) struct ContractConflicts {
     contracts: Vec<OwnContract>,
     current: Vec<ContractConflict>,
     /// The service and both modules of each conflict that was returned as new.
-    logged: SortedSet<[String; 3]>,
+    logged: BTreeSet<[String; 3]>,
 }
 
 impl ContractConflicts {
@@ -159,8 +158,8 @@ impl ContractConflicts {
 
 fn find(view: &View, itself: &NodeId, contracts: &[OwnContract]) -> Vec<ContractConflict> {
     // For each name of this node: the modules that others serve, each with one of the nodes.
-    let mut served: SortedMap<&str, SortedMap<&str, (&str, &ServiceRecord)>> =
-        contracts.iter().map(|(info, _)| (info.service_name(), SortedMap::new())).collect();
+    let mut served: BTreeMap<&str, BTreeMap<&str, (&str, &ServiceRecord)>> =
+        contracts.iter().map(|(info, _)| (info.service_name(), BTreeMap::new())).collect();
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     for record in records.filter(|it| it.node != *itself && it.status == NodeStatus::Serving) {
         for service in &record.services {

@@ -14,10 +14,10 @@
 //! [`retain`](OutlierTable::retain) removes it.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula::identity::NodeId;
-use macula::sorted::SortedMap;
 use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
@@ -34,7 +34,7 @@ const JITTER: u32 = 100;
 /// The nodes on which calls have failed.
 #[derive(Debug, Default)]
 pub(crate) struct OutlierTable {
-    nodes: SortedMap<NodeId, NodeFailures>,
+    nodes: BTreeMap<NodeId, NodeFailures>,
 }
 
 #[derive(Debug, Default)]

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use macula::Mesh;
 use macula::identity::NodeId;
-use macula::sorted::{sort_by, sort_by_key};
 use macula::text::Safe;
 
 use super::runtime::Runtime;
@@ -43,12 +42,12 @@ struct NodeIndex {
 impl Nodes {
     /// Makes a snapshot of these nodes. Of several with the same id, the first one is kept.
     pub fn new(mut nodes: Vec<NodeInfo>) -> Self {
-        sort_by_key(&mut nodes, NodeInfo::id);
+        nodes.sort_by_key(NodeInfo::id);
         nodes.dedup_by_key(|node| node.id());
-        sort_by(&mut nodes, |a, b| a.name().cmp(b.name()).then_with(|| a.id().cmp(&b.id())));
+        nodes.sort_by(|a, b| a.name().cmp(b.name()).then_with(|| a.id().cmp(&b.id())));
         let by_name = nodes.into_boxed_slice();
         let mut by_id: Box<[usize]> = (0..by_name.len()).collect();
-        sort_by_key(&mut by_id, |i| by_name[*i].id());
+        by_id.sort_by_key(|i| by_name[*i].id());
         Self(Arc::new(NodeIndex { by_name, by_id }))
     }
 

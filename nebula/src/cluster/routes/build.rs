@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::identity::NodeId;
-use macula::sorted::{SortedMap, SortedSet};
 
 use super::{NodeState, Route, RouteCell, RouteMethod, RouteNode, Routes, RoutesSource};
 use crate::cluster::{Selector, Topology};
@@ -74,7 +73,7 @@ pub(crate) fn configured(
         ids: BTreeSet::new(),
     });
     let nodes: Vec<RouteNode> = columns.collect();
-    let methods: SortedMap<_, _> = methods
+    let methods: BTreeMap<_, _> = methods
         .into_iter()
         .map(|method| ((method.service, method.method), method.selector))
         .collect();
@@ -104,7 +103,7 @@ pub(crate) fn configured(
 struct NodeColumn<'a> {
     members: Vec<&'a LiveNode>,
     /// The type hashes of the methods that its nodes serve, by wire id.
-    serving: BTreeMap<u64, SortedSet<[u8; 8]>>,
+    serving: BTreeMap<u64, BTreeSet<[u8; 8]>>,
 }
 
 /// The rows of the map by service and method, each with its attributes if they are known.
@@ -150,8 +149,8 @@ pub(crate) fn without_unlisted(mut routes: Routes, node: &str) -> Routes {
 }
 
 /// Returns the nodes by full name, and the number of those left out.
-fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (SortedMap<String, NodeColumn<'a>>, usize) {
-    let mut columns: SortedMap<String, NodeColumn<'a>> = SortedMap::new();
+fn columns<'a>(input: &'a LiveRoutesInput<'_>) -> (BTreeMap<String, NodeColumn<'a>>, usize) {
+    let mut columns: BTreeMap<String, NodeColumn<'a>> = BTreeMap::new();
     let mut left_out = 0;
     columns.entry(input.node.to_owned()).or_default();
     for name in input.topology.iter().flat_map(|topology| topology.names()) {
@@ -212,7 +211,7 @@ fn rows<'a>(input: &'a LiveRoutesInput<'_>) -> (MethodRows<'a>, usize) {
 impl LiveRoutesInput<'_> {
     fn node_of(&self, name: &str, column: &NodeColumn<'_>) -> RouteNode {
         let declared = self.topology.and_then(|topology| topology.tags_of(name));
-        let mut states: SortedSet<_> = column.members.iter().map(|m| self.state(m)).collect();
+        let mut states: BTreeSet<_> = column.members.iter().map(|m| self.state(m)).collect();
         if column.members.is_empty() && name == self.node {
             states.insert(NodeState::Itself);
         }

@@ -2,10 +2,9 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::fmt;
-use std::fmt::Write;
+use std::collections::BTreeSet;
+use std::fmt::{self, Write};
 
-use macula::sorted::SortedSet;
 use macula::text::{Safe, is_hidden};
 
 use super::{NodeState, Route, RouteCell, RouteNode, Routes, RoutesSource};
@@ -110,8 +109,8 @@ impl<'a> RoutesPainter<'a> {
     /// Writes a line for each node, at which its vertical line begins.
     fn headers(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { map, idle, .. } = self;
-        let mut once = SortedSet::new();
-        let shared: SortedSet<&str> = map
+        let mut once = BTreeSet::new();
+        let shared: BTreeSet<&str> = map
             .nodes
             .iter()
             .map(RouteNode::short_name)
@@ -171,7 +170,7 @@ impl<'a> RoutesPainter<'a> {
     /// Explains the symbols that occur in the map.
     fn legend(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let map = self.map;
-        let occurring: SortedSet<RouteCell> =
+        let occurring: BTreeSet<RouteCell> =
             map.methods.iter().flat_map(|route| &route.cells).copied().collect();
         let unknown = occurring.contains(&RouteCell::Unknown).then_some(match map.joined {
             true => "unknown: a node has not said yet what it serves",

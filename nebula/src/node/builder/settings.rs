@@ -1,5 +1,6 @@
 //! The settings of a node, without its services, and their checks before anything starts.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,7 +8,6 @@ use std::time::Duration;
 
 use macula::directory::{MAX_NODE_NAME_BYTES, MAX_TAG_BYTES, MAX_TAGS};
 use macula::identity::{Cookie, SecretKey};
-use macula::sorted::SortedSet;
 use macula::text::Safe;
 use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits};
 
@@ -174,7 +174,7 @@ pub(super) fn check(settings: &NodeSettings) -> Result<()> {
             return Err(Error::msg(format!("a node cannot have the tag `{}`: {why}", Safe(tag))));
         }
     }
-    let tags = settings.tags.iter().collect::<SortedSet<_>>().len();
+    let tags = settings.tags.iter().collect::<BTreeSet<_>>().len();
     if tags > MAX_TAGS {
         return Err(Error::msg(format!("a node has at most {MAX_TAGS} tags, and this one {tags}")));
     }

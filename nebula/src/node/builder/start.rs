@@ -1,6 +1,6 @@
 //! Starts a node and its services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::sorted::SortedMap;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -212,8 +211,8 @@ impl NodeBuilder {
 pub(super) fn table(
     services: Vec<Arc<dyn Dispatch>>,
     node: &str,
-) -> Result<SortedMap<&'static str, Arc<ServedService>>> {
-    let mut table = SortedMap::new();
+) -> Result<BTreeMap<&'static str, Arc<ServedService>>> {
+    let mut table = BTreeMap::new();
     for service in services {
         let info = service.info();
         check_ids(info)?;
@@ -231,7 +230,7 @@ pub(super) fn table(
 
 /// Returns an error if two methods of a service have the same wire id.
 fn check_ids(info: &'static ServiceInfo) -> Result<()> {
-    let mut seen = SortedMap::new();
+    let mut seen = BTreeMap::new();
     for method in info.methods() {
         if let Some(other) = seen.insert(method.wire_id(), method.method_name()) {
             return Err(Error::msg(format!(

@@ -6,10 +6,9 @@
 //! Limits: as for a [queue](super::peer_queue) towards a node. Beyond them the oldest events are dropped. Those that a
 //! worker could not read count as given to a worker: [`MAX_IN_FLIGHT`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::SystemTime;
 
-use macula::sorted::{SortedMap, SortedSet};
 use nebula::NodeId;
 
 use super::frames::EncodedEvent;
@@ -30,7 +29,7 @@ pub(crate) struct GroupJob {
     /// How many workers were lost while they handled it.
     pub(crate) failures: u32,
     /// The workers that could not read it.
-    unable: SortedSet<WorkerId>,
+    unable: BTreeSet<WorkerId>,
     /// Why the last of them could not.
     pub(crate) error: String,
     /// Whether a worker may have handled it.
@@ -53,7 +52,7 @@ impl GroupJob {
             event,
             receipt,
             failures: 0,
-            unable: SortedSet::new(),
+            unable: BTreeSet::new(),
             error: String::new(),
             may_have_run: false,
         }
@@ -269,7 +268,7 @@ pub(crate) struct WorkerId {
 /// The workers of a group, one on each node.
 #[derive(Debug, Default)]
 pub(crate) struct WorkerBalancer {
-    all: SortedMap<WorkerId, WorkerLoad>,
+    all: BTreeMap<WorkerId, WorkerLoad>,
     /// The number of events that were given to them.
     given: u64,
 }
@@ -299,7 +298,7 @@ enum WorkerState {
 
 impl WorkerBalancer {
     /// Sets which workers there are, and how many events each handles at once: `None` for an older release.
-    pub(crate) fn set(&mut self, now: &SortedMap<WorkerId, Option<usize>>) {
+    pub(crate) fn set(&mut self, now: &BTreeMap<WorkerId, Option<usize>>) {
         self.all.retain(|id, worker| now.get(id) == Some(&worker.at_once));
         for (id, &at_once) in now {
             let state = if at_once.is_none() { WorkerState::Busy } else { WorkerState::Free };
@@ -315,11 +314,11 @@ impl WorkerBalancer {
 
     /// The worker that gets the next event; `None` if all are busy.
     pub(crate) fn next(&mut self) -> Option<WorkerId> {
-        self.next_except(&SortedSet::new())
+        self.next_except(&BTreeSet::new())
     }
 
     /// The same for an event that some workers cannot read.
-    pub(crate) fn next_except(&mut self, unable: &SortedSet<WorkerId>) -> Option<WorkerId> {
+    pub(crate) fn next_except(&mut self, unable: &BTreeSet<WorkerId>) -> Option<WorkerId> {
         let free = self.all.iter_mut().filter(|(id, worker)| {
             let can_read = !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
             can_read && worker.has_room()
@@ -340,7 +339,7 @@ impl WorkerBalancer {
     }
 
     /// Whether there are workers, and all are among these.
-    pub(crate) fn are_all_among(&self, unable: &SortedSet<WorkerId>) -> bool {
+    pub(crate) fn are_all_among(&self, unable: &BTreeSet<WorkerId>) -> bool {
         !self.all.is_empty() && self.all.keys().all(|id| unable.contains(id))
     }
 
@@ -631,7 +630,7 @@ mod tests {
         assert!(!workers.are_all_among(&[id(1), id(0)].into()));
         assert!(workers.are_all_among(&[id(2), id(1), id(0)].into()));
         assert_eq!(workers.next(), Some(id(0)));
-        workers.set(&SortedMap::new());
+        workers.set(&BTreeMap::new());
         assert!(!workers.are_all_among(&[id(0)].into()));
     }
 
@@ -649,9 +648,9 @@ mod tests {
     #[test]
     fn worker_that_is_updated_or_has_left_is_forgotten() {
         let mut workers = workers(&[None, Some(1)]);
-        workers.set(&SortedMap::from([(id(0), Some(4))]));
+        workers.set(&BTreeMap::from([(id(0), Some(4))]));
         assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(0))));
-        workers.set(&SortedMap::new());
+        workers.set(&BTreeMap::new());
         workers.finished(id(0), true);
         assert_eq!(workers.next(), None);
     }

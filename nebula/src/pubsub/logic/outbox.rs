@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use macula::sorted::SortedMap;
 use nebula::NodeId;
 use nebula::call::NodeRef;
 use tokio::sync::Notify;
@@ -31,7 +30,7 @@ pub(crate) struct Outbox {
     /// The number of the next event.
     next: u64,
     pub(crate) peers: BTreeMap<NodeId, RemoteSubscriber>,
-    pub(crate) groups: SortedMap<String, WorkerGroup>,
+    pub(crate) groups: BTreeMap<String, WorkerGroup>,
     /// The last events, if the type keeps them.
     last: Option<LastEvents>,
     /// Copies of all events, for operators.
@@ -112,7 +111,7 @@ impl Outbox {
             run,
             next: 1,
             peers: BTreeMap::new(),
-            groups: SortedMap::new(),
+            groups: BTreeMap::new(),
             last: keeps_last.then(LastEvents::default),
             taps: Vec::new(),
             needed: NeededEncodings { compact: false, named: keeps_last },

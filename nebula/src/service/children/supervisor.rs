@@ -3,11 +3,10 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::sorted::SortedMap;
 use macula::text::Safe;
 use tokio::time::Instant;
 
@@ -33,7 +32,7 @@ pub(crate) struct Supervisor {
     intensity: RestartLimiter,
     gave_up: bool,
     /// The time of the next start of each child that waits for a restart.
-    waiting: SortedMap<usize, Instant>,
+    waiting: BTreeMap<usize, Instant>,
 }
 
 impl Supervisor {
@@ -43,7 +42,7 @@ impl Supervisor {
         strategy: Strategy,
         intensity: RestartLimiter,
     ) -> Self {
-        let (children, waiting) = (children.into_iter().collect(), SortedMap::new());
+        let (children, waiting) = (children.into_iter().collect(), BTreeMap::new());
         Self { children, strategy, intensity, gave_up: false, waiting }
     }
 
@@ -153,10 +152,9 @@ impl RestartLimiter {
 mod supervisor_tests {
     use std::time::Duration;
 
+    use super::*;
     use Restart::{Always, Never, OnFailure};
     use Strategy::{OneForAll, OneForOne, RestForOne};
-
-    use super::*;
 
     const MS: Duration = Duration::from_millis(1);
     const SECOND: Duration = Duration::from_secs(1);

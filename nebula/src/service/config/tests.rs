@@ -10,7 +10,6 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-use macula::sorted::SortedMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +66,7 @@ fn sections() -> SectionDefinitions {
     let own = SectionDefinition::new(&SectionId::Service, store, Some(Box::new(validate))).unwrap();
     let limit = plugin("limit");
     let limits = section(&limit, Limit { per_second: 100 });
-    SortedMap::from([(SectionId::Service, own), (limit, limits)])
+    BTreeMap::from([(SectionId::Service, own), (limit, limits)])
 }
 
 fn file(text: &str) -> ConfigChange {

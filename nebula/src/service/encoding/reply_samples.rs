@@ -5,8 +5,9 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use macula::sorted::SortedSet;
 
 use crate::service::values::cbor::{self, CborToken, put_head};
 
@@ -19,7 +20,7 @@ const MAX_BYTES: usize = 64 * 1024;
 /// Encodes the list of samples, without duplicates.
 pub(crate) fn write(samples: Vec<Vec<u8>>) -> Bytes {
     let mut bytes = 0;
-    let mut samples: SortedSet<_> = samples.into_iter().collect();
+    let mut samples: BTreeSet<_> = samples.into_iter().collect();
     samples.retain(|sample| {
         bytes += sample.len();
         bytes <= MAX_BYTES

@@ -4,9 +4,9 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::TypeId;
+use std::collections::{BTreeMap, BTreeSet};
 
 use macula::directory::MAX_NAME_BYTES;
-use macula::sorted::{SortedMap, SortedSet};
 use macula::sync::Mutex;
 use macula::text::{Safe, is_hidden};
 
@@ -22,15 +22,15 @@ pub(crate) struct ContractRegistry(Mutex<KnownContracts>);
 
 #[derive(Debug, Default)]
 struct KnownContracts {
-    served: SortedMap<&'static str, &'static ServiceInfo>,
-    called: SortedMap<&'static str, &'static ServiceInfo>,
+    served: BTreeMap<&'static str, &'static ServiceInfo>,
+    called: BTreeMap<&'static str, &'static ServiceInfo>,
 }
 
 impl ContractRegistry {
     /// Creates the registry with the contracts of the services of a node.
     pub(crate) fn new(served: impl Iterator<Item = &'static ServiceInfo>) -> Self {
         let served = served.map(|info| (info.service_name(), info)).collect();
-        Self(Mutex::new(KnownContracts { served, called: SortedMap::new() }))
+        Self(Mutex::new(KnownContracts { served, called: BTreeMap::new() }))
     }
 
     /// Adds the contract of a client.
@@ -112,7 +112,7 @@ enum BadServiceNameReason {
 
 /// The renamed contracts, by the type of their client and the new name. Entries are never removed,
 /// like the contracts themselves. There are few, since the names are part of the program.
-static NAMED: Mutex<SortedMap<(TypeId, &str), &ServiceInfo>> = Mutex::new(SortedMap::new());
+static NAMED: Mutex<BTreeMap<(TypeId, &str), &ServiceInfo>> = Mutex::new(BTreeMap::new());
 
 impl ServiceInfo {
     /// Returns this contract under another wire name. `client` is the type of its client.
@@ -139,7 +139,7 @@ impl ServiceInfo {
         }
         let mut methods: Vec<MethodInfo> = self.methods().iter().copied().cloned().collect();
         let id = |method: &MethodInfo| method_id(name, method.method_name());
-        if methods.iter().map(id).collect::<SortedSet<_>>().len() < methods.len() {
+        if methods.iter().map(id).collect::<BTreeSet<_>>().len() < methods.len() {
             return Err(bad(BadServiceNameReason::Ids));
         }
         let name: &'static str = Box::leak(name.into());

@@ -2,12 +2,12 @@
 //! share.
 
 use std::any::{Any, TypeId};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwapOption;
 use macula::identity::NodeId;
-use macula::sorted::SortedMap;
 use macula::sync::RwLock;
 
 use crate::registry::ErasedValue;
@@ -146,7 +146,7 @@ impl fmt::Debug for Host {
 /// assert_eq!(extensions.get::<Hits>().unwrap().0.load(std::sync::atomic::Ordering::Relaxed), 1);
 /// ```
 #[derive(Default)]
-pub struct Extensions(RwLock<SortedMap<TypeId, ErasedValue>>);
+pub struct Extensions(RwLock<BTreeMap<TypeId, ErasedValue>>);
 
 impl Extensions {
     /// Returns the value of this type.

@@ -9,9 +9,8 @@
 
 use std::any::TypeId;
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
-
-use macula::sorted::SortedMap;
 
 use super::Plugin;
 use super::erased::ErasedPlugin;
@@ -166,7 +165,7 @@ pub(crate) fn resolve(
         return Err(OrderError::Twice(name.clone()));
     }
     let mut below: Vec<Vec<usize>> = vec![Vec::new(); plugins.len()];
-    let mut groups: SortedMap<&str, usize> = SortedMap::new();
+    let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
     for (at, order) in orders.iter().enumerate() {
         for need in &order.needs {
             let needed = plugins.iter().enumerate();
@@ -213,7 +212,7 @@ fn sort(below: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
 
 /// Finds a shortest path from an index back to itself.
 fn shortest_cycle(start: usize, below: &[Vec<usize>]) -> Option<Vec<usize>> {
-    let mut came_from: SortedMap<usize, usize> = SortedMap::new();
+    let mut came_from: BTreeMap<usize, usize> = BTreeMap::new();
     let mut level = vec![start];
     while !level.is_empty() {
         let mut next = Vec::new();

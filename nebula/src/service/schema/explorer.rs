@@ -10,8 +10,6 @@ use super::place::{Place, ReadValue, Step};
 use super::sample::Sample;
 use super::wanted::{ADJACENT, Kind, Wanted, pascal_case};
 
-use macula::sorted::{SortedMap, SortedSet};
-
 /// The most values that are read in one walk through a type.
 const MAX_STEPS: usize = 1_000_000;
 /// The most levels of a type that are described.
@@ -60,11 +58,11 @@ impl Found {
 #[derive(Default)]
 pub(super) struct Learned {
     /// Values of types by their identity, for the places where a type contains itself.
-    pub(super) least: SortedMap<String, Sample>,
+    pub(super) least: BTreeMap<String, Sample>,
     /// The keys of each object that the type has written.
-    pub(super) written: SortedSet<BTreeSet<String>>,
+    pub(super) written: BTreeSet<BTreeSet<String>>,
     /// Fields that it has missed in values that seemed complete.
-    pub(super) missed: SortedSet<&'static str>,
+    pub(super) missed: BTreeSet<&'static str>,
 }
 
 /// A type whose parts are being explored.
@@ -86,7 +84,7 @@ pub(super) struct Explorer<'e, 'r> {
     /// Whether an object has not listed its fields.
     pub(super) has_unlisted: bool,
     open: Vec<OpenType>,
-    done: SortedMap<String, Found>,
+    done: BTreeMap<String, Found>,
     keys: usize,
     cycles: usize,
     steps: usize,

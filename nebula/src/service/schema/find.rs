@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use macula::sorted::SortedSet;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -103,7 +102,7 @@ pub(super) fn find(
 fn write_samples(
     read: &mut ReadValue<'_>,
     found: &Found,
-    missed: &mut SortedSet<&'static str>,
+    missed: &mut BTreeSet<&'static str>,
 ) -> Vec<Value> {
     let (mut values, mut json, mut steps) = (Vec::new(), Vec::new(), 0);
     for sample in &found.samples {
@@ -119,7 +118,7 @@ fn write_samples(
     values
 }
 
-fn collect_keys(value: &Value, keys: &mut SortedSet<BTreeSet<String>>) {
+fn collect_keys(value: &Value, keys: &mut BTreeSet<BTreeSet<String>>) {
     match value {
         Value::Array(items) => items.iter().for_each(|item| collect_keys(item, keys)),
         Value::Object(entries) => {

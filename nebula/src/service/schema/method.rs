@@ -3,7 +3,6 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 
-use macula::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -108,7 +107,7 @@ impl MethodSchemas {
         // Clients of a gateway see nothing of an error that has a status, not even the names of its types.
         let shown = error.iter().filter(|_| statuses.is_none());
         gaps.extend(shown.flat_map(|error| definitions.gaps("the error", error)));
-        let mut seen = SortedSet::new();
+        let mut seen = BTreeSet::new();
         gaps.retain(|gap| seen.insert(gap.clone()));
         Self { arguments, returns, error, statuses, gaps }
     }

@@ -17,8 +17,6 @@ use super::place::{Place, Step};
 use super::sample::{Sample, TEXT, UNKNOWN};
 use super::wanted::{Kind, Wanted, pascal_case};
 
-use macula::sorted::SortedSet;
-
 /// The most forms of an object, and the most fields that are looked for by their index.
 const MAX_FORMS: usize = 1024;
 const MAX_INDEX: i64 = 1024;
@@ -94,7 +92,7 @@ impl Explorer<'_, '_> {
         self.has_unlisted |= listed.is_none();
         let is_union = variants > 1;
         let (forms, is_complete) = self.forms(place, listed, is_union);
-        let tags: SortedSet<_> = forms.iter().map(|form| &form.tags).collect();
+        let tags: BTreeSet<_> = forms.iter().map(|form| &form.tags).collect();
         let is_exclusive = !is_union && tags.len() == forms.len();
         // Errors do not say which variant they are about.
         let taken = forms.iter().filter(|_| !is_exclusive).flat_map(Form::names).collect();
@@ -124,7 +122,7 @@ impl Explorer<'_, '_> {
     fn forms(&mut self, place: &Place, listed: Listed, is_union: bool) -> (Vec<Form>, bool) {
         let first = Form { name: place.name.clone(), ..Form::default() };
         let (mut open, mut forms) = (vec![(first, Vec::new())], Vec::<Form>::new());
-        let mut seen = SortedSet::new();
+        let mut seen = BTreeSet::new();
         while let Some((mut form, missed_before)) = open.pop() {
             if forms.len() >= MAX_FORMS || self.is_exhausted() {
                 return (forms, false);
@@ -144,7 +142,7 @@ impl Explorer<'_, '_> {
             }
             let mut next = Vec::new();
             if is_union || !watch.is_accepted {
-                let mut tried = SortedSet::new();
+                let mut tried = BTreeSet::new();
                 for name in new.into_iter().filter(|name| !form.has(name) && tried.insert(*name)) {
                     next.extend(self.require(place, &form, name, listed, is_union));
                 }
@@ -268,7 +266,7 @@ impl Explorer<'_, '_> {
             return false;
         }
         // With `flatten` or `untagged`, a tag may look like any enum. Then the next field differs.
-        let mut next = SortedSet::new();
+        let mut next = BTreeSet::new();
         for variant in self.variants(field).into_iter().map(Sample::text) {
             if !self.accepts(field, &variant) {
                 return false;

@@ -3,7 +3,7 @@
 //! A [`TypeProbe`] answers each request of a `Deserialize` with a sample, encoded in postcard. One
 //! pass reads one variant of each enum. Passes are repeated until no unread variant can be reached.
 
-use macula::sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use super::read::ReadError;
 use super::samples::{TypeKind, number, sample};
@@ -36,7 +36,7 @@ pub(super) struct TypeProbe {
     /// The values that are being read, the outermost first.
     frames: Vec<ProbeFrame>,
     /// The number of samples that each check has refused.
-    refused: SortedMap<SampleRefuser, usize>,
+    refused: BTreeMap<SampleRefuser, usize>,
     last: Option<LastSample>,
     /// The reason why the shape cannot be determined.
     failure: Option<String>,
@@ -66,7 +66,7 @@ impl TypeProbe {
         Self {
             graph: TypeGraph::new(name),
             frames: Vec::new(),
-            refused: SortedMap::new(),
+            refused: BTreeMap::new(),
             last: None,
             failure: None,
             steps: 0,

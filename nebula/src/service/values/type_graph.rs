@@ -3,7 +3,7 @@
 //!
 //! Types can be recursive, so they are numbered, and refer to each other by number.
 
-use macula::sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use super::samples::TypeKind;
 use crate::util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
@@ -53,12 +53,12 @@ pub(super) struct TypePosition {
 pub(super) struct TypeGraph {
     types: Vec<TypeNode>,
     /// The numbers of the types, by their kind, the type of their visitor, and their length.
-    numbers: SortedMap<(TypeKind, &'static str, usize), usize>,
+    numbers: BTreeMap<(TypeKind, &'static str, usize), usize>,
 }
 
 impl TypeGraph {
     pub(super) fn new(name: &'static str) -> Self {
-        let mut graph = Self { types: Vec::new(), numbers: SortedMap::new() };
+        let mut graph = Self { types: Vec::new(), numbers: BTreeMap::new() };
         graph.push(TypeKind::Root, name, &[], 1);
         graph
     }
@@ -172,7 +172,7 @@ impl TypeGraph {
     /// Returns the hash of all types, starting at the root.
     pub(super) fn hash(&self) -> Result<u64, String> {
         let mut walk =
-            TypeGraphHasher { graph: self, above: Vec::new(), hashes: SortedMap::new(), steps: 0 };
+            TypeGraphHasher { graph: self, above: Vec::new(), hashes: BTreeMap::new(), steps: 0 };
         let (hash, _) = walk.hash(0);
         match walk.steps > MAX_STEPS {
             true => Err("it has too many fields".to_owned()),
@@ -187,7 +187,7 @@ struct TypeGraphHasher<'g> {
     /// The types that enclose the current one, the outermost first.
     above: Vec<usize>,
     /// The hashes of types that do not refer to enclosing types.
-    hashes: SortedMap<usize, u64>,
+    hashes: BTreeMap<usize, u64>,
     steps: usize,
 }
 

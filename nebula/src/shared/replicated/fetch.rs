@@ -1,11 +1,11 @@
 //! Fetches what a node lacks: when it starts, when others say so, and in comparisons from time to time.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use macula::directory::NodeStatus;
-use macula::sorted::SortedMap;
 use macula::sync::Mutex;
 use nebula::call::{CallError, NodeRef};
 use nebula::codec::{self, CodecError, Format};
@@ -206,7 +206,7 @@ async fn fetch(
 
 /// What other nodes fetch from this one, if it is longer than a piece: one thing for each node.
 #[derive(Debug, Default)]
-pub(super) struct OutgoingTransfers(Mutex<SortedMap<NodeId, OutgoingTransfer>>);
+pub(super) struct OutgoingTransfers(Mutex<BTreeMap<NodeId, OutgoingTransfer>>);
 
 #[derive(Debug)]
 struct OutgoingTransfer {

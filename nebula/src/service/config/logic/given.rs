@@ -1,12 +1,12 @@
 //! The values that code, a file or the environment gives for one layer, validated as far as
 //! possible without the types.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use macula::sorted::SortedMap;
 use serde::Serialize;
 use toml::Table;
 
@@ -123,7 +123,7 @@ pub(crate) struct LayerValues {
     pub(crate) layer: Layer,
     /// Whether the values were given with an added plugin, and are removed with it.
     pub(crate) added: bool,
-    pub(crate) parts: SortedMap<SectionId, ConfigValue>,
+    pub(crate) parts: BTreeMap<SectionId, ConfigValue>,
     /// The sections as `Serialize` wrote them, if they come from [`Patch::of`].
     pub(crate) written: Vec<(SectionId, WrittenValue)>,
 }
@@ -179,7 +179,7 @@ impl LayerValues {
     pub(crate) fn plugin(name: &Arc<str>, patch: Patch) -> Result<Self, ConfigError> {
         let (layer, part) = (Layer::Start, SectionId::Plugin(name.clone()));
         let written = Vec::from_iter(patch.written().map(|all| (part.clone(), all.clone())));
-        let parts = SortedMap::from([(part, patch.into_node(layer)?)]);
+        let parts = BTreeMap::from([(part, patch.into_node(layer)?)]);
         Ok(Self { layer, added: true, parts, written })
     }
 
@@ -209,7 +209,7 @@ impl LayerValues {
     }
 
     fn split(layer: Layer, mut node: ConfigValue) -> Result<Self, ConfigError> {
-        let mut parts = SortedMap::new();
+        let mut parts = BTreeMap::new();
         if let ValueKind::Table(nodes) = &mut node.kind {
             if let Some(key) = RESERVED.into_iter().find(|&key| nodes.contains_key(key)) {
                 let origin = nodes.get(key).map_or(&node.origin, |node| &node.origin).clone();
@@ -240,7 +240,7 @@ fn table(
     node: ConfigValue,
     key: &KeyPath<'_>,
     expected: &str,
-) -> Result<SortedMap<String, ConfigValue>, ConfigError> {
+) -> Result<BTreeMap<String, ConfigValue>, ConfigError> {
     let value = shown(&node, false);
     match node.kind {
         ValueKind::Table(nodes) => Ok(nodes),

@@ -14,7 +14,7 @@
 //! stored separately. Beyond that, they are stored as their merged result, which includes the lower
 //! layers: later changes of lower layers then have no effect on the section.
 
-use macula::sorted::SortedMap;
+use std::collections::BTreeMap;
 
 use super::error::{ConfigError, SectionId};
 use super::given::LayerValues;
@@ -29,11 +29,11 @@ const MAX_KEPT: usize = 64;
 #[derive(Clone, Default)]
 pub(crate) struct OverrideLayers {
     /// The sections of each layer below run time.
-    given: SortedMap<Layer, SortedMap<SectionId, ConfigValue>>,
+    given: BTreeMap<Layer, BTreeMap<SectionId, ConfigValue>>,
     /// The values that were given with plugins added at run time. They override the start layer,
     /// and updates override them.
-    added: SortedMap<SectionId, ConfigValue>,
-    updates: SortedMap<SectionId, RuntimeUpdates>,
+    added: BTreeMap<SectionId, ConfigValue>,
+    updates: BTreeMap<SectionId, RuntimeUpdates>,
 }
 
 /// The updates of a section at run time.
@@ -144,7 +144,7 @@ impl OverrideLayers {
 
     /// Returns the sections that have values in any layer.
     pub(crate) fn parts(&self) -> impl Iterator<Item = &SectionId> {
-        let given = self.given.values().flat_map(SortedMap::keys);
+        let given = self.given.values().flat_map(BTreeMap::keys);
         given.chain(self.added.keys()).chain(self.updates.keys())
     }
 

@@ -15,10 +15,9 @@
 //! `tag` and `untagged`. The search for masks reads at most [`MAX_READ`] values, which is enough for
 //! every section of up to 700 values.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use macula::sorted::{SortedMap, SortedSet};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Value;
@@ -64,7 +63,7 @@ pub(crate) fn round_trip<C: DeserializeOwned + Serialize>(node: &ConfigValue) ->
 pub(crate) struct LossCheck<'a> {
     merged: &'a ConfigValue,
     /// The arrays, tables and own texts of the value that no other layer has replaced.
-    remaining: SortedMap<OwnedKeyPath, (&'a WrittenValue, &'a ConfigValue)>,
+    remaining: BTreeMap<OwnedKeyPath, (&'a WrittenValue, &'a ConfigValue)>,
     round_trip: RoundTripFn,
     /// The round trip of `merged`.
     again: RoundTrip,
@@ -79,7 +78,7 @@ impl<'a> LossCheck<'a> {
         round_trip: RoundTripFn,
     ) -> Self {
         let mut check =
-            Self { merged, remaining: SortedMap::new(), round_trip, again: round_trip(merged) };
+            Self { merged, remaining: BTreeMap::new(), round_trip, again: round_trip(merged) };
         if !cfg!(mutant = "unwritten_settings_are_lost") {
             check.add_remaining(source, merged, layer, OwnedKeyPath::new());
         }
@@ -182,7 +181,7 @@ impl<'a> LossCheck<'a> {
         counts: impl Fn(&TracedStruct, &WrittenValue) -> bool,
         may_be_given: bool,
     ) -> Option<OwnedKeyPath> {
-        let mut checked = SortedSet::new();
+        let mut checked = BTreeSet::new();
         let mut structs = self.structs().filter(|(_, read, written, _)| counts(read, written));
         structs.find_map(|(path, read, written, node)| {
             let (known, unknown): (Vec<&str>, Vec<&str>) = read.fields.iter().partition(|name| {
@@ -202,7 +201,7 @@ impl<'a> LossCheck<'a> {
     /// Identifies the field of the struct at `path` that this name stands for.
     fn field_id(&self, path: &OwnedKeyPath, name: &str) -> Option<String> {
         let (mut probe, field) = (self.merged.clone(), below(path, name));
-        probe.put(path, ValueKind::Table(SortedMap::new()));
+        probe.put(path, ValueKind::Table(BTreeMap::new()));
         probe.put(&field, ValueKind::None);
         (self.round_trip)(&probe).trace.field_ids.remove(&field)
     }

@@ -12,10 +12,10 @@
 //!
 //! Limits: 1 MiB for each text or variable, 32 nested keys, 10 000 values in total.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::sync::Arc;
 
-use macula::sorted::SortedMap;
 use toml::Value;
 use toml::de::{DeTable, DeValue};
 
@@ -126,7 +126,7 @@ pub(crate) fn parse_environment(
     let begin = format!("{prefix}{SEPARATOR}");
     // Sorted, so that the error about conflicting variables is deterministic.
     let has_prefix = |(name, _): &(OsString, _)| name.to_string_lossy().starts_with(&begin);
-    let matching: SortedMap<_, _> = variables.into_iter().filter(has_prefix).collect();
+    let matching: BTreeMap<_, _> = variables.into_iter().filter(has_prefix).collect();
     let mut all = ConfigValue::empty(Origin::whole(Layer::Environment));
     for (name, value) in matching {
         let one = variable(&name, &value, &begin)?;
@@ -171,7 +171,7 @@ fn variable(name: &OsStr, value: &OsStr, begin: &str) -> Result<ConfigValue, Con
         None => ConfigValue::new(ValueKind::Scalar(value.into()), origin.clone()),
     };
     Ok(keys.into_iter().rev().fold(leaf, |inner, key| {
-        ConfigValue::new(ValueKind::Table(SortedMap::from([(key, inner)])), origin.clone())
+        ConfigValue::new(ValueKind::Table(BTreeMap::from([(key, inner)])), origin.clone())
     }))
 }
 

@@ -9,11 +9,10 @@
 
 use std::any::type_name;
 use std::cell::RefCell;
-use std::fmt;
-use std::fmt::Debug;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Debug};
 use std::mem::discriminant;
 
-use macula::sorted::{SortedMap, SortedSet};
 use serde::de::value::{MapDeserializer, StrDeserializer};
 use serde::de::{
     self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess,
@@ -55,12 +54,12 @@ pub(crate) fn read_traced<C: DeserializeOwned>(
 #[derive(Default)]
 pub(crate) struct DeserializeTrace {
     unused: Vec<UnusedKey>,
-    pub(crate) structs: SortedMap<Vec<KeyStep>, TracedStruct>,
+    pub(crate) structs: BTreeMap<Vec<KeyStep>, TracedStruct>,
     /// The numbers of fields of tuple structs and tuple variants.
-    pub(crate) tuples: SortedMap<Vec<KeyStep>, usize>,
-    pub(crate) options: SortedSet<Vec<KeyStep>>,
+    pub(crate) tuples: BTreeMap<Vec<KeyStep>, usize>,
+    pub(crate) options: BTreeSet<Vec<KeyStep>>,
     /// Equal for the keys that stand for one field of a struct.
-    pub(crate) field_ids: SortedMap<Vec<KeyStep>, String>,
+    pub(crate) field_ids: BTreeMap<Vec<KeyStep>, String>,
 }
 
 /// A struct or a struct variant that was read.
@@ -290,7 +289,7 @@ impl<'de> SeqAccess<'de> for ArrayReader<'_> {
 struct TableReader<'a> {
     table: ConfigReader<'a>,
     fields: &'static [&'static str],
-    rest: <&'a SortedMap<String, ConfigValue> as IntoIterator>::IntoIter,
+    rest: <&'a BTreeMap<String, ConfigValue> as IntoIterator>::IntoIter,
     value: Option<(&'a str, &'a ConfigValue)>,
 }
 

@@ -2,11 +2,11 @@
 //! plugin.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use macula::sorted::SortedMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Table;
@@ -106,7 +106,7 @@ type CheckFn = dyn Fn(ConfigValue, &KeyPath<'_>, &SectionId) -> Result<CheckedSe
     + Sync;
 
 /// All sections of a configuration.
-pub(crate) type SectionDefinitions = SortedMap<SectionId, SectionDefinition>;
+pub(crate) type SectionDefinitions = BTreeMap<SectionId, SectionDefinition>;
 
 /// A section after all layers were merged, deserialized and validated.
 #[derive(Clone)]

@@ -4,9 +4,9 @@
 //! is an absent key.
 
 use std::any::type_name;
+use std::collections::BTreeMap;
 use std::fmt;
 
-use macula::sorted::SortedMap;
 use macula::text::Safe;
 use serde::de::value::Error;
 use serde::ser::{self, Error as _, Serialize, Serializer};
@@ -27,7 +27,7 @@ pub(crate) enum WrittenValue {
     OwnText(String),
     Array(Vec<Self>),
     Table {
-        entries: SortedMap<String, Self>,
+        entries: BTreeMap<String, Self>,
         /// The name of the Rust type, unless it is written as a map.
         struct_type: Option<&'static str>,
     },
@@ -177,7 +177,7 @@ impl<'a> TomlWriter<'a> {
     }
 
     fn table(self) -> TableWriter<'a> {
-        let (entries, struct_type) = (SortedMap::new(), Some(self.type_name));
+        let (entries, struct_type) = (BTreeMap::new(), Some(self.type_name));
         TableWriter { to: self, entries, key: None, struct_type, is_date: false }
     }
 }
@@ -317,7 +317,7 @@ impl ArrayWriter<'_> {
 /// Collects the entries of a map or a struct.
 struct TableWriter<'a> {
     to: TomlWriter<'a>,
-    entries: SortedMap<String, WrittenValue>,
+    entries: BTreeMap<String, WrittenValue>,
     /// The key of a map whose value comes next.
     key: Option<String>,
     struct_type: Option<&'static str>,

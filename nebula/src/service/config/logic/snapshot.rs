@@ -3,9 +3,9 @@
 //! Guarantee: planning changes nothing, and a plan is complete: each section was merged,
 //! deserialized and validated. A refused change has no effect.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use macula::sorted::{SortedMap, SortedSet};
 use toml::Table;
 
 use super::error::{ConfigError, SectionId};
@@ -34,7 +34,7 @@ pub(crate) struct ConfigSnapshot {
     pub(crate) version: u64,
     layers: OverrideLayers,
     pub(crate) sections: SectionDefinitions,
-    checked: SortedMap<SectionId, CheckedSection>,
+    checked: BTreeMap<SectionId, CheckedSection>,
     unused: Vec<UnusedKey>,
 }
 
@@ -97,7 +97,7 @@ impl ConfigSnapshot {
                 });
             }
         }
-        let mut checked = SortedMap::new();
+        let mut checked = BTreeMap::new();
         let mut changed = Vec::new();
         for (part, section) in &sections {
             let node = layers.fold(part, section)?;
@@ -144,10 +144,10 @@ impl ConfigSnapshot {
 /// Returns the unused keys, and the values for unknown sections.
 fn unused(
     layers: &OverrideLayers,
-    checked: &SortedMap<SectionId, CheckedSection>,
+    checked: &BTreeMap<SectionId, CheckedSection>,
 ) -> Vec<UnusedKey> {
     let mut all: Vec<UnusedKey> = checked.values().flat_map(|it| it.unused.clone()).collect();
-    let unclaimed: SortedSet<&SectionId> =
+    let unclaimed: BTreeSet<&SectionId> =
         layers.parts().filter(|part| !checked.contains_key(part)).collect();
     for part in unclaimed {
         let is_case_variant = checked.keys().any(|known| known.lower_case().as_ref() == Some(part));

@@ -1,8 +1,8 @@
 //! A tree of configuration values with their origins, and how messages show a value.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use macula::sorted::SortedMap;
 use macula::text::Safe;
 use toml::{Table, Value};
 
@@ -27,7 +27,7 @@ pub(crate) enum ValueKind {
     /// Neither an array nor a table.
     Scalar(Value),
     Array(Vec<ConfigValue>),
-    Table(SortedMap<String, ConfigValue>),
+    Table(BTreeMap<String, ConfigValue>),
     /// An `Option` without a value. No layer has it: it is only put in for the reader.
     None,
 }
@@ -38,7 +38,7 @@ impl ConfigValue {
     }
 
     pub(crate) fn empty(origin: Origin) -> Self {
-        Self::new(ValueKind::Table(SortedMap::new()), origin)
+        Self::new(ValueKind::Table(BTreeMap::new()), origin)
     }
 
     /// Converts a value that has a single origin, and checks the limits.

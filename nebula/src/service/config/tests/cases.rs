@@ -71,7 +71,7 @@ fn tables_are_merged_and_arrays_replaced() {
 fn table_that_replaced_a_scalar_at_run_time_is_not_merged_with_lower_layers() {
     let (part, texts) = (plugin("free"), ["a = 1", "a = {}", "a.c = 1"]);
     let code: toml::Table = "a.b = 1".parse().unwrap();
-    let sections = SortedMap::from([(part.clone(), section(&part, code))]);
+    let sections = BTreeMap::from([(part.clone(), section(&part, code))]);
     let cell = ConfigCell::new(vec![ConfigChange::Sections(sections)]).unwrap();
     for text in texts {
         change(&cell, vec![runtime(&format!("plugins.free.{text}"))]).unwrap();
@@ -95,7 +95,7 @@ fn adding() -> SectionDefinitions {
         Ok(Some(merged))
     });
     let section = section(&part, toml::Table::from_iter([("sum".to_owned(), 1.into())]));
-    SortedMap::from([(part, section.merging(merge))])
+    BTreeMap::from([(part, section.merging(merge))])
 }
 
 fn sum(cell: &ConfigCell) -> i64 {
@@ -355,7 +355,7 @@ fn plugin_sections_are_added_and_removed_with_the_plugin() {
 #[test]
 fn environment_variables_match_plugin_names_in_any_case() {
     let name = plugin("Limit");
-    let sections = || SortedMap::from([(name.clone(), section(&name, Limit { per_second: 1 }))]);
+    let sections = || BTreeMap::from([(name.clone(), section(&name, Limit { per_second: 1 }))]);
     let variable = || environment(&[("USERS__PLUGINS__LIMIT__PER_SECOND", "7")]);
     let cell = ConfigCell::new(vec![ConfigChange::Sections(sections()), variable()]).unwrap();
     assert_eq!(cell.get::<Limit>(&name).unwrap().per_second, 7);

@@ -84,7 +84,7 @@ fn free(code: &Table, merge: Option<CustomMergeFn>) -> (SectionId, SectionDefini
         Some(merge) => section.merging(merge),
         None => section,
     };
-    (part.clone(), SortedMap::from([(part, section)]))
+    (part.clone(), BTreeMap::from([(part, section)]))
 }
 
 fn of_plugin(table: &Table) -> Patch {

@@ -131,7 +131,7 @@ fn validation_error_can_name_a_key_the_whole_section_or_a_missing_key() {
         let part = plugin("limit");
         let section =
             SectionDefinition::new(&part, Limit { per_second: 1 }, Some(Box::new(validate)));
-        let sections = SortedMap::from([(part, section.unwrap())]);
+        let sections = BTreeMap::from([(part, section.unwrap())]);
         ConfigCell::new(vec![ConfigChange::Sections(sections)]).unwrap_err()
     };
     let one = error_of(Invalid::new("per_second", "is too little"));

@@ -1,0 +1,21 @@
+//! Former replacements for the sorted collections and the sort of `std`.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+
+#[deprecated(note = "write `BTreeMap`")]
+pub type SortedMap<K, V> = BTreeMap<K, V>;
+#[deprecated(note = "write `BTreeSet`")]
+pub type SortedSet<T> = BTreeSet<T>;
+#[deprecated(note = "write `btree_map::Entry`")]
+pub type Entry<'m, K, V> = btree_map::Entry<'m, K, V>;
+
+#[deprecated(note = "write `items.sort_by(..)`")]
+pub fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) {
+    items.sort_by(compare);
+}
+
+#[deprecated(note = "write `items.sort_by_cached_key(..)`")]
+pub fn sort_by_key<T, K: Ord>(items: &mut [T], key: impl FnMut(&T) -> K) {
+    items.sort_by_cached_key(key);
+}
