@@ -35,9 +35,6 @@ pub mod rpc;
 mod sim;
 #[doc(hidden)]
 pub mod sorted;
-#[doc(hidden)]
-pub mod sync;
-pub mod text;
 mod transport;
 mod util;
 mod wire;
@@ -51,6 +48,10 @@ pub use join::{
 };
 pub use limits::Limits;
 pub use mesh::{HeldServices, Mesh, MeshBuilder, MethodCalls, PeerPath, Reach, RelayLimits};
+#[doc(hidden)]
+pub use nebula_util::sync;
+#[doc(inline)]
+pub use nebula_util::text;
 pub use reports::{MemberEvent, PeerState, Refusal};
 pub use reports::{Traffic, TrafficCount};
 

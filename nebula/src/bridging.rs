@@ -14,8 +14,9 @@
 
 use std::sync::Arc;
 
+use nebula_util::fnv;
+
 use crate::Node;
-use crate::util::fnv;
 
 /// The service and the method that each node of a bridge lists. Nobody calls it.
 pub const BRIDGE_METHOD: (&str, &str) = ("nebula.bridge", "cluster");

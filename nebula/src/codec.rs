@@ -19,6 +19,7 @@
 //! | [`Format::Cbor`] | types that differ as serde allows: new fields with defaults, other order | longer, with the names of fields and variants |
 
 use bytes::Bytes;
+use nebula_util::panics::catch_panic;
 
 use crate::error::Error;
 use crate::service::encoding::wire;
@@ -27,7 +28,6 @@ pub use crate::service::encoding::wire::Wire;
 use crate::service::schema;
 pub use crate::service::values::Format;
 use crate::service::values::{drop_deep, shape};
-use crate::util::panics::catch_panic;
 
 /// A value cannot be encoded, or bytes are not a value of the type. `Display` says why.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

@@ -129,7 +129,10 @@ pub mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod trace;
-mod util;
+
+pub use macula::identity::NodeId;
+pub use macula::rpc::{HeaderError, Headers};
+pub use macula::{Io, Limits, Reach, RelayLimits};
 
 pub use boot::Roles;
 pub use call::{
@@ -138,13 +141,9 @@ pub use call::{
 };
 pub use client::intercept;
 pub use client::streams::streaming::Streaming;
-pub use context::errors::ExtendError;
-pub use context::errors::ReplyHeaderError;
+pub use context::errors::{ExtendError, ReplyHeaderError};
 pub use context::{Caller, Context};
 pub use error::{Error, Result};
-pub use macula::identity::NodeId;
-pub use macula::rpc::{HeaderError, Headers};
-pub use macula::{Io, Limits, Reach, RelayLimits};
 /// ```
 /// nebula::topology!(mod cluster = "tests/macros/accepted/cluster.toml");
 ///
@@ -162,6 +161,7 @@ pub use macula::{Io, Limits, Reach, RelayLimits};
 /// ```
 pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, event, on_nodes, plugin, roles, sel, service};
+
 pub use node::Node;
 pub use node::builder::NodeBuilder;
 pub use node::cluster::ClusterHandle;
@@ -206,6 +206,8 @@ pub type Running = ServiceState;
 #[doc(hidden)]
 pub mod __private {
     pub use futures_util::stream::BoxStream;
+    pub use macula_macros::sel_of;
+    pub use nebula_util::fnv::{method_id, signature_key};
 
     pub use crate::client::declared::arguments::{IsContext, IsIncoming, ok_items};
     pub use crate::client::declared::borrowed::{BorrowProbe, Lends};
@@ -231,8 +233,6 @@ pub mod __private {
     pub use crate::service::streams::input::MethodInput;
     pub use crate::status::Status;
     pub use crate::status::into::worded;
-    pub use crate::util::fnv::{method_id, signature_key};
-    pub use macula_macros::sel_of;
 }
 
 #[cfg(all(doc, not(doctest)))]

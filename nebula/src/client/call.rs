@@ -18,6 +18,7 @@ use crate::client::fanout::quorum::{First, Quorum};
 use crate::client::future::Unicast;
 use crate::client::key::ChoosesNodes;
 use crate::client::method::{CalledMethod, ClientType};
+use crate::client::not_a_future::not_a_future;
 use crate::client::reply::FullReply;
 use crate::client::state::ClientState;
 use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget, Threshold};
@@ -25,7 +26,6 @@ use crate::cluster::{IntoSelector, NodeInfo, Nodes, Policy};
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Idempotent, Method, Service, Value};
 use crate::service::streams::SentToMany;
-use crate::util::not_a_future::not_a_future;
 
 /// A call of the method `M` that has not been made yet.
 ///

@@ -21,11 +21,11 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::{AttemptLog, Executed};
 use crate::client::future::{CallRoute, UnicastState};
 use crate::client::method::CalledMethod;
+use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{outcome, span_of, within};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::service::method::Method;
 use crate::service::payload::{CallPayload, CallValues};
-use crate::util::not_a_future::not_a_future;
 
 /// A one-way call of the method `M`: see [`Call::cast`](crate::Call::cast).
 #[must_use = "a call does nothing until it is awaited"]

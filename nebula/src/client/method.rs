@@ -3,11 +3,12 @@
 use std::any::TypeId;
 use std::sync::Arc;
 
+use nebula_util::fnv::method_id;
+
 use crate::client::error::attempt::Outcome;
 use crate::client::stored::StoredSignature;
 use crate::service::info::{MethodInfo, ServiceInfo};
 use crate::service::served::{ServedService, ServedServiceRef, ServiceSlot};
-use crate::util::fnv::method_id;
 
 /// The method of a call, as far as the caller knows it.
 #[derive(Clone, Debug)]

@@ -26,6 +26,7 @@ pub(crate) mod inspect;
 pub mod intercept;
 pub(crate) mod key;
 pub(crate) mod method;
+pub(crate) mod not_a_future;
 mod observe;
 pub(crate) mod options;
 pub(crate) mod plan;

@@ -11,9 +11,10 @@ use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
+use nebula_util::panics::panic_message;
+
 use super::error::ValueError;
 use super::tables::{ErasedValue, ValuesByDomain};
-use crate::util::panics::panic_message;
 
 /// Values by key, in a namespace of their own: [`Registry::domain`](super::Registry::domain).
 ///

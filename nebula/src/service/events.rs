@@ -8,11 +8,11 @@ use futures_util::stream::{self, Stream};
 use macula::MemberEvent;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_util::wait::or_pending;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::service::lifecycle::ServiceStatus;
-use crate::util::wait::or_pending;
 
 /// The number of service events that are buffered for a slow receiver.
 const CAPACITY: usize = 256;

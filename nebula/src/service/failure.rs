@@ -6,9 +6,9 @@ use std::any::Any;
 use std::time::Duration;
 
 use macula::rpc::{Executed, HandlerError, Phase, RpcError, StopReason};
+use nebula_util::panics::panic_message;
 
 use super::plugin::Refusal;
-use crate::util::panics::panic_message;
 
 /// The reason why one run of a method has no reply. Results have it in a box, so that they stay
 /// small.

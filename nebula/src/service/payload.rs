@@ -15,6 +15,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use macula::rpc::CallControl;
+#[cfg(feature = "json")]
+use nebula_util::panics::catch_panic;
 
 use super::encoding::args::Args as _;
 #[cfg(feature = "testing")]
@@ -38,9 +40,9 @@ use super::types::{TypesKey, types_of};
 use super::values::drop_deep;
 use crate::context::Context;
 #[cfg(feature = "json")]
-use crate::status::{Status, withheld::for_service};
+use crate::status::Status;
 #[cfg(feature = "json")]
-use crate::util::panics::catch_panic;
+use crate::status::withheld::for_service;
 
 /// The arguments and the reply of one call, for the side that makes the call.
 pub(crate) trait CallPayload: Any + Send {

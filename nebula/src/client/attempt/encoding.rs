@@ -13,17 +13,16 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use macula::rpc::{Headers, RpcError};
+use nebula_util::panics::catch_panic;
 
 use crate::client::calling_node::CallingNode;
 use crate::service::encoding::args::leave_out;
 use crate::service::encoding::codec::{CBOR, CallCodec, HEADER};
-use crate::service::encoding::reply_samples;
-use crate::service::encoding::reply_samples::SAMPLES;
+use crate::service::encoding::reply_samples::{self, SAMPLES};
 use crate::service::failure::Failure;
 use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::served::ServedService;
 use crate::service::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
-use crate::util::panics::catch_panic;
 
 /// The encoding and the key with which a node takes calls of a method.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use macula::directory::{NodeView, View};
 use macula::identity::NodeId;
+use nebula_util::panics::panic_message;
 use tokio_util::sync::CancellationToken;
 
 use self::order::{CandidateOrder, CandidateRanking};
@@ -34,7 +35,6 @@ use crate::cluster::logic::snapshot::Path;
 use crate::cluster::{NodeInfo, Nodes, Policy, Selector, Topology};
 use crate::service::info::ProviderWaitLimit;
 use crate::service::info::method::SignatureKey;
-use crate::util::panics::panic_message;
 
 /// The nodes that serve a method and match the targets of the call, sorted by name.
 #[derive(Debug, Default)]

@@ -8,12 +8,12 @@ use crate::client::call_spec::UnsentCall;
 use crate::client::calling_node::in_runtime;
 use crate::client::error::attempt::Outcome;
 use crate::client::error::candidate_report::NoTarget;
+use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{CallObservers, span_of, within};
 use crate::client::reply::{Entry, Replies};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::CallValues;
-use crate::util::not_a_future::not_a_future;
 
 /// A call to every target, which has not been made yet.
 ///

@@ -21,6 +21,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::stream::{BoxStream, StreamExt};
 use macula::rpc::Headers;
+use nebula_util::panics::panic_message;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
@@ -38,7 +39,6 @@ use crate::cluster::logic::snapshot::Path;
 use crate::service::info::Stragglers;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::{CallValues, TypedPayload};
-use crate::util::panics::panic_message;
 
 /// Returns whether a value counts as a success.
 pub(crate) type SuccessPredicate<'a, M> = Box<dyn Fn(&Value<M>) -> bool + Send + 'a>;

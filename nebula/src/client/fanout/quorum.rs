@@ -7,12 +7,12 @@ use futures_util::future::BoxFuture;
 use super::{FanoutCall, SuccessPredicate, TopologyMismatch, fan_out};
 use crate::client::call_spec::UnsentCall;
 use crate::client::error::fanout_error::{FirstError, QuorumError};
+use crate::client::not_a_future::not_a_future;
 use crate::client::observe::success;
 use crate::client::reply::{Reply, Votes};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
 use crate::service::method::{Error, Method, Value};
-use crate::util::not_a_future::not_a_future;
 
 /// A call to every target that needs enough successes, which has not been made yet.
 #[must_use = "a call does nothing until it is awaited"]

@@ -44,12 +44,12 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use nebula_util::panics::panic_message;
 use tokio::time::Instant;
 
 use crate::client::options::Options;
 use crate::client::reply::ReplyMetadataSlot;
 use crate::service::plugin::Refusal;
-use crate::util::panics::panic_message;
 #[cfg(feature = "metrics")]
 pub use client_metrics::ClientMetrics;
 

@@ -27,6 +27,7 @@ use crate::client::error::CallError;
 use crate::client::error::attempt::{Attempt, AttemptLog, Outcome};
 use crate::client::future::UnicastState;
 use crate::client::method::CalledMethod;
+use crate::client::not_a_future::not_a_future;
 use crate::client::options::Options;
 use crate::client::reply::{FullReply, ReplyMetadataSlot};
 use crate::client::state::ClientState;
@@ -42,7 +43,6 @@ use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::types::TypesKey;
 use crate::service::values::{Format, drop_deep};
 use crate::status::Status;
-use crate::util::not_a_future::not_a_future;
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and
 /// [`Node::call_json`](crate::Node::call_json), whose arguments and results are JSON text.

@@ -12,6 +12,7 @@ use std::task::{Context as Task, Poll};
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
+use nebula_util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 
 #[cfg(feature = "json")]
 use super::source::JsonItems;
@@ -29,7 +30,6 @@ use crate::service::streams::output::send_all;
 use crate::service::values::Format;
 use crate::service::values::shape::{ShapeError, samples_of};
 use crate::status::Status;
-use crate::util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 
 /// The items that a method returns, as its caller reads them.
 ///

@@ -9,10 +9,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use macula::identity::NodeId;
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use rand::seq::SliceRandom;
 use rand::{Rng, RngExt};
-
-use crate::util::fnv::{FNV_OFFSET, fnv1a};
 
 /// One of this many calls with [`Policy::Closest`] goes to a node whose round-trip time is unknown.
 const EXPLORE: u32 = 16;

@@ -16,10 +16,10 @@ use macula::text::decode;
 use macula_selector::topology::{MAX_FILE, NodeTags, TopologyError, check, declare, from_toml};
 pub(crate) use macula_selector::topology::{name_fault, tag_fault};
 use macula_selector::{Selector, SelectorParseError, UnknownInSelector};
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 
 use crate::cluster::{node, tag};
 use crate::error::Error;
-use crate::util::fnv::{FNV_OFFSET, fnv1a};
 
 /// The configured nodes and their tags, from code or from TOML.
 ///

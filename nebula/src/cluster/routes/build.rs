@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use macula::directory::{NodeRecord, NodeStatus};
 use macula::identity::NodeId;
+use nebula_util::fnv::method_id;
 
 use super::{NodeState, Route, RouteCell, RouteMethod, RouteNode, Routes, RoutesSource};
 use crate::cluster::{Selector, Topology};
-use crate::util::fnv::method_id;
 
 /// The maximum number of columns. Nodes of the topology have priority.
 const MAX_NODES: usize = 1024;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use macula::directory::{MethodRecord, NodeRecord, NodeStatus, ServiceRecord};
 use macula::identity::NodeId;
+use nebula_util::fnv::method_id;
 
 use super::build::{self, KnownMethod, LiveNode, LiveRoutesInput};
 use super::*;
 use crate::cluster::{node, tag};
-use crate::util::fnv::method_id;
 
 fn id(byte: u8) -> NodeId {
     NodeId::from_bytes([byte; 32])

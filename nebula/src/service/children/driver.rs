@@ -10,6 +10,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use macula::text::Safe;
+use nebula_util::panics::panicked;
+use nebula_util::wait::{deadline_after, or_pending};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -17,8 +19,6 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::supervisor::{ChildEndReaction, RestartLimiter, Supervisor};
 use super::{ChildResult, ChildSpec, Children, MOST};
-use crate::util::panics::panicked;
-use crate::util::wait::{deadline_after, or_pending};
 
 /// The timeout for an aborted child, which may block its thread and never end.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 use macula::text::Safe;
+use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use serde::de::IgnoredAny;
 
 use super::codec::CallCodec;
@@ -23,7 +24,6 @@ use crate::service::values::read::{self, ReadError, take_map_head};
 #[cfg(feature = "testing")]
 use crate::service::values::shape::samples_of;
 use crate::service::values::shape::{ShapeError, shape_of};
-use crate::util::fnv::{FNV_OFFSET, fnv1a};
 
 /// The arguments of a method: a tuple of up to eight [`Wire`] values.
 ///
@@ -317,10 +317,11 @@ pub(crate) fn leave_out(missing: usize, args: &Bytes) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
+    use nebula_util::fnv::signature_key;
+
     use super::*;
     use crate::service::encoding::args::Args;
     use crate::service::values::Format;
-    use crate::util::fnv::signature_key;
 
     type OwnArgs = (u64, Option<String>, Option<u8>);
 

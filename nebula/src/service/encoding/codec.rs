@@ -24,13 +24,13 @@ use std::cell::Cell;
 use bytes::Bytes;
 use macula::rpc::{HandlerError, Headers};
 use macula::text::Safe;
+use nebula_util::panics::catch_panic;
 
 use super::shared_body;
 use super::wire::{Unencodable, encode_to_bytes};
 use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::types::TypesKey;
 use crate::service::values::Format;
-use crate::util::panics::catch_panic;
 
 /// The header that names the encoding.
 pub(crate) const HEADER: &str = "nebula-codec";

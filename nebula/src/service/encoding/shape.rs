@@ -6,6 +6,8 @@ use std::any::Any;
 use std::convert::Infallible;
 use std::marker::PhantomData;
 
+use nebula_util::fnv::fnv1a;
+
 use super::error_codec::{ErrorCodec, PlainError};
 use super::wire::{self, Malformed, Unencodable, Wire};
 #[cfg(feature = "json")]
@@ -15,7 +17,6 @@ use crate::service::schema::{ReplyTypes, read_error, read_value};
 use crate::service::values::Format;
 use crate::service::values::shape::{ShapeError, samples_of, shape_of};
 use crate::status::Status;
-use crate::util::fnv::fnv1a;
 
 /// The shape of a reply that is a `Result` (`true`) or a plain value (`false`). `C` is the
 /// [`ErrorCodec`] of a `Result`.

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use macula::directory::MAX_NAME_BYTES;
 use macula::sync::Mutex;
 use macula::text::{Safe, is_hidden};
+use nebula_util::fnv::method_id;
 
 use super::{MethodInfo, ServiceInfo};
 use crate::error::Error;
-use crate::util::fnv::method_id;
 
 /// Contracts by the wire name of the service. The contract of a service that the node serves takes
 /// precedence over the contract of the first client. The number of entries is bounded by the number

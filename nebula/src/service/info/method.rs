@@ -3,9 +3,10 @@
 use std::fmt;
 use std::time::Duration;
 
+use nebula_util::fnv::{method_id, signature_key};
+
 use super::{ProviderWaitLimit, Stragglers, shared_attributes};
 use crate::cluster::Policy;
-use crate::util::fnv::{method_id, signature_key};
 
 /// A method as it is written in its trait.
 #[derive(Clone, Copy, Debug)]

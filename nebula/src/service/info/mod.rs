@@ -361,8 +361,9 @@ pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
 mod tests {
     use std::time::Duration;
 
+    use nebula_util::fnv::signature_key;
+
     use super::*;
-    use crate::util::fnv::signature_key;
 
     #[test]
     fn method_version_changes_the_signature_key_but_not_the_wire_id() {

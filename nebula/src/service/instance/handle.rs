@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use nebula_util::panics::panic_message;
 use tokio::sync::watch;
 use toml::Table;
 
@@ -19,7 +20,6 @@ use crate::service::lifecycle::{
 };
 use crate::service::plugin::host::Extensions;
 use crate::service::plugin::{OrderError, Plugin};
-use crate::util::panics::panic_message;
 
 /// A service on a node of this process: reads its state and changes it at run time. Clones refer to
 /// the same service. Dropping all handles does not stop the service.

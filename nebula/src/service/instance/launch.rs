@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
 use macula::text::Safe;
+use nebula_util::panics::panic_message;
 use tokio::runtime::Handle;
 
 use super::builder::{ImplementationSource, Service};
@@ -24,7 +25,6 @@ use crate::service::lifecycle::{
 use crate::service::plugin::order::resolve;
 use crate::service::served::ServedService;
 use crate::service::serving_node::ServingNode;
-use crate::util::panics::panic_message;
 
 impl Service {
     /// See `Node::serve`.

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use nebula_util::wait::or_pending;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until};
@@ -20,7 +21,6 @@ pub(crate) use super::runner::HookRunner;
 pub(super) use super::runner::READY_LIMIT;
 use super::runner::ReadinessPoller;
 use super::status::{DesiredState, Failure, ServiceState, ServiceStatus};
-use crate::util::wait::or_pending;
 
 /// The maximum number of waiting callers for each service. Further commands stay in the channel.
 const WAITERS: usize = 64;

@@ -17,11 +17,11 @@ use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::text::Safe;
+use nebula_util::panics::{panic_message, panicked};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::status::{DesiredState, ServiceState, ServiceStatus};
-use crate::util::panics::{panic_message, panicked};
 
 /// The source of a failure that no plugin caused.
 pub(crate) const SERVICE: &str = "service";

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use nebula_util::wait::deadline_after;
 use tokio::time::{Instant, sleep_until};
 
 use super::managed::HookScope;
@@ -12,7 +13,6 @@ use crate::service::lifecycle::managed::{
     FailureCause, FailureReporter, ManagedService, NotReady, SERVICE, StatusCell,
 };
 use crate::service::lifecycle::status::{ServiceState, ServiceStatus};
-use crate::util::wait::deadline_after;
 
 /// The timeout of each stop hook. Also the time for stopping the children of a plugin one by one,
 /// before the rest is stopped at once.

@@ -8,6 +8,7 @@ use std::task::{self, Poll, ready};
 use std::{fmt, thread};
 
 use macula::rpc::StopReason;
+use nebula_util::panics::panic_message;
 use pin_project_lite::pin_project;
 
 use super::call::{Ended, HookProgress, Inbound};
@@ -19,7 +20,6 @@ use crate::service::failure::Failure;
 use crate::service::input::ErasedHandlerFuture;
 use crate::service::payload::TypedPayload;
 use crate::service::served::ServedService;
-use crate::util::panics::panic_message;
 
 /// A call inside an `around` hook: an [`Inbound`] that can continue with [`next`](Self::next).
 pub struct Around<'c> {

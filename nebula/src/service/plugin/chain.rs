@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{self, Poll, ready};
 
 use macula::rpc::RpcError;
+use nebula_util::panics::panic_message;
 use tokio::time::Instant;
 
 use super::around::AroundCall;
@@ -22,7 +23,6 @@ use crate::service::input::ErasedHandlerFuture;
 use crate::service::payload::TypedPayload;
 use crate::service::running::HandlerExecution;
 use crate::service::served::ServedService;
-use crate::util::panics::panic_message;
 
 /// The plugins of a service in their order. A chain is immutable: if the plugins change, the
 /// service gets a new chain, and running calls keep the old one.

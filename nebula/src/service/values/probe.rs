@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use nebula_util::fnv::FNV_OFFSET;
+
 use super::read::ReadError;
 use super::samples::{TypeKind, number, sample};
 use super::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
-use crate::util::fnv::FNV_OFFSET;
 
 /// The maximum nesting depth of types.
 const MAX_LEVELS: usize = 64;

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use nebula_util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
+
 use super::samples::TypeKind;
-use crate::util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 
 /// The maximum number of values that a probe reads, and of types that the hash visits. It limits
 /// the time independently of the speed of the machine.

@@ -7,6 +7,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use nebula_util::panics::panic_message;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use toml::Table;
@@ -18,7 +19,6 @@ use super::losses::{LossCheck, RoundTripFn, round_trip};
 use super::reader::{UnusedKey, read};
 use super::serialize::{WrittenValue, serialize};
 use super::value::{ConfigValue, shown};
-use crate::util::panics::panic_message;
 
 type SectionFactory =
     Box<dyn FnOnce(&SectionId) -> Result<SectionDefinition, ConfigError> + Send + Sync>;

@@ -8,12 +8,12 @@ use tokio::time::Instant;
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Returns the deadline after `time`, at most one year from now.
-pub(crate) fn deadline_after(time: Duration) -> Instant {
+pub fn deadline_after(time: Duration) -> Instant {
     Instant::now() + time.min(YEAR)
 }
 
 /// Awaits the future, or waits forever if there is none: for a branch of `select!`.
-pub(crate) async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
+pub async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
     match future {
         Some(future) => future.await,
         None => std::future::pending().await,

@@ -13,11 +13,12 @@ pub const fn signature_key(signature: &str, version: u32) -> [u8; 8] {
     fnv1a(hash, &version.to_le_bytes()).to_le_bytes()
 }
 
-pub(crate) const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+/// The hash of no bytes.
+pub const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
 /// Adds bytes to a hash: FNV-1a, 64 bits.
-pub(crate) const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
+pub const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
     let mut at = 0;
     while at < bytes.len() {
         hash = (hash ^ bytes[at] as u64).wrapping_mul(FNV_PRIME);
@@ -28,7 +29,7 @@ pub(crate) const fn fnv1a(mut hash: u64, bytes: &[u8]) -> u64 {
 
 /// Adds a text and a byte that no text contains, so that the hashes of `ab`, `c` and of `a`, `bc`
 /// differ.
-pub(crate) const fn fnv1a_text(hash: u64, text: &str) -> u64 {
+pub const fn fnv1a_text(hash: u64, text: &str) -> u64 {
     fnv1a(fnv1a(hash, text.as_bytes()), &[0xff])
 }
 

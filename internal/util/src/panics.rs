@@ -10,9 +10,7 @@ const MESSAGE_MAX: usize = 1024;
 /// Runs code that reads or writes values of the application, whose `Serialize` and `Deserialize`
 /// may panic or fail. Returns the error or the panic as text.
 #[inline]
-pub(crate) fn catch_panic<T, E: fmt::Display>(
-    work: impl FnOnce() -> Result<T, E>,
-) -> Result<T, String> {
+pub fn catch_panic<T, E: fmt::Display>(work: impl FnOnce() -> Result<T, E>) -> Result<T, String> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(done) => done.map_err(|error| error.to_string()),
         Err(panic) => Err(format!("the code for it panicked: {}", panic_message(panic))),
@@ -20,12 +18,12 @@ pub(crate) fn catch_panic<T, E: fmt::Display>(
 }
 
 /// Describes a panic as the reason why a hook or a task has failed.
-pub(crate) fn panicked(panic: Box<dyn Any + Send>) -> String {
+pub fn panicked(panic: Box<dyn Any + Send>) -> String {
     format!("it panicked: {}", panic_message(panic))
 }
 
 /// The message of a panic, truncated so that it can be sent and logged.
-pub(crate) fn panic_message(panic: Box<dyn Any + Send>) -> String {
+pub fn panic_message(panic: Box<dyn Any + Send>) -> String {
     let text = if let Some(text) = panic.downcast_ref::<&str>() {
         text
     } else if let Some(text) = panic.downcast_ref::<String>() {

@@ -12,6 +12,7 @@ use std::fmt::{self, Write as _};
 /// Shows a text with its hidden characters escaped as in Rust: `\u{1b}[2J`, `a\nb`.
 ///
 /// ```
+/// # extern crate nebula_util as macula;
 /// use macula::text::Safe;
 /// assert_eq!(Safe("db\u{1b}[2J").to_string(), "db\\u{1b}[2J");
 /// ```
@@ -52,6 +53,7 @@ pub fn is_hidden(c: char) -> bool {
 /// PowerShell writes. All line ends are accepted.
 ///
 /// ```
+/// # extern crate nebula_util as macula;
 /// use macula::text::decode;
 /// assert_eq!(decode(b"\xef\xbb\xbfa = 1").unwrap(), "a = 1");
 /// assert_eq!(decode(b"\xff\xfea\0\n\0").unwrap(), "a\n");

@@ -24,7 +24,7 @@ macro_rules! not_a_future {
         #[doc(hidden)]
         impl<'a, $($generics)*> Future for $builder
         where
-            std::marker::PhantomData<Self>: $crate::util::not_a_future::NeedsIntoFuture,
+            std::marker::PhantomData<Self>: $crate::client::not_a_future::NeedsIntoFuture,
         {
             type Output = std::convert::Infallible;
 
@@ -32,7 +32,7 @@ macro_rules! not_a_future {
                 self: std::pin::Pin<&mut Self>,
                 _: &mut std::task::Context<'_>,
             ) -> std::task::Poll<Self::Output> {
-                $crate::util::not_a_future::NeedsIntoFuture::never(&std::marker::PhantomData::<Self>)
+                $crate::client::not_a_future::NeedsIntoFuture::never(&std::marker::PhantomData::<Self>)
             }
         }
     };

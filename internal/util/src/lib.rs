@@ -1,0 +1,7 @@
+//! Small helpers for macula, nebula and its other internal crates. Not a public API.
+
+pub mod fnv;
+pub mod panics;
+pub mod sync;
+pub mod text;
+pub mod wait;
