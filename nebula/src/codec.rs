@@ -19,15 +19,14 @@
 //! | [`Format::Cbor`] | types that differ as serde allows: new fields with defaults, other order | longer, with the names of fields and variants |
 
 use bytes::Bytes;
+pub use nebula_codec::Format;
+pub use nebula_codec::wire::Wire;
+use nebula_codec::{drop_deep, shape, wire};
 use nebula_util::panics::catch_panic;
 
 use crate::error::Error;
-use crate::service::encoding::wire;
-pub use crate::service::encoding::wire::Wire;
 #[cfg(feature = "json")]
 use crate::service::schema;
-pub use crate::service::values::Format;
-use crate::service::values::{drop_deep, shape};
 
 /// A value cannot be encoded, or bytes are not a value of the type. `Display` says why.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 
 pub use macula::__fuzz::Target;
+use nebula_codec::Format;
+use nebula_codec::text::{MAX_TEXT, text_of};
 
 use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, Topology};
@@ -11,8 +13,6 @@ use crate::keyed::exchange;
 use crate::keyed::logic::claims::Answer;
 use crate::service::encoding::args::Args;
 use crate::service::encoding::shape::{Shape, ShapeOf};
-use crate::service::values::Format;
-use crate::service::values::text::{MAX_TEXT, text_of};
 
 /// The arguments of a method with one parameter of each kind.
 type FuzzedArgs = (u64, String, Vec<Option<Vec<String>>>, BTreeMap<String, u32>, Selector);

@@ -207,6 +207,7 @@ pub type Running = ServiceState;
 pub mod __private {
     pub use futures_util::stream::BoxStream;
     pub use macula_macros::sel_of;
+    pub use nebula_codec::wire::{Malformed, Unencodable, Wire, assert_wire};
     pub use nebula_util::fnv::{method_id, signature_key};
 
     pub use crate::client::declared::arguments::{IsContext, IsIncoming, ok_items};
@@ -222,7 +223,6 @@ pub mod __private {
     pub use crate::node::keyed::ProvidesKeyed;
     pub use crate::service::encoding::args::Args;
     pub use crate::service::encoding::shape::{Shape, ShapeOf};
-    pub use crate::service::encoding::wire::{Malformed, Unencodable, Wire, assert_wire};
     pub use crate::service::info::{MethodInfo, ServiceInfo, parse_selector};
     pub use crate::service::input::{Input, Started};
     pub use crate::service::method::{Error, Method, Service, Value};

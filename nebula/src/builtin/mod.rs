@@ -1,7 +1,5 @@
 //! What events, shared state and locks have in common. Like them, it uses only the public APIs of nebula and macula.
 
-pub(crate) mod cbor;
-
 use std::borrow::Cow;
 use std::future::poll_fn;
 use std::pin::pin;

@@ -14,6 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use macula::rpc::Headers;
+use nebula_codec::Format;
+use nebula_codec::text::{MAX_TEXT, text_of};
+use nebula_codec::wire::{Malformed, Unencodable, decode, split_result};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -33,14 +36,11 @@ use crate::error::Error;
 use crate::node::Node;
 use crate::service::encoding::args::{complete_args, leave_out};
 use crate::service::encoding::codec::CallCodec;
-use crate::service::encoding::wire::{Malformed, Unencodable, decode, split_result};
 use crate::service::info::MethodInfo;
 use crate::service::method::{self, Idempotent};
 use crate::service::payload::{CallPayload, CallValues, TypedPayload};
 use crate::service::streams::SentToMany;
 use crate::service::types::TypesKey;
-use crate::service::values::Format;
-use crate::service::values::text::{MAX_TEXT, text_of};
 use crate::status::Status;
 
 /// A call as a value that can be stored, and made later by any node. The crate `nebula-jobs` keeps

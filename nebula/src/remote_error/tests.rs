@@ -1,9 +1,10 @@
 use std::io::ErrorKind;
 
+use nebula_codec::Format;
+use nebula_codec::shape::shape_of;
+use nebula_codec::wire::{decode, encode};
+
 use super::*;
-use crate::service::encoding::wire::{decode, encode};
-use crate::service::values::Format;
-use crate::service::values::shape::shape_of;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot save")]

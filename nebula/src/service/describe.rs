@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 #[cfg(feature = "json")]
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
+use nebula_codec::Format;
+use nebula_codec::wire::{Unencodable, encode};
 
-use super::encoding::wire::{Unencodable, encode};
 use super::info::description::ServiceDescription;
 #[cfg(feature = "json")]
 use super::schema::{MethodSchemas, MethodTypes};
 use super::served::ServedService;
-use super::values::Format;
 
 /// The longest description with schemas, in bytes. A longer one has none.
 #[cfg(feature = "json")]

@@ -29,4 +29,3 @@ pub(crate) mod serving_node;
 pub(crate) mod streams;
 pub(crate) mod topology_cell;
 pub(crate) mod types;
-pub(crate) mod values;

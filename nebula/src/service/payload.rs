@@ -15,6 +15,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use macula::rpc::CallControl;
+use nebula_codec::drop_deep;
+#[cfg(feature = "json")]
+use nebula_codec::wire::encode_json;
+use nebula_codec::wire::{Malformed, Unencodable};
 #[cfg(feature = "json")]
 use nebula_util::panics::catch_panic;
 
@@ -26,9 +30,6 @@ use super::encoding::codec::CallCodec;
 use super::encoding::codec::STATUS_KEY;
 use super::encoding::shape::ShapeOf as _;
 #[cfg(feature = "json")]
-use super::encoding::wire::encode_json;
-use super::encoding::wire::{Malformed, Unencodable};
-#[cfg(feature = "json")]
 use super::info::is_internal_service;
 use super::method::{Method, Value};
 #[cfg(feature = "json")]
@@ -37,7 +38,6 @@ use super::streams::input::{InputSlot, MethodInput};
 #[cfg(feature = "json")]
 use super::streams::item_errors::WriteStatus;
 use super::types::{TypesKey, types_of};
-use super::values::drop_deep;
 use crate::context::Context;
 #[cfg(feature = "json")]
 use crate::status::Status;

@@ -9,6 +9,7 @@ use std::any::TypeId;
 use std::collections::BTreeMap;
 
 use macula::sync::RwLock;
+use nebula_codec::shape::ShapeError;
 use nebula_util::fnv::{fnv1a, fnv1a_text};
 
 use super::encoding::args::Args as _;
@@ -16,7 +17,6 @@ use super::encoding::shape::ShapeOf as _;
 use super::info::MethodInfo;
 use super::method::Method;
 use super::streams::input::MethodInput as _;
-use super::values::shape::ShapeError;
 
 /// The key of a method's types, or the reason why there is none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -11,13 +11,13 @@ use std::task::{Context, Poll, Waker, ready};
 use futures_util::Stream;
 use macula::sync::Mutex;
 use nebula::Node;
+use nebula_codec::keys::has_list;
 
 use super::SharedError;
 use super::encoded::{Encoded, KeyForms, KeyReader};
 use super::hub::ObjectHub;
 use super::objects::PendingChange;
 use super::protocol::ExchangeProtocol;
-use crate::builtin::cbor::has_list;
 
 /// The maximum length of a name in bytes.
 const MAX_NAME_BYTES: usize = 128;

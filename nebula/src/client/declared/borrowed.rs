@@ -5,13 +5,13 @@ use std::borrow::Borrow as _;
 use std::marker::PhantomData;
 use std::ops::Deref;
 
+use nebula_codec::Format;
+use nebula_codec::wire::{Wire, decode};
+use nebula_codec::write::write;
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::probe::{Code, next_level};
-use crate::service::encoding::wire::{Wire, decode};
-use crate::service::values::Format;
-use crate::service::values::write::write;
 
 /// How a borrowed `T` is copied.
 pub trait Lends<T: ?Sized> {

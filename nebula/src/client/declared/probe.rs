@@ -12,12 +12,12 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 
 use futures_util::Stream;
+use nebula_codec::wire::Wire;
 
 use crate::remote_error::{AsError, Boxed, RemoteError};
 use crate::service::encoding::error_codec::{
     ErrorCodec, NoError, PlainError, RebuiltError, StatusError,
 };
-use crate::service::encoding::wire::Wire;
 use crate::status::IntoStatus;
 
 /// The code of a type that is not a `Result`. Lower codes say how the error of a `Result` is sent.

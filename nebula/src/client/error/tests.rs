@@ -211,8 +211,8 @@ fn call_error_text_contains_no_control_characters_from_other_nodes() {
 
 #[test]
 fn serialized_call_error_keeps_variant_message_and_executed() {
-    use crate::service::encoding::wire::{decode, encode};
-    use crate::service::values::Format;
+    use nebula_codec::Format;
+    use nebula_codec::wire::{decode, encode};
 
     let denied = Outcome::Denied(Some(Status::forbidden("no")));
     let denied = AttemptLog::from(Attempt::unsent(None, Duration::ZERO, denied));
@@ -231,13 +231,13 @@ fn serialized_call_error_keeps_variant_message_and_executed() {
             assert_eq!(again, bytes);
         }
     }
-    assert!(crate::service::values::shape::shape_of::<CallError>().is_ok());
+    assert!(nebula_codec::shape::shape_of::<CallError>().is_ok());
 }
 
 #[test]
 fn call_error_of_a_later_release_is_read_as_protocol() {
-    use crate::service::encoding::wire::decode;
-    use crate::service::values::Format;
+    use nebula_codec::Format;
+    use nebula_codec::wire::decode;
 
     let read: CallError = decode(b"\x03new\x03a\nb\x01\x01\0\0\0\0\0", Format::Postcard).unwrap();
     assert!(matches!(read, CallError::Protocol(_)));

@@ -15,6 +15,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
+use nebula_codec::wire::{Malformed, Unencodable, Wire, decode, encode_json};
+use nebula_codec::{Format, drop_deep};
 use serde::Deserialize as _;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -37,11 +39,9 @@ use crate::cluster::IntoSelector;
 use crate::service::encoding::codec::{
     CallCodec, ERRORS_HEADER, HEADER, JSON, PUBLIC, STATUS_KEY, STREAM_HEADER,
 };
-use crate::service::encoding::wire::{Malformed, Unencodable, Wire, decode, encode_json};
 use crate::service::info::description::{DESCRIBE, ServiceDescription};
 use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::types::TypesKey;
-use crate::service::values::{Format, drop_deep};
 use crate::status::Status;
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and

@@ -13,6 +13,8 @@ use futures_util::{FutureExt, Stream};
 #[cfg(feature = "json")]
 use macula::rpc::ItemBuffer;
 use macula::rpc::{DeadlineBudget, ReplyItems, RpcError};
+#[cfg(feature = "json")]
+use nebula_codec::wire::Wire;
 use tokio::time::Instant;
 
 use crate::client::attempt::failed::{FailedAttempt, FailureContext};
@@ -24,8 +26,6 @@ use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
 use crate::service::encoding::codec::CallCodec;
 use crate::service::encoding::shape::ShapeOf;
-#[cfg(feature = "json")]
-use crate::service::encoding::wire::Wire;
 use crate::service::failure::Failure;
 use crate::service::streams::output::{EncodeItems, HandlerItems, read_item};
 use crate::service::streams::stop::IdleTimer;

@@ -12,6 +12,9 @@ use std::task::{Context as Task, Poll};
 
 use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
+use nebula_codec::Format;
+use nebula_codec::shape::{ShapeError, samples_of};
+use nebula_codec::wire::{self, Malformed, Unencodable, Wire};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 
 #[cfg(feature = "json")]
@@ -21,14 +24,11 @@ use crate::client::error::CallError;
 use crate::context::Context;
 use crate::service::encoding::error_codec::{ErrorCodec, PlainError};
 use crate::service::encoding::shape::ShapeOf;
-use crate::service::encoding::wire::{self, Malformed, Unencodable, Wire};
 #[cfg(feature = "json")]
 use crate::service::method::Method;
 #[cfg(feature = "json")]
 use crate::service::schema::{ReplyTypes, read_error};
 use crate::service::streams::output::send_all;
-use crate::service::values::Format;
-use crate::service::values::shape::{ShapeError, samples_of};
 use crate::status::Status;
 
 /// The items that a method returns, as its caller reads them.

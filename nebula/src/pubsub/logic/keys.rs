@@ -10,8 +10,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use nebula::codec::{self, CodecError, Format, Wire};
-
-use crate::builtin::cbor::{clear_negative_zeros, has_list};
+use nebula_codec::keys::{clear_negative_zeros, has_list};
 
 /// The maximum length of a pattern, in bytes.
 const MAX_BYTES: usize = 1024;

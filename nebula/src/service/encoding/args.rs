@@ -8,22 +8,22 @@
 
 use bytes::Bytes;
 use macula::text::Safe;
+use nebula_codec::Format;
+use nebula_codec::cbor::{self, put_head, put_text};
+use nebula_codec::read::{self, ReadError, take_map_head};
+#[cfg(feature = "testing")]
+use nebula_codec::shape::samples_of;
+use nebula_codec::shape::{ShapeError, shape_of};
+use nebula_codec::wire::{Malformed, Unencodable, Wire, decode, encode, expect_end, take};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use serde::de::IgnoredAny;
 
 use super::codec::CallCodec;
 #[cfg(feature = "json")]
 use super::named_args::JsonArgs;
-use super::wire::{Malformed, Unencodable, Wire, decode, encode, expect_end, take};
 use crate::service::info::MethodInfo;
 #[cfg(feature = "json")]
 use crate::service::schema::{ReadFn, read_value};
-use crate::service::values::Format;
-use crate::service::values::cbor::{self, put_head, put_text};
-use crate::service::values::read::{self, ReadError, take_map_head};
-#[cfg(feature = "testing")]
-use crate::service::values::shape::samples_of;
-use crate::service::values::shape::{ShapeError, shape_of};
 
 /// The arguments of a method: a tuple of up to eight [`Wire`] values.
 ///
@@ -316,70 +316,4 @@ pub(crate) fn leave_out(missing: usize, args: &Bytes) -> Option<Bytes> {
 }
 
 #[cfg(test)]
-mod tests {
-    use nebula_util::fnv::signature_key;
-
-    use super::*;
-    use crate::service::encoding::args::Args;
-    use crate::service::values::Format;
-
-    type OwnArgs = (u64, Option<String>, Option<u8>);
-
-    const METHOD: MethodInfo =
-        MethodInfo::new("Users", "find", "(u64,Option<String>,Option<u8>)->u8")
-            .called_with(&["id", "filter", "limit"])
-            .shorter(&["(u64,Option<String>)->u8", "(u64)->u8"]);
-
-    fn read<A: Args>(
-        key: &str,
-        codec: CallCodec,
-        args: A,
-        names: &[&str],
-    ) -> Result<OwnArgs, String> {
-        let mut out = Vec::new();
-        args.encode(codec.format(), names, &mut out).unwrap();
-        let body = complete_args(&METHOD, signature_key(key, 1), codec, out.into());
-        let args = body.and_then(|body| Args::decode(&body, codec.format(), METHOD.arguments()));
-        args.map_err(|error| error.to_string())
-    }
-
-    #[test]
-    fn trailing_arguments_are_none_when_the_caller_has_a_shorter_signature() {
-        for codec in [CallCodec::Postcard, CallCodec::Cbor] {
-            assert_eq!(read("(u64)->u8", codec, (7_u64,), &["id"]), Ok((7, None, None)));
-            assert_eq!(read("(u64)->u8", codec, (7_u64,), &["number"]), Ok((7, None, None)));
-            let two = (7_u64, Some("a".to_owned()));
-            let read = read("(u64,Option<String>)->u8", codec, two, &["id", "filter"]);
-            assert_eq!(read, Ok((7, Some("a".to_owned()), None)));
-        }
-    }
-
-    #[test]
-    fn unknown_argument_is_refused_with_its_shortened_name_in_the_error() {
-        let order = "\u{7}".repeat(1000);
-        let args = (7_u64, Some("up".to_owned()));
-        let refused = read("(u64)->u8", CallCodec::Cbor, args, &["id", &order]).unwrap_err();
-        assert!(refused.contains("does not know the argument `\\u{7}"), "{refused}");
-        assert!(refused.len() < 500, "{}", refused.len());
-    }
-
-    #[test]
-    fn trailing_arguments_are_left_out_only_when_they_are_none() {
-        let written = |args: OwnArgs| {
-            let mut out = Vec::new();
-            args.encode(Format::Cbor, METHOD.arguments(), &mut out).unwrap();
-            Bytes::from(out)
-        };
-        let shorter = |missing, args| {
-            let args = leave_out(missing, &written(args))?;
-            Some(<(u64,)>::decode(&args, Format::Cbor, &["id"]).map_err(|error| error.to_string()))
-        };
-        assert_eq!(shorter(2, (7, None, None)), Some(Ok((7,))));
-        assert_eq!(shorter(2, (7, Some(String::new()), None)), None);
-        assert_eq!(shorter(2, (7, None, Some(0))), None);
-        assert_eq!(shorter(1, (7, None, Some(0))), None);
-        let one = shorter(1, (7, Some("x".to_owned()), None)).unwrap().unwrap_err();
-        assert!(one.contains("does not know the argument `filter`"), "{one}");
-        assert_eq!(leave_out(4, &written((7, None, None))), None);
-    }
-}
+mod tests;

@@ -5,7 +5,7 @@
 //!
 //! - `json`: the arguments are a JSON array, or an object with their names. The reply is a JSON object: `{"Ok": value}`, or
 //!   `{"Err": error}` if the method returned its own error.
-//! - `cbor`: the body contains values with names (see [`values`](crate::service::values)). The arguments are
+//! - `cbor`: the body contains values with names (see [`values`](nebula_codec)). The arguments are
 //!   a map.
 //! - `samples`: the method does not run. The reply contains [samples](super::reply_samples) of
 //!   replies.
@@ -24,13 +24,12 @@ use std::cell::Cell;
 use bytes::Bytes;
 use macula::rpc::{HandlerError, Headers};
 use macula::text::Safe;
+use nebula_codec::wire::{Unencodable, encode_to_bytes};
+use nebula_codec::{Format, shared_body};
 use nebula_util::panics::catch_panic;
 
-use super::shared_body;
-use super::wire::{Unencodable, encode_to_bytes};
 use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::types::TypesKey;
-use crate::service::values::Format;
 
 /// The header that names the encoding.
 pub(crate) const HEADER: &str = "nebula-codec";

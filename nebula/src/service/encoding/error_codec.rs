@@ -4,11 +4,11 @@ use std::any::TypeId;
 use std::convert::Infallible;
 use std::marker::PhantomData;
 
+use nebula_codec::shape::{ShapeError, shape_of};
+use nebula_codec::wire::Wire;
 use serde::{Deserialize, Serialize};
 
-use super::wire::Wire;
 use crate::remote_error::RemoteError;
-use crate::service::values::shape::{ShapeError, shape_of};
 use crate::status::{IntoStatus, Status};
 
 /// Interprets an error that was sent as an `E`.

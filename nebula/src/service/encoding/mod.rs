@@ -9,7 +9,5 @@ pub(crate) mod error_codec;
 mod named_args;
 pub(crate) mod reply_samples;
 pub(crate) mod shape;
-pub(super) mod shared_body;
 #[cfg(feature = "json")]
 mod whole_numbers;
-pub(crate) mod wire;

@@ -8,8 +8,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-
-use crate::service::values::cbor::{self, CborToken, put_head};
+use nebula_codec::cbor::{self, CborToken, put_head};
 
 /// The header value that requests samples.
 pub(crate) const SAMPLES: &str = "samples";

@@ -1,6 +1,8 @@
 use std::any::TypeId;
 use std::time::Duration;
 
+use nebula_codec::Format;
+
 use super::*;
 use crate::service::encoding::args::Args;
 use crate::service::encoding::shape::{Shape, ShapeOf};
@@ -8,7 +10,6 @@ use crate::service::input::{DispatchResult, Input, Started};
 use crate::service::method::{Method, Service};
 use crate::service::payload::CallValues;
 use crate::service::serve::Dispatch;
-use crate::service::values::Format;
 
 const INFO: &ServiceInfo = &ServiceInfo::new("Numbers", &[Double::INFO, Half::INFO]);
 

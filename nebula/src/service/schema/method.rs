@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::collections::BTreeSet;
 
+use nebula_codec::wire::Wire;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -13,7 +14,6 @@ use super::reader::SampleReader;
 use super::sample::TEXT;
 use super::wanted::pascal_case;
 use crate::service::encoding::shape::ShapeOf as _;
-use crate::service::encoding::wire::Wire;
 use crate::service::method::Method;
 use crate::status::Status;
 use crate::status::withheld::unlogged;

@@ -16,6 +16,7 @@ use futures_util::stream::BoxStream;
 use futures_util::task::AtomicWaker;
 use futures_util::{FutureExt, Stream, StreamExt};
 use macula::rpc::{CallControl, ItemBuffer, ItemReader, ItemsError};
+use nebula_codec::wire::Wire;
 use nebula_util::panics::{catch_panic, panic_message};
 use tokio::runtime::Handle;
 use tokio::task::coop::poll_proceed;
@@ -24,7 +25,6 @@ use tokio::time::{Instant, sleep};
 use super::output::{EncodeItems, read_item, write_item};
 use crate::service::encoding::codec::CallCodec;
 use crate::service::encoding::shape::Shape;
-use crate::service::encoding::wire::Wire;
 
 /// A handler that reads is dropped at once when its call is over. Who still reads after this time is a task or a
 /// thread of its own.

@@ -7,18 +7,18 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use macula::rpc::CallControl;
 use macula::sync::Mutex;
+#[cfg(feature = "testing")]
+use nebula_codec::Format;
+use nebula_codec::shape::ShapeError;
+#[cfg(feature = "testing")]
+use nebula_codec::wire::Malformed;
+use nebula_codec::wire::Wire;
 
 use super::incoming::{Incoming, InputProgress};
 use super::output::EncodeItems;
 use crate::context::Context;
 use crate::service::encoding::codec::CallCodec;
 use crate::service::encoding::shape::{Shape, ShapeOf};
-#[cfg(feature = "testing")]
-use crate::service::encoding::wire::Malformed;
-use crate::service::encoding::wire::Wire;
-#[cfg(feature = "testing")]
-use crate::service::values::Format;
-use crate::service::values::shape::ShapeError;
 
 /// The stream that a method takes: [`Incoming`], or `()` for none.
 pub trait MethodInput: Sized + Send + 'static {

@@ -16,6 +16,8 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use macula::rpc::ItemBuffer;
 use macula::sync::Mutex;
+use nebula_codec::shared_body;
+use nebula_codec::wire::{Malformed, Unencodable, put_byte_string_head};
 use nebula_util::panics::catch_panic;
 use tokio::sync::{mpsc, oneshot};
 
@@ -23,8 +25,6 @@ use super::item_errors::ItemErrors;
 use crate::context::Context;
 use crate::service::encoding::codec::CallCodec;
 use crate::service::encoding::shape::ShapeOf;
-use crate::service::encoding::shared_body;
-use crate::service::encoding::wire::{Malformed, Unencodable, put_byte_string_head};
 
 /// The number of items that a handler may be ahead of a reader in this process.
 const READ_AHEAD: usize = 1;

@@ -8,12 +8,12 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use bytes::Bytes;
+use nebula_codec::wire::Malformed;
 
 use self::file::{ContractFile, MethodFile, Samples};
 use self::tree::{CborTree, FieldPaths};
 use crate::service::encoding::args::complete_args;
 use crate::service::encoding::codec::CallCodec;
-use crate::service::encoding::wire::Malformed;
 use crate::service::info::MethodInfo;
 use crate::service::info::method::SignatureKey;
 use crate::service::input::{DispatchResult, Input};

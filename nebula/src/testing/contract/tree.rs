@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::service::values::cbor::{self, ARRAY, BREAK, CborToken, MAP, SOME, put_head, put_text};
+use nebula_codec::cbor::{self, ARRAY, BREAK, CborToken, MAP, SOME, put_head, put_text};
 
 /// A CBOR value as this process encodes it.
 #[derive(Clone)]

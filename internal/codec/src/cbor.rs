@@ -4,24 +4,28 @@
 //! it is not decoded as `None`. Floats have 32 or 64 bits. Texts and byte strings always have a
 //! definite length.
 
-use super::read::ReadError;
+use crate::read::ReadError;
 
 pub(crate) const UNSIGNED: u8 = 0;
 pub(crate) const NEGATIVE: u8 = 1;
-pub(crate) const BYTES: u8 = 2;
+/// The major type of byte strings.
+pub const BYTES: u8 = 2;
 pub(crate) const TEXT: u8 = 3;
-pub(crate) const ARRAY: u8 = 4;
-pub(crate) const MAP: u8 = 5;
+/// The major type of lists.
+pub const ARRAY: u8 = 4;
+/// The major type of maps.
+pub const MAP: u8 = 5;
 const TAG: u8 = 6;
 const OTHER: u8 = 7;
 
 pub(crate) const FALSE: u8 = 0xf4;
 pub(crate) const TRUE: u8 = 0xf5;
-pub(crate) const NULL: u8 = 0xf6;
+/// `None` and `()`.
+pub const NULL: u8 = 0xf6;
 pub(crate) const FLOAT_32: u8 = 0xfa;
 pub(crate) const FLOAT_64: u8 = 0xfb;
 /// The end of a list or a map of indefinite length.
-pub(crate) const BREAK: u8 = 0xff;
+pub const BREAK: u8 = 0xff;
 /// The start of a list and of a map of indefinite length.
 pub(crate) const ARRAY_OPEN: u8 = 0x9f;
 pub(crate) const MAP_OPEN: u8 = 0xbf;
@@ -29,10 +33,10 @@ pub(crate) const MAP_OPEN: u8 = 0xbf;
 pub(crate) const BIG: u8 = 0xc2;
 pub(crate) const BIG_NEGATIVE: u8 = 0xc3;
 /// The tag of a `Some` whose content is null.
-pub(crate) const SOME: u8 = 0xc6;
+pub const SOME: u8 = 0xc6;
 
 /// Appends the head of a value: its major type, and its length or its number.
-pub(crate) fn put_head(kind: u8, number: u64, out: &mut Vec<u8>) {
+pub fn put_head(kind: u8, number: u64, out: &mut Vec<u8>) {
     let kind = kind << 5;
     match number {
         0..=23 => out.push(kind | number as u8),
@@ -53,14 +57,15 @@ pub(crate) fn put_head(kind: u8, number: u64, out: &mut Vec<u8>) {
 }
 
 /// Appends a text with its head.
-pub(crate) fn put_text(text: &str, out: &mut Vec<u8>) {
+pub fn put_text(text: &str, out: &mut Vec<u8>) {
     put_head(TEXT, text.len() as u64, out);
     out.extend_from_slice(text.as_bytes());
 }
 
 /// A value, or the start of a value that contains others.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum CborToken<'de> {
+#[expect(missing_docs, reason = "the names are those of RFC 8949")]
+pub enum CborToken<'de> {
     Unsigned(u64),
     /// The number is `-1 - n`.
     Negative(u64),
@@ -80,7 +85,7 @@ pub(crate) enum CborToken<'de> {
 }
 
 /// Decodes the next item, and removes it from `bytes`.
-pub(crate) fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
+pub fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadError> {
     let first = take_array::<1>(bytes)?[0];
     let (kind, short) = (first >> 5, first & 31);
     if kind == OTHER {
@@ -125,20 +130,26 @@ pub(crate) fn take<'de>(bytes: &mut &'de [u8]) -> Result<CborToken<'de>, ReadErr
     })
 }
 
+/// Each token at any depth, with its offset. Stops at the first malformed one.
+pub(crate) fn tokens(all: &[u8]) -> impl Iterator<Item = (usize, CborToken<'_>)> {
+    let mut bytes = all;
+    std::iter::from_fn(move || {
+        while let Some(rest) = bytes.strip_prefix(&[BREAK]) {
+            bytes = rest;
+        }
+        let offset = all.len() - bytes.len();
+        Some((offset, take(&mut bytes).ok()?))
+    })
+}
+
 /// Whether the values contain a NaN or an infinite number.
 #[cfg(feature = "json")]
-pub(crate) fn has_infinite(mut bytes: &[u8]) -> bool {
-    while !bytes.is_empty() {
-        match (bytes.first(), take(&mut bytes)) {
-            (_, Ok(CborToken::Float32(number))) if !number.is_finite() => return true,
-            (_, Ok(CborToken::Float64(number))) if !number.is_finite() => return true,
-            (_, Ok(_)) => {}
-            // The end of a list, which has already been consumed.
-            (Some(&BREAK), Err(_)) => {}
-            (_, Err(_)) => return false,
-        }
-    }
-    false
+pub(crate) fn has_infinite(bytes: &[u8]) -> bool {
+    tokens(bytes).any(|(_, token)| match token {
+        CborToken::Float32(number) => !number.is_finite(),
+        CborToken::Float64(number) => !number.is_finite(),
+        _ => false,
+    })
 }
 
 /// Decodes the byte string of up to 16 bytes that follows the tag of a large number.

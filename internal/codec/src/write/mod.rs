@@ -7,16 +7,15 @@ use std::fmt;
 use serde::{Serialize, Serializer, ser};
 
 use self::entries::EntryWriter;
-use super::cbor::{self, put_head};
-use super::{Format, MAX_DEPTH};
-use crate::service::values::too_deep;
+use crate::cbor::{self, put_head};
+use crate::{Format, MAX_DEPTH, too_deep};
 
 type Result<T = ()> = std::result::Result<T, WriteError>;
 
 /// Encodes a value, and appends it to `out`. On error `out` may contain a part of the value. The
 /// function is not inlined, so that it is compiled once for each type.
 #[inline(never)]
-pub(crate) fn write<T: Serialize + ?Sized>(value: &T, format: Format, out: &mut Vec<u8>) -> Result {
+pub fn write<T: Serialize + ?Sized>(value: &T, format: Format, out: &mut Vec<u8>) -> Result {
     value.serialize(&mut ValueWriter { out, format, depth: 0 })
 }
 
@@ -359,7 +358,7 @@ impl<'w, 'o> Serializer for &'w mut ValueWriter<'o> {
 
 /// The reason why a value cannot be encoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-pub(crate) enum WriteError {
+pub enum WriteError {
     /// The value leaves something out, so without names it would be decoded as another value.
     #[error("{0}")]
     NeedsNames(String),

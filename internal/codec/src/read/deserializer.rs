@@ -7,9 +7,9 @@ use serde::de::{Deserializer, Error as _, Unexpected, Visitor};
 use super::entries::{EntryReader, VariantReader};
 use super::raw_json::RAW_VALUE;
 use super::{ReadError, Result, ValueReader};
-use crate::service::values::Format;
-use crate::service::values::cbor::{self, CborToken, take_array};
-use crate::service::values::samples::TypeKind;
+use crate::Format;
+use crate::cbor::{self, CborToken, take_array};
+use crate::samples::TypeKind;
 
 /// Values that contain no others. Postcard encodes them without their type.
 macro_rules! leaves {

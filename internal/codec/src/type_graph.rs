@@ -1,4 +1,4 @@
-//! The graph of the types inside a value, as recorded by a [`TypeProbe`](super::probe::TypeProbe),
+//! The graph of the types inside a value, as recorded by a [`TypeProbe`](crate::probe::TypeProbe),
 //! and its hash.
 //!
 //! Types can be recursive, so they are numbered, and refer to each other by number.
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use nebula_util::fnv::{FNV_OFFSET, fnv1a, fnv1a_text};
 
-use super::samples::TypeKind;
+use crate::samples::TypeKind;
 
 /// The maximum number of values that a probe reads, and of types that the hash visits. It limits
 /// the time independently of the speed of the machine.

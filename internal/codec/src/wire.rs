@@ -17,11 +17,10 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::shared_body;
-use crate::service::values::Format;
-use crate::service::values::cbor::{self, put_head};
-use crate::service::values::read::{self, ReadError};
-use crate::service::values::write::{WriteError, put_varint, write};
+use crate::cbor::{self, put_head};
+use crate::read::{self, ReadError};
+use crate::write::{WriteError, put_varint, write};
+use crate::{Format, shared_body};
 
 /// A value that can be an argument, a reply or an error of a service method: owned, sendable, and
 /// serializable with serde. The trait is implemented for every such type.
@@ -50,12 +49,12 @@ pub struct Malformed {
 
 impl Malformed {
     /// Whether the bytes are of another type, and not just an invalid value of this type.
-    pub(crate) fn is_other_type(&self) -> bool {
+    pub fn is_other_type(&self) -> bool {
         self.is_other_type
     }
 
     /// Creates an error with this reason.
-    pub(crate) fn of(reason: impl ToString) -> Self {
+    pub fn of(reason: impl ToString) -> Self {
         Self { reason: reason.to_string(), is_other_type: false }
     }
 }
@@ -75,23 +74,23 @@ impl Unencodable {
     }
 
     /// The value has already been taken.
-    pub(crate) fn taken() -> Self {
+    pub fn taken() -> Self {
         Self::new("the value was given away")
     }
 
     /// The value is a stream. Its items are sent one by one, by the method that returns it.
-    pub(crate) fn stream() -> Self {
+    pub fn stream() -> Self {
         Self::new("it is a stream, which no plugin can keep or replace")
     }
 
     /// Whether the value can be encoded with names.
-    pub(crate) fn needs_names(&self) -> bool {
+    pub fn needs_names(&self) -> bool {
         self.needs_names
     }
 
     /// Whether the value nests so deep that it must be dropped with
-    /// [`drop_deep`](crate::service::values::drop_deep).
-    pub(crate) fn is_too_deep(&self) -> bool {
+    /// [`drop_deep`](crate::drop_deep).
+    pub fn is_too_deep(&self) -> bool {
         self.is_too_deep
     }
 }
@@ -120,9 +119,7 @@ thread_local! {
 
 /// Returns the bytes that `write` appends to an empty buffer. The thread reuses the buffer, so that
 /// a short value needs only one allocation of its exact size.
-pub(crate) fn encode_to_bytes<E>(
-    write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
-) -> Result<Bytes, E> {
+pub fn encode_to_bytes<E>(write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Result<Bytes, E> {
     // A nested call finds no buffer here, and uses a new one.
     let mut buffer = BUFFER.try_with(Cell::take).unwrap_or_default();
     buffer.clear();
@@ -174,7 +171,7 @@ fn is_byte_string<T: 'static>() -> bool {
 }
 
 /// Encodes `value`, and appends it to `out`. On error `out` is unchanged.
-pub(crate) fn encode<T: Serialize + 'static>(
+pub fn encode<T: Serialize + 'static>(
     value: &T,
     format: Format,
     out: &mut Vec<u8>,
@@ -191,7 +188,7 @@ pub(crate) fn encode<T: Serialize + 'static>(
 
 /// Appends what comes before the bytes of a byte string.
 #[inline]
-pub(crate) fn put_byte_string_head(length: usize, format: Format, out: &mut Vec<u8>) {
+pub fn put_byte_string_head(length: usize, format: Format, out: &mut Vec<u8>) {
     match format {
         Format::Postcard => put_varint(length as u64, out),
         Format::Cbor => put_head(cbor::BYTES, length as u64, out),
@@ -199,17 +196,14 @@ pub(crate) fn put_byte_string_head(length: usize, format: Format, out: &mut Vec<
 }
 
 /// Decodes a value that takes up all of `bytes`.
-pub(crate) fn decode<T: DeserializeOwned + 'static>(
-    bytes: &[u8],
-    format: Format,
-) -> Result<T, Malformed> {
+pub fn decode<T: DeserializeOwned + 'static>(bytes: &[u8], format: Format) -> Result<T, Malformed> {
     let (value, rest) = take(bytes, format)?;
     expect_end(rest)?;
     Ok(value)
 }
 
 /// Decodes a value from the start of `bytes`, and returns it with the remaining bytes.
-pub(crate) fn take<T: DeserializeOwned + 'static>(
+pub fn take<T: DeserializeOwned + 'static>(
     bytes: &[u8],
     format: Format,
 ) -> Result<(T, &[u8]), Malformed> {
@@ -223,7 +217,7 @@ pub(crate) fn take<T: DeserializeOwned + 'static>(
 }
 
 /// Checks that no bytes are left.
-pub(crate) fn expect_end(rest: &[u8]) -> Result<(), Malformed> {
+pub fn expect_end(rest: &[u8]) -> Result<(), Malformed> {
     match rest.len() {
         0 => Ok(()),
         left => Err(Malformed::of(format!("{left} bytes are left over"))),
@@ -244,7 +238,7 @@ fn variant(is_ok: bool, format: Format) -> &'static [u8] {
 }
 
 /// Encodes a `Result` like serde: its variant, and then its content.
-pub(crate) fn encode_result<T: Wire, E: Wire>(
+pub fn encode_result<T: Wire, E: Wire>(
     result: &Result<T, E>,
     format: Format,
     out: &mut Vec<u8>,
@@ -259,7 +253,7 @@ pub(crate) fn encode_result<T: Wire, E: Wire>(
 }
 
 /// Encodes the `Err` of a `Result`.
-pub(crate) fn encode_error<E: Wire>(
+pub fn encode_error<E: Wire>(
     error: &E,
     format: Format,
     out: &mut Vec<u8>,
@@ -270,7 +264,7 @@ pub(crate) fn encode_error<E: Wire>(
 }
 
 /// Returns samples of `Result`s with these contents.
-pub(crate) fn result_samples(values: Vec<Vec<u8>>, errors: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+pub fn result_samples(values: Vec<Vec<u8>>, errors: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
     let within = |samples: Vec<Vec<u8>>, is_ok| {
         samples.into_iter().map(move |sample| [variant(is_ok, Format::Cbor), &sample].concat())
     };
@@ -278,7 +272,7 @@ pub(crate) fn result_samples(values: Vec<Vec<u8>>, errors: Vec<Vec<u8>>) -> Vec<
 }
 
 /// Decodes a `Result` that takes up all of `bytes`.
-pub(crate) fn decode_result<T: Wire, E: Wire>(
+pub fn decode_result<T: Wire, E: Wire>(
     bytes: &[u8],
     format: Format,
 ) -> Result<Result<T, E>, Malformed> {
@@ -289,10 +283,7 @@ pub(crate) fn decode_result<T: Wire, E: Wire>(
 }
 
 /// Returns the encoded content of a `Result`.
-pub(crate) fn split_result(
-    bytes: &[u8],
-    format: Format,
-) -> Result<Result<&[u8], &[u8]>, Malformed> {
+pub fn split_result(bytes: &[u8], format: Format) -> Result<Result<&[u8], &[u8]>, Malformed> {
     if let Some(value) = bytes.strip_prefix(variant(true, format)) {
         return Ok(Ok(value));
     }
@@ -304,7 +295,7 @@ pub(crate) fn split_result(
 
 /// Encodes a value as JSON, and appends it to `out`. On error `out` is unchanged.
 #[cfg(feature = "json")]
-pub(crate) fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Unencodable> {
+pub fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Unencodable> {
     // The JSON writer has no depth limit, and writes `null` for NaN and infinite numbers. Therefore
     // the value is checked in CBOR first.
     let mut named = Vec::new();
@@ -321,56 +312,7 @@ pub(crate) fn encode_json<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-    use crate::service::encoding::args::Args;
-
-    proptest! {
-        #[test]
-        fn arguments_round_trip_in_postcard(id: u64, name: String, list: Vec<Option<i32>>) {
-            let args = (id, name, list);
-            let mut out = vec![9];
-            Args::encode(&args, Format::Postcard, &[], &mut out).unwrap();
-            prop_assert_eq!(<(u64, String, Vec<Option<i32>>)>::decode(&out[1..], Format::Postcard, &[]), Ok(args));
-        }
-
-        #[test]
-        fn decode_of_arguments_never_panics_on_random_bytes(bytes: Vec<u8>) {
-            let _ = <(u64, String, Vec<Option<Vec<String>>>)>::decode(&bytes, Format::Postcard, &[]);
-        }
-    }
-
-    proptest! {
-        /// Byte strings that are copied at once have the same encoding as in postcard.
-        #[test]
-        fn byte_strings_are_encoded_like_postcard(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let args = (bytes.clone(), 7_u32, Bytes::from(bytes.clone()), bytes.clone().into_boxed_slice());
-            let mut out = Vec::new();
-            Args::encode(&args, Format::Postcard, &[], &mut out).unwrap();
-            let expected = (bytes.clone(), 7_u32, bytes.clone(), bytes.clone());
-            prop_assert_eq!(&out, &postcard::to_allocvec(&expected).unwrap());
-            prop_assert_eq!(<(Vec<u8>, u32, Bytes, Box<[u8]>)>::decode(&out, Format::Postcard, &[]), Ok(args));
-            for cut in 0..out.len().min(20) {
-                prop_assert!(<(Vec<u8>, u32, Bytes, Box<[u8]>)>::decode(&out[..out.len() - 1 - cut], Format::Postcard, &[]).is_err());
-            }
-            for reply in [Ok(bytes.clone()), Err(5_u16)] {
-                let mut out = Vec::new();
-                encode_result(&reply, Format::Postcard, &mut out).unwrap();
-                prop_assert_eq!(&out, &postcard::to_allocvec(&reply).unwrap());
-                prop_assert_eq!(decode_result::<Vec<u8>, u16>(&out, Format::Postcard), Ok(reply));
-            }
-        }
-
-        #[test]
-        fn decode_of_byte_strings_matches_postcard_on_random_bytes(bytes: Vec<u8>) {
-            let _ = <(Vec<u8>, Bytes)>::decode(&bytes, Format::Postcard, &[]);
-            let expected = postcard::take_from_bytes::<Result<Vec<u8>, u16>>(&bytes);
-            let expected = expected.ok().filter(|(_, rest)| rest.is_empty());
-            let expected = expected.map(|(reply, _)| reply);
-            prop_assert_eq!(decode_result::<Vec<u8>, u16>(&bytes, Format::Postcard).ok(), expected);
-        }
-    }
 
     #[test]
     fn encode_to_bytes_keeps_nested_calls_apart() {
@@ -394,93 +336,6 @@ mod tests {
         });
         assert_eq!(refused, Err(()));
         assert_eq!(encode_to_bytes(|_| Ok::<(), ()>(())), Ok(Bytes::new()));
-    }
-
-    #[cfg(feature = "json")]
-    proptest! {
-        #[test]
-        fn arguments_are_decoded_from_a_json_array(id: u64, name: String, list: Vec<Option<i32>>) {
-            let args = (id, name, list);
-            let bytes = serde_json::to_vec(&args).unwrap();
-            prop_assert_eq!(<(u64, String, Vec<Option<i32>>)>::decode_json(&bytes, &[]), Ok(args));
-        }
-
-        #[test]
-        fn decode_json_never_panics_on_random_text(text in "[\\[\\]{}\",:0-9a-z -]{0,40}") {
-            let _ = <(u64, String, Vec<Option<Vec<String>>>)>::decode_json(text.as_bytes(), &[]);
-            let _ = <()>::decode_json(text.as_bytes(), &[]);
-        }
-    }
-
-    #[cfg(feature = "json")]
-    #[test]
-    fn decode_json_requires_an_array_with_the_arguments_of_the_method() {
-        assert_eq!(<()>::decode_json(b" [ ] ", &[]), Ok(()));
-        assert_eq!(<(u8,)>::decode_json(b"[7]", &[]), Ok((7,)));
-        for wrong in ["", "null", "[1]", "[] 1"] {
-            assert!(<()>::decode_json(wrong.as_bytes(), &[]).is_err(), "{wrong}");
-        }
-        for wrong in ["7", "[]", "[7,8]", "[256]", "[null]", "{\"a\":7}", "[7] x"] {
-            assert!(<(u8,)>::decode_json(wrong.as_bytes(), &[]).is_err(), "{wrong}");
-        }
-        let error = |text: &str| <(u8, u8)>::decode_json(text.as_bytes(), &[]).unwrap_err();
-        assert_eq!(error("[]"), "the argument `1` is missing");
-        assert_eq!(error("[7,8,[]]"), "it takes 2 arguments and was given 3");
-        assert_eq!(error("[7,null]"), "argument `2`: invalid type: null, expected u8");
-        assert_eq!(
-            <(u8,)>::decode_json(b"[7,8]", &[]).unwrap_err(),
-            "it takes 1 argument and was given 2"
-        );
-        assert_eq!(
-            <()>::decode_json(b"[7]", &[]).unwrap_err(),
-            "it takes 0 arguments and was given 1"
-        );
-        let deep = "[".repeat(100_000);
-        assert!(<(Vec<u8>,)>::decode_json(deep.as_bytes(), &[]).is_err());
-        let mut out = vec![1];
-        let keys = std::collections::BTreeMap::from([((1, 2), 3)]);
-        assert!(encode_json(&keys, &mut out).is_err());
-        assert_eq!(out, [1]);
-    }
-
-    #[test]
-    fn decode_refuses_remaining_bytes() {
-        assert_eq!(<()>::decode(&[], Format::Postcard, &[]), Ok(()));
-        assert!(<()>::decode(&[0], Format::Postcard, &[]).is_err());
-        assert!(
-            <(u8,)>::decode(&[1, 2], Format::Postcard, &[])
-                .unwrap_err()
-                .to_string()
-                .contains("1 bytes")
-        );
-    }
-
-    #[test]
-    fn named_arguments_match_by_name_then_by_position_and_are_refused_when_ambiguous() {
-        let mut out = Vec::new();
-        (1_u64, 2_u64).encode(Format::Cbor, &["from", "to"], &mut out).unwrap();
-        let read = |names: &[&str]| <(u64, u64)>::decode(&out, Format::Cbor, names);
-        assert_eq!(read(&["from", "to"]), Ok((1, 2)));
-        assert_eq!(read(&["to", "from"]), Ok((2, 1)), "they have changed places");
-        assert_eq!(read(&["first", "second"]), Ok((1, 2)), "they have other names");
-        assert_eq!(read(&["from", "second"]), Ok((1, 2)));
-        assert_eq!(read(&[]), Ok((1, 2)), "nobody knows their names");
-        let unclear = read(&["to", "amount"]).unwrap_err().to_string();
-        assert!(
-            unclear.contains("it takes `to`, `amount` and was given `from`, `to`"),
-            "{unclear}"
-        );
-        let more = <(u64, u64, u64)>::decode(&out, Format::Cbor, &["from", "to", "amount"]);
-        let more = more.unwrap_err().to_string();
-        assert!(more.contains("takes 3 arguments and was given 2"), "{more}");
-    }
-
-    #[test]
-    fn decode_refuses_a_huge_list_of_zero_size_elements() {
-        let mut bytes = Vec::new();
-        encode(&(1_u64 << 32), Format::Postcard, &mut bytes).unwrap();
-        assert!(<(Vec<()>,)>::decode(&bytes, Format::Postcard, &[]).is_err());
-        assert_eq!(<(Vec<()>,)>::decode(&[3], Format::Postcard, &[]), Ok((vec![(); 3],)));
     }
 
     #[test]

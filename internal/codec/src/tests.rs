@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 
-use super::read::take;
-use super::shape::{ShapeError, shape_of};
-use super::write::{WriteError, write};
 use super::*;
-use crate::service::encoding::wire::Wire;
+use crate::read::take;
+use crate::shape::{ShapeError, shape_of};
+use crate::wire::Wire;
+use crate::write::{WriteError, write};
 
 /// Decodes a value in postcard.
 fn read<T: Wire>(bytes: &[u8]) -> Result<(T, &[u8]), read::ReadError> {

@@ -13,10 +13,10 @@ use serde::de::{
 use serde::ser::{SerializeStruct, Serializer};
 use serde::{Deserialize, Serialize};
 
-use super::Format;
-use super::read::take;
-use super::shape::shape_of;
-use super::write::write;
+use crate::Format;
+use crate::read::take;
+use crate::shape::shape_of;
+use crate::write::write;
 use release::{ReleaseValue, TYPES, read};
 
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];

@@ -5,14 +5,14 @@
 
 use std::fmt::Write as _;
 
-use super::MAX_DEPTH;
-use super::cbor::{self, CborToken};
+use crate::MAX_DEPTH;
+use crate::cbor::{self, CborToken};
 
 /// The longest text, in bytes.
-pub(crate) const MAX_TEXT: usize = 1024;
+pub const MAX_TEXT: usize = 1024;
 
 /// Writes the value much like JSON. What is too long or malformed ends with `…`.
-pub(crate) fn text_of(mut bytes: &[u8]) -> String {
+pub fn text_of(mut bytes: &[u8]) -> String {
     let mut text = String::new();
     let is_whole = write_value(&mut bytes, 0, &mut text).is_some();
     if !is_whole || text.len() > MAX_TEXT {

@@ -18,10 +18,10 @@ use serde::de::{self, DeserializeOwned, Error as _, Expected, Unexpected, Visito
 
 use self::deserializer::unexpected;
 use self::entries::EntryReader;
-use super::cbor::{self, CborToken, take_array, take_slice};
-use super::probe::TypeProbe;
-use super::samples::TypeKind;
-use super::{Format, MAX_DEPTH, too_deep};
+use crate::cbor::{self, CborToken, take_array, take_slice};
+use crate::probe::TypeProbe;
+use crate::samples::TypeKind;
+use crate::{Format, MAX_DEPTH, too_deep};
 
 /// The maximum number of elements without bytes in a message.
 const MAX_EMPTY_ELEMENTS: usize = 4096;
@@ -29,7 +29,7 @@ const MAX_EMPTY_ELEMENTS: usize = 4096;
 type Result<T> = std::result::Result<T, ReadError>;
 
 /// Decodes a value from the start of `bytes`, and returns it with the remaining bytes.
-pub(crate) fn take<T: DeserializeOwned>(bytes: &[u8], format: Format) -> Result<(T, &[u8])> {
+pub fn take<T: DeserializeOwned>(bytes: &[u8], format: Format) -> Result<(T, &[u8])> {
     let elements = bytes.len().saturating_add(MAX_EMPTY_ELEMENTS);
     let mut reader = ValueReader { bytes, format, depth: 0, elements, probe: None };
     let value = read_next(&mut reader)?;
@@ -62,7 +62,7 @@ pub(crate) fn take_bytes(mut bytes: &[u8], format: Format) -> Result<Option<(&[u
 }
 
 /// Decodes the head of a map in CBOR. Returns the number of entries and the remaining bytes.
-pub(crate) fn take_map_head(mut bytes: &[u8]) -> Result<(usize, &[u8])> {
+pub fn take_map_head(mut bytes: &[u8]) -> Result<(usize, &[u8])> {
     match cbor::take(&mut bytes)? {
         CborToken::Map(Some(entries)) => Ok((entries, bytes)),
         _ => Err(ReadError::new("the arguments are no map")),
@@ -300,7 +300,7 @@ const MAX_PATH: usize = 256;
 
 /// The reason why bytes cannot be decoded as a value, with the path to the field.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct ReadError {
+pub struct ReadError {
     reason: String,
     /// The fields that contain the invalid value, the outermost first.
     path: String,
@@ -309,7 +309,8 @@ pub(crate) struct ReadError {
 }
 
 impl ReadError {
-    pub(crate) fn new(reason: impl Into<String>) -> Self {
+    /// Creates an error with this reason.
+    pub fn new(reason: impl Into<String>) -> Self {
         let mut reason = reason.into();
         // The reason may quote a text of any length.
         reason.truncate(reason.floor_char_boundary(MAX_REASON));

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use nebula_util::fnv::FNV_OFFSET;
 
-use super::read::ReadError;
-use super::samples::{TypeKind, number, sample};
-use super::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
+use crate::read::ReadError;
+use crate::samples::{TypeKind, number, sample};
+use crate::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
 
 /// The maximum nesting depth of types.
 const MAX_LEVELS: usize = 64;

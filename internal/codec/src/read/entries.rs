@@ -7,8 +7,8 @@ use serde::de::{
 };
 
 use super::{ReadError, Result, ValueReader};
-use crate::service::values::Format;
-use crate::service::values::cbor::{self, CborToken};
+use crate::Format;
+use crate::cbor::{self, CborToken};
 
 /// The elements of a list, or the keys and values of a map. Visitors always get it as `&mut`, so that each is compiled once.
 pub(super) struct EntryReader<'r, 'de> {

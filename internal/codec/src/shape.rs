@@ -10,11 +10,11 @@
 use std::any::type_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::Format;
-use super::probe::TypeProbe;
-use super::read::{ValueReader, read_next, take};
-use super::write::{WriteError, write};
-use crate::service::encoding::wire::{Wire, encode};
+use crate::Format;
+use crate::probe::TypeProbe;
+use crate::read::{ValueReader, read_next, take};
+use crate::wire::{Wire, encode};
+use crate::write::{WriteError, write};
 
 const MAX_PASSES: usize = 1_000;
 /// The number of random values that are checked once the shape is known. They are needed because a
@@ -33,7 +33,7 @@ pub enum ShapeError {
 }
 
 /// Returns a hash of the shape of `T`.
-pub(crate) fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
+pub fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
     let read: &mut SampleCheckFn<'_> =
         &mut |reader| read_next::<T>(reader).ok().map(|value| check(&value));
     let name = type_name::<T>();
@@ -42,7 +42,7 @@ pub(crate) fn shape_of<T: Wire>() -> Result<u64, ShapeError> {
 }
 
 /// Returns values of `T`, encoded with names, of as many kinds as can be found.
-pub(crate) fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
+pub fn samples_of<T: Wire>() -> Vec<Vec<u8>> {
     let mut samples = Vec::new();
     // Even if the shape cannot be determined, some samples have been found.
     let _shape = find_shape(type_name::<T>(), &mut |reader| {

@@ -3,7 +3,7 @@
 use serde::{Serialize, ser};
 
 use super::{Result, ValueWriter, WriteError};
-use crate::service::values::{Format, cbor};
+use crate::{Format, cbor};
 
 /// Writes the elements or fields of a value one after the other.
 pub(crate) struct EntryWriter<'w, 'o> {

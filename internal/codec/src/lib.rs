@@ -1,4 +1,4 @@
-//! The two formats in which values are encoded.
+//! The two formats in which nebula encodes values. Not a public API: use `nebula::codec`.
 //!
 //! - [`Format::Postcard`]: by position, without names. It is short and fast, but valid only between
 //!   two programs with equal types. [`shape`] computes a hash of a type, which two nodes can
@@ -11,16 +11,19 @@
 //! [`ValueReader`](read::ValueReader) reads them, so that each type of an application is compiled
 //! once for both. The nesting depth is limited to [`MAX_DEPTH`].
 
-pub(crate) mod cbor;
+pub mod cbor;
 #[cfg(test)]
 mod generated;
+pub mod keys;
 mod probe;
-pub(crate) mod read;
+pub mod read;
 mod samples;
-pub(crate) mod shape;
-pub(crate) mod text;
+pub mod shape;
+pub mod shared_body;
+pub mod text;
 mod type_graph;
-pub(crate) mod write;
+pub mod wire;
+pub mod write;
 
 use std::any::Any;
 use std::mem::ManuallyDrop;
@@ -49,7 +52,7 @@ const DROP_STACK: usize = 64 << 20;
 /// Drops a value that nests too deep for the stack of a normal thread. If no thread with a larger
 /// stack can be started, the value is leaked.
 #[cold]
-pub(crate) fn drop_deep(value: Box<dyn Any + Send>) {
+pub fn drop_deep(value: Box<dyn Any + Send>) {
     // If the thread cannot be started, the closure is dropped here, and must not drop the value.
     let value = ManuallyDrop::new(value);
     let drop_there = move || drop(ManuallyDrop::into_inner(value));

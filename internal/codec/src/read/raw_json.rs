@@ -8,8 +8,8 @@ use std::iter::{self, Once};
 use serde::de::value::MapDeserializer;
 
 use super::{ReadError, Result, ValueReader};
-use crate::service::values::cbor::{self, CborToken};
-use crate::service::values::samples::TypeKind;
+use crate::cbor::{self, CborToken};
+use crate::samples::TypeKind;
 
 pub(super) const RAW_VALUE: &str = "$serde_json::private::RawValue";
 

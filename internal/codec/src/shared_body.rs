@@ -19,7 +19,7 @@ thread_local! {
 }
 
 /// Runs `read` with the bytes of `body`, so that long parts of it can be shared.
-pub(crate) fn read<T>(body: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
+pub fn read<T>(body: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
     if body.len() < MIN_SHARED {
         return read(body);
     }

@@ -1,0 +1,29 @@
+//! Looks into keys that are encoded in CBOR (RFC 8949), so that equal keys get equal bytes.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use crate::cbor::{CborToken, tokens};
+
+/// Turns each `-0.0` into `0.0`. Returns whether there was one.
+pub fn clear_negative_zeros(cbor: &mut [u8]) -> bool {
+    let negative_zeros = tokens(cbor).filter(|(_, token)| match *token {
+        CborToken::Float32(number) => number == 0.0 && number.is_sign_negative(),
+        CborToken::Float64(number) => number == 0.0 && number.is_sign_negative(),
+        _ => false,
+    });
+    // The sign is in the byte after the head.
+    let signs: Vec<_> = negative_zeros.map(|(offset, _)| offset + 1).collect();
+    for sign in &signs {
+        cbor.get_mut(*sign).into_iter().for_each(|sign| *sign = 0);
+    }
+    !signs.is_empty()
+}
+
+/// Whether there is a list or a map with at least so many elements, or with an unknown number of them.
+pub fn has_list(cbor: &[u8], min_length: usize) -> bool {
+    tokens(cbor).any(|(_, token)| {
+        matches!(token, CborToken::Array(length) | CborToken::Map(length)
+            if length.is_none_or(|length| length >= min_length))
+    })
+}

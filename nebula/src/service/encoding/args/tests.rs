@@ -1,0 +1,186 @@
+use nebula_codec::wire::{decode_result, encode_json, encode_result};
+use nebula_util::fnv::signature_key;
+use proptest::prelude::*;
+
+use super::*;
+
+type OwnArgs = (u64, Option<String>, Option<u8>);
+
+const METHOD: MethodInfo = MethodInfo::new("Users", "find", "(u64,Option<String>,Option<u8>)->u8")
+    .called_with(&["id", "filter", "limit"])
+    .shorter(&["(u64,Option<String>)->u8", "(u64)->u8"]);
+
+fn read<A: Args>(key: &str, codec: CallCodec, args: A, names: &[&str]) -> Result<OwnArgs, String> {
+    let mut out = Vec::new();
+    args.encode(codec.format(), names, &mut out).unwrap();
+    let body = complete_args(&METHOD, signature_key(key, 1), codec, out.into());
+    let args = body.and_then(|body| Args::decode(&body, codec.format(), METHOD.arguments()));
+    args.map_err(|error| error.to_string())
+}
+
+#[test]
+fn trailing_arguments_are_none_when_the_caller_has_a_shorter_signature() {
+    for codec in [CallCodec::Postcard, CallCodec::Cbor] {
+        assert_eq!(read("(u64)->u8", codec, (7_u64,), &["id"]), Ok((7, None, None)));
+        assert_eq!(read("(u64)->u8", codec, (7_u64,), &["number"]), Ok((7, None, None)));
+        let two = (7_u64, Some("a".to_owned()));
+        let read = read("(u64,Option<String>)->u8", codec, two, &["id", "filter"]);
+        assert_eq!(read, Ok((7, Some("a".to_owned()), None)));
+    }
+}
+
+#[test]
+fn unknown_argument_is_refused_with_its_shortened_name_in_the_error() {
+    let order = "\u{7}".repeat(1000);
+    let args = (7_u64, Some("up".to_owned()));
+    let refused = read("(u64)->u8", CallCodec::Cbor, args, &["id", &order]).unwrap_err();
+    assert!(refused.contains("does not know the argument `\\u{7}"), "{refused}");
+    assert!(refused.len() < 500, "{}", refused.len());
+}
+
+#[test]
+fn trailing_arguments_are_left_out_only_when_they_are_none() {
+    let written = |args: OwnArgs| {
+        let mut out = Vec::new();
+        args.encode(Format::Cbor, METHOD.arguments(), &mut out).unwrap();
+        Bytes::from(out)
+    };
+    let shorter = |missing, args| {
+        let args = leave_out(missing, &written(args))?;
+        Some(<(u64,)>::decode(&args, Format::Cbor, &["id"]).map_err(|error| error.to_string()))
+    };
+    assert_eq!(shorter(2, (7, None, None)), Some(Ok((7,))));
+    assert_eq!(shorter(2, (7, Some(String::new()), None)), None);
+    assert_eq!(shorter(2, (7, None, Some(0))), None);
+    assert_eq!(shorter(1, (7, None, Some(0))), None);
+    let one = shorter(1, (7, Some("x".to_owned()), None)).unwrap().unwrap_err();
+    assert!(one.contains("does not know the argument `filter`"), "{one}");
+    assert_eq!(leave_out(4, &written((7, None, None))), None);
+}
+
+proptest! {
+    #[test]
+    fn arguments_round_trip_in_postcard(id: u64, name: String, list: Vec<Option<i32>>) {
+        let args = (id, name, list);
+        let mut out = vec![9];
+        Args::encode(&args, Format::Postcard, &[], &mut out).unwrap();
+        prop_assert_eq!(<(u64, String, Vec<Option<i32>>)>::decode(&out[1..], Format::Postcard, &[]), Ok(args));
+    }
+
+    #[test]
+    fn decode_of_arguments_never_panics_on_random_bytes(bytes: Vec<u8>) {
+        let _ = <(u64, String, Vec<Option<Vec<String>>>)>::decode(&bytes, Format::Postcard, &[]);
+    }
+}
+
+proptest! {
+    /// Byte strings that are copied at once have the same encoding as in postcard.
+    #[test]
+    fn byte_strings_are_encoded_like_postcard(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        let args = (bytes.clone(), 7_u32, Bytes::from(bytes.clone()), bytes.clone().into_boxed_slice());
+        let mut out = Vec::new();
+        Args::encode(&args, Format::Postcard, &[], &mut out).unwrap();
+        let expected = (bytes.clone(), 7_u32, bytes.clone(), bytes.clone());
+        prop_assert_eq!(&out, &postcard::to_allocvec(&expected).unwrap());
+        prop_assert_eq!(<(Vec<u8>, u32, Bytes, Box<[u8]>)>::decode(&out, Format::Postcard, &[]), Ok(args));
+        for cut in 0..out.len().min(20) {
+            prop_assert!(<(Vec<u8>, u32, Bytes, Box<[u8]>)>::decode(&out[..out.len() - 1 - cut], Format::Postcard, &[]).is_err());
+        }
+        for reply in [Ok(bytes.clone()), Err(5_u16)] {
+            let mut out = Vec::new();
+            encode_result(&reply, Format::Postcard, &mut out).unwrap();
+            prop_assert_eq!(&out, &postcard::to_allocvec(&reply).unwrap());
+            prop_assert_eq!(decode_result::<Vec<u8>, u16>(&out, Format::Postcard), Ok(reply));
+        }
+    }
+
+    #[test]
+    fn decode_of_byte_strings_matches_postcard_on_random_bytes(bytes: Vec<u8>) {
+        let _ = <(Vec<u8>, Bytes)>::decode(&bytes, Format::Postcard, &[]);
+        let expected = postcard::take_from_bytes::<Result<Vec<u8>, u16>>(&bytes);
+        let expected = expected.ok().filter(|(_, rest)| rest.is_empty());
+        let expected = expected.map(|(reply, _)| reply);
+        prop_assert_eq!(decode_result::<Vec<u8>, u16>(&bytes, Format::Postcard).ok(), expected);
+    }
+}
+
+#[cfg(feature = "json")]
+proptest! {
+    #[test]
+    fn arguments_are_decoded_from_a_json_array(id: u64, name: String, list: Vec<Option<i32>>) {
+        let args = (id, name, list);
+        let bytes = serde_json::to_vec(&args).unwrap();
+        prop_assert_eq!(<(u64, String, Vec<Option<i32>>)>::decode_json(&bytes, &[]), Ok(args));
+    }
+
+    #[test]
+    fn decode_json_never_panics_on_random_text(text in "[\\[\\]{}\",:0-9a-z -]{0,40}") {
+        let _ = <(u64, String, Vec<Option<Vec<String>>>)>::decode_json(text.as_bytes(), &[]);
+        let _ = <()>::decode_json(text.as_bytes(), &[]);
+    }
+}
+
+#[cfg(feature = "json")]
+#[test]
+fn decode_json_requires_an_array_with_the_arguments_of_the_method() {
+    assert_eq!(<()>::decode_json(b" [ ] ", &[]), Ok(()));
+    assert_eq!(<(u8,)>::decode_json(b"[7]", &[]), Ok((7,)));
+    for wrong in ["", "null", "[1]", "[] 1"] {
+        assert!(<()>::decode_json(wrong.as_bytes(), &[]).is_err(), "{wrong}");
+    }
+    for wrong in ["7", "[]", "[7,8]", "[256]", "[null]", "{\"a\":7}", "[7] x"] {
+        assert!(<(u8,)>::decode_json(wrong.as_bytes(), &[]).is_err(), "{wrong}");
+    }
+    let error = |text: &str| <(u8, u8)>::decode_json(text.as_bytes(), &[]).unwrap_err();
+    assert_eq!(error("[]"), "the argument `1` is missing");
+    assert_eq!(error("[7,8,[]]"), "it takes 2 arguments and was given 3");
+    assert_eq!(error("[7,null]"), "argument `2`: invalid type: null, expected u8");
+    assert_eq!(
+        <(u8,)>::decode_json(b"[7,8]", &[]).unwrap_err(),
+        "it takes 1 argument and was given 2"
+    );
+    assert_eq!(<()>::decode_json(b"[7]", &[]).unwrap_err(), "it takes 0 arguments and was given 1");
+    let deep = "[".repeat(100_000);
+    assert!(<(Vec<u8>,)>::decode_json(deep.as_bytes(), &[]).is_err());
+    let mut out = vec![1];
+    let keys = std::collections::BTreeMap::from([((1, 2), 3)]);
+    assert!(encode_json(&keys, &mut out).is_err());
+    assert_eq!(out, [1]);
+}
+
+#[test]
+fn decode_refuses_remaining_bytes() {
+    assert_eq!(<()>::decode(&[], Format::Postcard, &[]), Ok(()));
+    assert!(<()>::decode(&[0], Format::Postcard, &[]).is_err());
+    assert!(
+        <(u8,)>::decode(&[1, 2], Format::Postcard, &[])
+            .unwrap_err()
+            .to_string()
+            .contains("1 bytes")
+    );
+}
+
+#[test]
+fn named_arguments_match_by_name_then_by_position_and_are_refused_when_ambiguous() {
+    let mut out = Vec::new();
+    (1_u64, 2_u64).encode(Format::Cbor, &["from", "to"], &mut out).unwrap();
+    let read = |names: &[&str]| <(u64, u64)>::decode(&out, Format::Cbor, names);
+    assert_eq!(read(&["from", "to"]), Ok((1, 2)));
+    assert_eq!(read(&["to", "from"]), Ok((2, 1)), "they have changed places");
+    assert_eq!(read(&["first", "second"]), Ok((1, 2)), "they have other names");
+    assert_eq!(read(&["from", "second"]), Ok((1, 2)));
+    assert_eq!(read(&[]), Ok((1, 2)), "nobody knows their names");
+    let unclear = read(&["to", "amount"]).unwrap_err().to_string();
+    assert!(unclear.contains("it takes `to`, `amount` and was given `from`, `to`"), "{unclear}");
+    let more = <(u64, u64, u64)>::decode(&out, Format::Cbor, &["from", "to", "amount"]);
+    let more = more.unwrap_err().to_string();
+    assert!(more.contains("takes 3 arguments and was given 2"), "{more}");
+}
+
+#[test]
+fn decode_refuses_a_huge_list_of_zero_size_elements() {
+    let mut bytes = Vec::new();
+    encode(&(1_u64 << 32), Format::Postcard, &mut bytes).unwrap();
+    assert!(<(Vec<()>,)>::decode(&bytes, Format::Postcard, &[]).is_err());
+    assert_eq!(<(Vec<()>,)>::decode(&[3], Format::Postcard, &[]), Ok((vec![(); 3],)));
+}
