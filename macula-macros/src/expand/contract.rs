@@ -9,7 +9,7 @@ use crate::keyed;
 use crate::model::ServiceTrait;
 use crate::recover::at;
 use crate::signature::streams::{opaque_item, with_send};
-use crate::signature::walk::{result_arguments, rewrite};
+use crate::signature::walk::{any, result_arguments, rewrite};
 use crate::syntax::{bare, reply_type};
 
 pub(super) fn expand(service: &ServiceTrait) -> TokenStream {
@@ -51,7 +51,19 @@ fn transparent_hint(service: &ServiceTrait) -> Option<TokenStream> {
         "`{}` implements `{}` only with `#[service(transparent)]`",
         service.client, service.item.ident
     );
-    (has_choice && !is_mocked).then(|| quote!(#[diagnostic::on_unimplemented(note = #note)]))
+    (has_choice && !is_mocked && !may_lack_prelude(service))
+        .then(|| quote!(#[diagnostic::on_unimplemented(note = #note)]))
+}
+
+/// Whether the trait has absolute paths, as it needs under `no_implicit_prelude`. There the namespace
+/// `diagnostic` cannot be named.
+fn may_lack_prelude(service: &ServiceTrait) -> bool {
+    let is_absolute = |ty: &Type| matches!(ty, Type::Path(it) if it.path.leading_colon.is_some());
+    let mut types = service.methods.iter().flat_map(|method| {
+        method.args.iter().map(|argument| &argument.declared).chain([&method.reply.declared])
+    });
+    service.api_paths.iter().any(|path| path.leading_colon.is_some())
+        || types.any(|ty| any(ty, is_absolute))
 }
 
 fn method(service: &ServiceTrait, function: &TraitItemFn) -> TokenStream {

@@ -17,6 +17,7 @@ use crate::status::{IntoStatus as _, Status};
 struct Serialized<'e> {
     message: Cow<'e, str>,
     io_kind: Option<Cow<'e, str>>,
+    #[serde(with = "crate::status::optional")]
     status: Option<Status>,
     causes: Vec<Cause<'e>>,
 }

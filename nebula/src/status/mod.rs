@@ -17,6 +17,7 @@
 
 mod bytes;
 pub(crate) mod into;
+pub(crate) mod optional;
 #[cfg(feature = "axum")]
 mod response;
 #[cfg(test)]

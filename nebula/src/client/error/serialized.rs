@@ -27,6 +27,7 @@ struct Serialized {
     limit: Option<u64>,
     /// The caller's signature key and the server's.
     keys: Option<([u8; 8], [u8; 8])>,
+    #[serde(with = "crate::status::optional")]
     denial: Option<Status>,
     panic: Option<String>,
 }

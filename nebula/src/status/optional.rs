@@ -1,0 +1,24 @@
+//! A serde adapter for an optional status inside another wire type.
+//!
+//! A status validates its fields together, so no shape is found for it. In binary formats it is
+//! therefore written as bytes, and the type around it can still be sent by position.
+
+use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+use super::value::Status;
+
+pub(crate) fn serialize<S: Serializer>(status: &Option<Status>, to: S) -> Result<S::Ok, S::Error> {
+    if to.is_human_readable() {
+        return status.serialize(to);
+    }
+    status.as_ref().map(Status::to_bytes).serialize(to)
+}
+
+/// Bytes that are not a status are read as `None`, so the error around them counts as internal.
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Status>, D::Error> {
+    if from.is_human_readable() {
+        return Option::deserialize(from);
+    }
+    let bytes = Option::<Vec<u8>>::deserialize(from)?;
+    Ok(bytes.and_then(|bytes| Status::from_bytes(&bytes).ok()))
+}
