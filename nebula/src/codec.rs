@@ -22,11 +22,11 @@ use bytes::Bytes;
 pub use nebula_codec::Format;
 pub use nebula_codec::wire::Wire;
 use nebula_codec::{drop_deep, shape, wire};
+#[cfg(feature = "json")]
+use nebula_schema as schema;
 use nebula_util::panics::catch_panic;
 
 use crate::error::Error;
-#[cfg(feature = "json")]
-use crate::service::schema;
 
 /// A value cannot be encoded, or bytes are not a value of the type. `Display` says why.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

@@ -68,4 +68,4 @@
 #[doc(no_inline)]
 pub use toml::{Table, Value};
 
-pub use crate::service::config::{ConfigError, Invalid, Layer, Origin, Patch, Schema, Watched};
+pub use nebula_config::{ConfigError, Invalid, Layer, Origin, Patch, Schema, Watched};

@@ -5,6 +5,8 @@
 use std::net::AddrParseError;
 use std::{fmt, io};
 
+use nebula_config::ConfigError;
+
 use crate::status::{IntoStatus, Status};
 
 /// The result type of programs that use this crate.
@@ -100,6 +102,16 @@ impl From<AddrParseError> for Error {
     }
 }
 
+impl From<ConfigError> for Error {
+    fn from(error: ConfigError) -> Self {
+        let text = Self::of(&error);
+        match error {
+            ConfigError::Read { source, .. } => text.caused_by(source),
+            _ => text,
+        }
+    }
+}
+
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
         Self::of(&error).caused_by(error)
@@ -108,13 +120,13 @@ impl From<io::Error> for Error {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use crate::client::error::CallError;
     use crate::client::error::attempt::tests::attempt;
     use crate::client::error::attempt::{AttemptLog, Executed};
     use crate::client::error::candidate_report::{CandidateReport, NoTarget};
     use crate::client::error::fanout_error::{FirstError, QuorumError};
-    use crate::service::config::ConfigError;
 
     fn shown(error: &Error) -> (String, String, String) {
         (error.to_string(), format!("{error:#}"), format!("{error:?}"))

@@ -161,6 +161,10 @@ pub use error::{Error, Result};
 /// ```
 pub use macula_macros::topology;
 pub use macula_macros::{IntoStatus, api, event, on_nodes, plugin, roles, sel, service};
+pub use nebula_supervisor::children::{Children, Outcome, Restart, Strategy};
+pub use nebula_supervisor::lifecycle::{
+    DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus, UnknownStatus,
+};
 
 pub use node::Node;
 pub use node::builder::NodeBuilder;
@@ -173,13 +177,9 @@ pub use nodes::{
 };
 pub use registry::Registry;
 pub use remote_error::RemoteError;
-pub use service::children::{Children, Outcome, Restart, Strategy};
 pub use service::events::{Events, NodeEvent, ServiceEvent};
 pub use service::info::{BadServiceName, Stragglers};
 pub use service::instance::{Service, ServiceError, ServiceHandle};
-pub use service::lifecycle::{
-    DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus, UnknownStatus,
-};
 pub use service::method::Idempotent;
 pub use service::plugin;
 pub use service::plugin::host::Extensions;

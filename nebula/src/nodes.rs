@@ -14,6 +14,9 @@
 //! # }
 //! ```
 
+#[cfg(feature = "json")]
+pub use nebula_schema::SchemaDefinitions;
+
 pub use crate::cluster::{
     BadVersion, Coloured, IntoSelector, NodeFacts, NodeInfo, NodeName, NodeState, Nodes, NodesIter,
     Policy, Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime,
@@ -28,7 +31,7 @@ pub use crate::service::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
 };
 #[cfg(feature = "json")]
-pub use crate::service::schema::{MethodSchemas, SchemaDefinitions};
+pub use crate::service::method_schemas::MethodSchemas;
 
 /// The former name of [`RouteOrder`].
 #[deprecated(note = "write `RouteOrder`")]

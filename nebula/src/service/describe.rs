@@ -10,7 +10,7 @@ use nebula_codec::wire::{Unencodable, encode};
 
 use super::info::description::ServiceDescription;
 #[cfg(feature = "json")]
-use super::schema::{MethodSchemas, MethodTypes};
+use super::method_schemas::{MethodSchemas, MethodTypes};
 use super::served::ServedService;
 
 /// The longest description with schemas, in bytes. A longer one has none.

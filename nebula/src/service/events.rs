@@ -8,11 +8,10 @@ use futures_util::stream::{self, Stream};
 use macula::MemberEvent;
 use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_supervisor::lifecycle::ServiceStatus;
 use nebula_util::wait::or_pending;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
-
-use crate::service::lifecycle::ServiceStatus;
 
 /// The number of service events that are buffered for a slow receiver.
 const CAPACITY: usize = 256;
@@ -135,7 +134,9 @@ impl ServiceEventBus {
         old: Arc<ServiceStatus>,
         new: Arc<ServiceStatus>,
     ) {
-        if (ServiceStatus { since: old.since, ..ServiceStatus::clone(&new) }) == *old {
+        let mut at_old_time = ServiceStatus::clone(&new);
+        at_old_time.since = old.since;
+        if at_old_time == *old {
             return;
         }
         let event = ServiceEvent { service: Arc::clone(service), old, new, at: SystemTime::now() };

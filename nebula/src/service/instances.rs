@@ -18,6 +18,7 @@ use std::time::{Duration, SystemTime};
 use macula::directory::{NodeRecord, ServiceRecord};
 use macula::identity::NodeId;
 use macula::text::Safe;
+use nebula_supervisor::lifecycle::{ServiceState, ServiceStatus};
 use tokio::sync::watch;
 
 use crate::cluster::VersionRequirement;
@@ -25,7 +26,6 @@ use crate::cluster::logic::conflict::MODULE_METADATA;
 use crate::error::Error;
 use crate::service::info::ServiceInfo;
 use crate::service::info::method::SignatureKey;
-use crate::service::lifecycle::{ServiceState, ServiceStatus};
 
 /// An instance of a service on one node, as announced by that node.
 #[derive(Clone, Debug, Eq, PartialEq)]

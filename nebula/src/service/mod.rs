@@ -5,8 +5,6 @@
 //! The values of a call ([`payload`]) come from a caller in this process, or are decoded for a
 //! caller on another node ([`exported`]). In both cases [`running`] executes the call.
 
-pub(crate) mod children;
-pub(crate) mod config;
 pub(crate) mod describe;
 pub(crate) mod encoding;
 pub(crate) mod events;
@@ -16,13 +14,12 @@ pub(crate) mod info;
 pub(crate) mod input;
 pub(crate) mod instance;
 pub(crate) mod instances;
-pub(crate) mod lifecycle;
 pub(crate) mod method;
+#[cfg(feature = "json")]
+pub(crate) mod method_schemas;
 pub(crate) mod payload;
 pub mod plugin;
 pub(crate) mod running;
-#[cfg(feature = "json")]
-pub(crate) mod schema;
 pub(crate) mod serve;
 pub(crate) mod served;
 pub(crate) mod serving_node;

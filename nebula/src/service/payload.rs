@@ -33,7 +33,7 @@ use super::encoding::shape::ShapeOf as _;
 use super::info::is_internal_service;
 use super::method::{Method, Value};
 #[cfg(feature = "json")]
-use super::schema::MethodTypes;
+use super::method_schemas::MethodTypes;
 use super::streams::input::{InputSlot, MethodInput};
 #[cfg(feature = "json")]
 use super::streams::item_errors::WriteStatus;

@@ -12,12 +12,12 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use macula::rpc::admission::Gate;
 use macula::sync::Mutex;
+use nebula_supervisor::lifecycle::managed::log_panic;
 use tokio::sync::Notify;
 
 #[cfg(feature = "json")]
 use super::describe::SharedDescription;
 use super::info::ServiceInfo;
-use super::lifecycle::managed::log_panic;
 use super::plugin::chain::PluginChain;
 use super::serve::Dispatch;
 

@@ -27,7 +27,7 @@ use crate::service::encoding::shape::ShapeOf;
 #[cfg(feature = "json")]
 use crate::service::method::Method;
 #[cfg(feature = "json")]
-use crate::service::schema::{ReplyTypes, read_error};
+use crate::service::method_schemas::{ReplyTypes, read_error};
 use crate::service::streams::output::send_all;
 use crate::status::Status;
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nebula_config::{ConfigCell, ConfigChange, Schema, SectionDefinitions, SectionId, read_layers};
 use serde::de::value::SeqAccessDeserializer;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -15,9 +16,6 @@ use super::settings::NodeSettings;
 use crate::Reach;
 use crate::cluster::Topology;
 use crate::error::Result;
-use crate::service::config::{
-    ConfigCell, ConfigChange, Schema, SectionDefinitions, SectionId, read_layers,
-};
 
 /// The settings that a file or the environment may contain. Absent ones keep the value from the
 /// code.

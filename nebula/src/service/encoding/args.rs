@@ -15,6 +15,8 @@ use nebula_codec::read::{self, ReadError, take_map_head};
 use nebula_codec::shape::samples_of;
 use nebula_codec::shape::{ShapeError, shape_of};
 use nebula_codec::wire::{Malformed, Unencodable, Wire, decode, encode, expect_end, take};
+#[cfg(feature = "json")]
+use nebula_schema::{ReadFn, read_value};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 use serde::de::IgnoredAny;
 
@@ -22,8 +24,6 @@ use super::codec::CallCodec;
 #[cfg(feature = "json")]
 use super::named_args::JsonArgs;
 use crate::service::info::MethodInfo;
-#[cfg(feature = "json")]
-use crate::service::schema::{ReadFn, read_value};
 
 /// The arguments of a method: a tuple of up to eight [`Wire`] values.
 ///

@@ -9,13 +9,15 @@ use std::marker::PhantomData;
 use nebula_codec::Format;
 use nebula_codec::shape::{ShapeError, samples_of, shape_of};
 use nebula_codec::wire::{self, Malformed, Unencodable, Wire};
+#[cfg(feature = "json")]
+use nebula_schema::read_value;
 use nebula_util::fnv::fnv1a;
 
 use super::error_codec::{ErrorCodec, PlainError};
 #[cfg(feature = "json")]
 use crate::service::method::Method;
 #[cfg(feature = "json")]
-use crate::service::schema::{ReplyTypes, read_error, read_value};
+use crate::service::method_schemas::{ReplyTypes, read_error};
 use crate::status::Status;
 
 /// The shape of a reply that is a `Result` (`true`) or a plain value (`false`). `C` is the

@@ -9,12 +9,14 @@ use std::fmt;
 use std::time::Duration;
 
 use macula::text::Safe;
+#[cfg(feature = "json")]
+use nebula_schema::SchemaDefinitions;
 use serde::{Deserialize, Serialize};
 
 use super::{MethodInfo, ServiceInfo};
 use crate::context::limits::TIMEOUT_DEFAULT;
 #[cfg(feature = "json")]
-use crate::service::schema::{MethodSchemas, SchemaDefinitions};
+use crate::service::method_schemas::MethodSchemas;
 
 /// The header value that requests a description.
 pub(crate) const DESCRIBE: &str = "describe";

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use macula::sync::Mutex;
+use nebula_config::{Patch, Schema};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::service::config::{Patch, Schema};
 use crate::service::info::{BadServiceName, ServiceInfo};
 use crate::service::plugin::erased::ErasedPlugin;
 use crate::service::plugin::{Host, Plugin};

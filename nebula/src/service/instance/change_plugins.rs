@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::join;
+use nebula_config::{
+    ConfigChange, LayerValues, Patch, SectionDefinition, SectionDefinitions, SectionId,
+};
+use nebula_supervisor::lifecycle::LifecycleError;
+use nebula_supervisor::lifecycle::managed::FailureReporter;
 use tokio::sync::MutexGuard;
 
 use super::installed_plugin::InstalledPlugin;
 use super::{Instance, PluginSet, ServiceError};
-use crate::service::config::{
-    ConfigChange, LayerValues, Patch, SectionDefinition, SectionDefinitions, SectionId,
-};
-use crate::service::lifecycle::LifecycleError;
-use crate::service::lifecycle::managed::FailureReporter;
 use crate::service::plugin::erased::{ErasedPlugin, HostedPlugin};
 use crate::service::plugin::order::resolve;
 

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use nebula_config::{ConfigError, Patch, SectionId, Watched};
+use nebula_supervisor::lifecycle::{
+    DesiredState, LifecycleError, NotReady, ServiceState, ServiceStatus,
+};
 use nebula_util::panics::panic_message;
 use tokio::sync::watch;
 use toml::Table;
 
 use super::Instance;
 use crate::error::Error;
-use crate::service::config::{ConfigError, Patch, SectionId, Watched};
 use crate::service::info::BadServiceName;
 use crate::service::instances::ServiceInstance;
-use crate::service::lifecycle::{
-    DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus,
-};
 use crate::service::plugin::host::Extensions;
 use crate::service::plugin::{OrderError, Plugin};
 
@@ -403,8 +403,9 @@ impl ServiceError {
     /// Removes the time of the next retry, because the service was removed from its node.
     pub(super) fn without_retry(self) -> Self {
         match self {
-            Self::Lifecycle(LifecycleError::Failed(failure)) => {
-                LifecycleError::Failed(Failure { retry_at: None, ..failure }).into()
+            Self::Lifecycle(LifecycleError::Failed(mut failure)) => {
+                failure.retry_at = None;
+                LifecycleError::Failed(failure).into()
             }
             error => error,
         }

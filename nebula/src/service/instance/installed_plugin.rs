@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use macula::sync::Mutex;
+use nebula_supervisor::children::ChildrenHandle;
+use nebula_supervisor::lifecycle::managed::{FailureReporter, HookScope};
 
-use crate::service::children::ChildrenHandle;
-use crate::service::lifecycle::managed::{FailureReporter, HookScope};
 use crate::service::plugin::Hooks;
 use crate::service::plugin::erased::HostedPlugin;
 

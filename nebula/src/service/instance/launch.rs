@@ -9,19 +9,19 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::sync::Mutex;
 use macula::text::Safe;
+use nebula_config::{ConfigCell, ConfigChange, LayerValues, SectionId, read_layers};
+use nebula_supervisor::lifecycle::managed::StatusCell;
+use nebula_supervisor::lifecycle::{
+    DesiredState, HookRunner, LifecycleError, LifecycleHandle, ServiceStatus,
+};
 use nebula_util::panics::panic_message;
 use tokio::runtime::Handle;
 
 use super::builder::{ImplementationSource, Service};
 use super::{Instance, PluginSet, ServiceError, ServiceHandle};
 use crate::cluster::is_version;
-use crate::service::config::{ConfigCell, ConfigChange, LayerValues, SectionId, read_layers};
 use crate::service::exported::{ExportOptions, export};
 use crate::service::instances::ServiceInstance;
-use crate::service::lifecycle::managed::StatusCell;
-use crate::service::lifecycle::{
-    DesiredState, HookRunner, LifecycleError, LifecycleHandle, ServiceStatus,
-};
 use crate::service::plugin::order::resolve;
 use crate::service::served::ServedService;
 use crate::service::serving_node::ServingNode;

@@ -25,11 +25,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use macula::sync::Mutex;
+use nebula_config::{ConfigCell, SectionId};
+use nebula_supervisor::lifecycle::managed::{
+    FailureCause, FailureReporter, HookScope, ManagedService, NotReady, StatusCell,
+};
+use nebula_supervisor::lifecycle::{LifecycleHandle, ServiceStatus};
 
-use super::config::{ConfigCell, SectionId};
 use super::info::ServiceInfo;
-use super::lifecycle::managed::{FailureReporter, HookScope, StatusCell};
-use super::lifecycle::{LifecycleHandle, ServiceStatus};
 use super::plugin::chain::PluginChain;
 use super::plugin::erased::{ErasedPlugin, HostedPlugin};
 use super::plugin::host::Extensions;
@@ -37,7 +39,6 @@ use super::plugin::{Hooks, Host, ServiceForPlugins};
 use super::served::{ServedService, ServiceSlot};
 use super::serving_node::ServingNode;
 use crate::service::instances::ServiceInstance;
-use crate::service::lifecycle::managed::{FailureCause, ManagedService, NotReady};
 pub use builder::Service;
 pub use handle::{ServiceError, ServiceHandle};
 use installed_plugin::InstalledPlugin;

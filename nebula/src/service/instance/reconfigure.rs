@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use nebula_config::{ConfigChange, LayerValues, Patch, SectionId};
+use nebula_supervisor::lifecycle::managed::{FailureReporter, SERVICE};
+
 use super::change_plugins::HOOK;
 use super::installed_plugin::InstalledPlugin;
 use super::{Instance, ServiceError, any_has};
-use crate::service::config::{ConfigChange, LayerValues, Patch, SectionId};
-use crate::service::lifecycle::managed::{FailureReporter, SERVICE};
 use crate::service::plugin::erased::HostedPlugin;
 use crate::service::plugin::{Hooks, Updated};
 

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use nebula_config::Schema;
+use nebula_supervisor::children::Children;
+use nebula_supervisor::lifecycle::ServiceStatus;
 
 use super::around::{AroundCall, AroundHandler};
 use super::{Around, Finished, Hooks, Host, Inbound, Order, Plugin, Refusal, Updated};
-use crate::service::children::Children;
-use crate::service::config::Schema;
 use crate::service::input::ErasedHandlerFuture;
-use crate::service::lifecycle::ServiceStatus;
 
 /// The object-safe form of [`Plugin`].
 pub(crate) trait ErasedPlugin: Send + Sync + 'static {

@@ -9,12 +9,12 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwapOption;
 use macula::identity::NodeId;
 use macula::sync::RwLock;
+use nebula_config::{AnyConfig, ConfigCell, SectionId, Watched};
+use nebula_supervisor::lifecycle::ServiceStatus;
+use nebula_supervisor::lifecycle::managed::log_panic;
 
 use crate::registry::ErasedValue;
-use crate::service::config::{AnyConfig, ConfigCell, SectionId, Watched};
 use crate::service::info::{MethodInfo, ServiceInfo};
-use crate::service::lifecycle::ServiceStatus;
-use crate::service::lifecycle::managed::log_panic;
 
 /// The parts of a service on a node that its plugins can reach.
 pub(crate) trait ServiceForPlugins: Send + Sync {

@@ -40,10 +40,11 @@ pub(crate) mod refusal;
 
 use std::borrow::Cow;
 
+use nebula_config::Schema;
+use nebula_supervisor::children::Children;
+use nebula_supervisor::lifecycle::ServiceStatus;
+
 use crate::error::Result;
-use crate::service::children::Children;
-use crate::service::config::Schema;
-use crate::service::lifecycle::ServiceStatus;
 pub use around::Around;
 pub use call::{Ended, Finished, Inbound, WrongType};
 pub use hooks::Hooks;

@@ -1,0 +1,196 @@
+//! Stores the current configuration of a service instance, and lets others watch it.
+//!
+//! Guarantee: readers see either the old or the new configuration as a whole, without waiting. A
+//! change is first planned, which validates it without changing anything, and then committed in one
+//! step. A plan is refused if the configuration has changed since it was made.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tokio::sync::watch;
+use toml::Table;
+
+use crate::logic::error::{ConfigError, SectionId};
+use crate::logic::section::{AnyConfig, SectionDefinitions};
+use crate::logic::snapshot::{ConfigChange, ConfigPlan, ConfigSnapshot};
+
+/// The current configuration, shared by a service instance and its plugins.
+pub struct ConfigCell {
+    state: Arc<ArcSwap<ConfigSnapshot>>,
+    /// The version of the state, or [`ENDED`].
+    version: watch::Sender<u64>,
+}
+
+impl ConfigCell {
+    /// Creates the initial configuration from the sections and layers in `changes`.
+    ///
+    /// # Errors
+    ///
+    /// The configuration is invalid.
+    pub fn new(changes: Vec<ConfigChange>) -> Result<Self, ConfigError> {
+        let cell = Self { state: Arc::default(), version: watch::Sender::new(0) };
+        cell.commit(cell.plan(changes)?)?;
+        Ok(cell)
+    }
+
+    /// Validates these changes together, without applying them.
+    ///
+    /// # Errors
+    ///
+    /// The first error in the changes. Nothing has changed.
+    pub fn plan(&self, changes: Vec<ConfigChange>) -> Result<ConfigPlan, ConfigError> {
+        self.state.load_full().plan(changes)
+    }
+
+    /// Applies a plan and wakes the watchers. Returns it for [`roll_back`](Self::roll_back).
+    ///
+    /// # Errors
+    ///
+    /// [`Stale`](ConfigError::Stale) if there was another change after the plan was made. Nothing
+    /// has changed.
+    pub fn commit(&self, plan: ConfigPlan) -> Result<ConfigPlan, ConfigError> {
+        self.swap(&plan.before, &plan.after)?;
+        for key in &plan.unused {
+            tracing::warn!(target: "nebula::service::config::cell", key = %key.key, "{key}");
+        }
+        Ok(plan)
+    }
+
+    /// Restores the configuration from before a change, if that change was the last one.
+    ///
+    /// # Errors
+    ///
+    /// [`Stale`](ConfigError::Stale) if there was another change since. Nothing has changed.
+    pub fn roll_back(&self, committed: ConfigPlan) -> Result<(), ConfigError> {
+        let mut restored = Arc::unwrap_or_clone(committed.before);
+        // The version still increases, because watchers detect changes by it.
+        restored.version = committed.after.version + 1;
+        self.swap(&committed.after, &Arc::new(restored))
+    }
+
+    /// Tells the watchers that there are no further changes.
+    pub fn end(&self) {
+        self.version.send_replace(ENDED);
+    }
+
+    /// Returns the configuration of a section, if it has this type. Never waits.
+    pub fn get<C: Send + Sync + 'static>(&self, part: &SectionId) -> Option<Arc<C>> {
+        self.state.load().get(part)
+    }
+
+    /// Returns the configuration of a section, whatever its type.
+    pub fn value(&self, part: &SectionId) -> Option<AnyConfig> {
+        self.state.load().value(part).cloned()
+    }
+
+    /// Returns the table of a section after all layers are merged. It may contain secrets.
+    pub fn table(&self, part: &SectionId) -> Option<Table> {
+        self.state.load().table(part)
+    }
+
+    /// Returns all sections.
+    pub fn sections(&self) -> SectionDefinitions {
+        self.state.load().sections.clone()
+    }
+
+    /// Watches a section, if it has a configuration of this type.
+    pub fn watch<C: Send + Sync + 'static>(&self, part: &SectionId) -> Option<Watched<C>> {
+        Watched::new(self.state.clone(), self.version.subscribe(), part.clone())
+    }
+
+    fn swap(
+        &self,
+        base: &Arc<ConfigSnapshot>,
+        next: &Arc<ConfigSnapshot>,
+    ) -> Result<(), ConfigError> {
+        let found = self.state.compare_and_swap(base, next.clone());
+        if !Arc::ptr_eq(&found, base) {
+            return Err(ConfigError::Stale);
+        }
+        // With two concurrent commits, the later one may reach this line first.
+        self.version.send_if_modified(|version| {
+            let rises = *version < next.version;
+            *version = next.version.max(*version);
+            rises
+        });
+        Ok(())
+    }
+}
+
+impl fmt::Debug for ConfigCell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let version = self.state.load().version;
+        f.debug_struct("ConfigCell").field("version", &version).finish_non_exhaustive()
+    }
+}
+
+/// The version that signals the end of the service.
+pub(super) const ENDED: u64 = u64::MAX;
+
+/// A receiver for the configuration of a service or a plugin.
+///
+/// It can outlive the service and does not keep it alive. A clone has seen the same changes as the
+/// original.
+pub struct Watched<C> {
+    state: Arc<ArcSwap<ConfigSnapshot>>,
+    version: watch::Receiver<u64>,
+    part: SectionId,
+    seen: Arc<C>,
+}
+
+impl<C: Send + Sync + 'static> Watched<C> {
+    pub(super) fn new(
+        state: Arc<ArcSwap<ConfigSnapshot>>,
+        version: watch::Receiver<u64>,
+        part: SectionId,
+    ) -> Option<Self> {
+        let seen = state.load().get(&part)?;
+        Some(Self { state, version, part, seen })
+    }
+
+    /// Returns the current configuration for the name of the service or plugin, even after the
+    /// plugin was replaced. If no configuration of this type exists any more, for example because
+    /// the plugin was removed, it returns the last one seen. Never waits. This does not mark a
+    /// change as seen: [`changed`](Self::changed) still returns it.
+    pub fn current(&self) -> Arc<C> {
+        self.state.load().get(&self.part).unwrap_or_else(|| self.seen.clone())
+    }
+
+    /// Waits until the configuration differs from the one that this method returned last, or at
+    /// first from the one at the creation of the receiver. After several changes it returns the
+    /// latest one. Returns `None` once the service has ended. Ignores changes of other sections.
+    ///
+    /// This method is cancel safe.
+    pub async fn changed(&mut self) -> Option<Arc<C>> {
+        loop {
+            // Read before the configuration, so that a later change is not missed.
+            let ended = *self.version.borrow_and_update() == ENDED;
+            let now = self.current();
+            if !Arc::ptr_eq(&now, &self.seen) {
+                self.seen = now.clone();
+                return Some(now);
+            }
+            if ended || self.version.changed().await.is_err() {
+                return None;
+            }
+        }
+    }
+}
+
+impl<C> Clone for Watched<C> {
+    fn clone(&self) -> Self {
+        Self {
+            state: self.state.clone(),
+            version: self.version.clone(),
+            part: self.part.clone(),
+            seen: self.seen.clone(),
+        }
+    }
+}
+
+impl<C> fmt::Debug for Watched<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Watched").field("part", &self.part).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,102 @@
+//! Reads the layers that come from outside the program, for nodes and for services.
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, absolute};
+
+use nebula_util::text::{Safe, decode};
+
+use crate::logic::error::ConfigError;
+use crate::logic::given::LayerValues;
+use crate::logic::parse::MAX_TEXT;
+use crate::logic::snapshot::ConfigChange;
+
+/// Reads the file and the variables with the prefix, if there are any. This blocks the thread.
+///
+/// # Errors
+///
+/// Those of [`read_file`] and [`LayerValues::environment`].
+pub fn read_layers(
+    file: Option<&Path>,
+    prefix: Option<&str>,
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<Vec<ConfigChange>, ConfigError> {
+    let file = file.map(read_file).transpose()?;
+    let variables = prefix.map(|prefix| LayerValues::environment(prefix, variables)).transpose()?;
+    Ok(file.into_iter().chain(variables).map(ConfigChange::Layer).collect())
+}
+
+/// Reads a file. This blocks the thread.
+///
+/// # Errors
+///
+/// Errors of the file system, text that is not UTF-8, and the errors of [`LayerValues::file`].
+fn read_file(path: &Path) -> Result<LayerValues, ConfigError> {
+    let text = || -> io::Result<String> {
+        let mut bytes = Vec::new();
+        // One more byte than allowed, to detect files that are too long.
+        File::open(path)?.take(MAX_TEXT as u64 + 1).read_to_end(&mut bytes)?;
+        if bytes.len() > MAX_TEXT {
+            // `LayerValues::file` reports the length as the error.
+            return Ok(String::from_utf8_lossy(&bytes).into_owned());
+        }
+        decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    };
+    match text() {
+        Ok(text) => LayerValues::file(path, &text).inspect_err(|error| {
+            // This error has no field for the path.
+            if let ConfigError::TooMany { .. } = error {
+                tracing::warn!(
+                    target: "nebula::service::config::file",
+                    file = %Safe(&path.to_string_lossy()),
+                    "{error}"
+                );
+            }
+        }),
+        Err(source) => {
+            // A relative path depends on the working directory, so the error contains the absolute
+            // one.
+            let path = absolute(path).unwrap_or_else(|_| path.to_owned());
+            Err(ConfigError::Read { path, source })
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::logic::location::Layer;
+    use super::*;
+
+    #[test]
+    fn file_errors_contain_path_and_line() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("users.toml");
+        let told = read_file(&path).err().unwrap();
+        assert_eq!(told.layer(), Some(Layer::File));
+        assert!(told.to_string().contains("users.toml"), "{told}");
+        let told = read_file(Path::new("not/there.toml")).err().unwrap().to_string();
+        let place = std::env::current_dir().unwrap().join("not/there.toml");
+        assert!(told.starts_with(&format!("the file `{}` cannot", place.display())), "{told}");
+
+        std::fs::write(&path, "decimals = 4").unwrap();
+        assert_eq!(read_file(&path).ok().unwrap().parts.len(), 1);
+        std::fs::write(&path, "a = 1\ndecimals = ").unwrap();
+        let told = read_file(&path).err().unwrap();
+        assert_eq!(told.origin().unwrap().file(), Some(path.as_path()));
+        assert_eq!(told.origin().unwrap().line(), Some(2));
+        std::fs::write(&path, b"a = '\xff'").unwrap();
+        assert!(read_file(&path).err().unwrap().to_string().contains("line 1 is not UTF-8"));
+    }
+
+    #[test]
+    fn config_file_over_1_mib_is_refused() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("long.toml");
+        std::fs::write(&path, "#".repeat(MAX_TEXT)).unwrap();
+        assert!(read_file(&path).is_ok());
+        std::fs::write(&path, "#".repeat(MAX_TEXT + 1)).unwrap();
+        let told = read_file(&path).err().unwrap().to_string();
+        assert!(told.contains("1 MiB"), "{told}");
+    }
+}

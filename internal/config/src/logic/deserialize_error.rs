@@ -1,0 +1,202 @@
+//! Collects the errors of serde and converts them to [`ConfigError`].
+
+use std::fmt;
+
+use macula_selector::closest;
+use serde::de::{self, Expected, Unexpected};
+
+use super::error::ConfigError;
+use super::location::{KeyPath, Origin};
+use super::value::{ConfigValue, ValueKind, shown};
+
+/// The maximum length of a custom error message, in bytes.
+const MAX_REASON: usize = 256;
+
+/// The error type for serde. The location is added while the error is returned to outer values.
+#[derive(Debug, thiserror::Error)]
+#[error("{kind}")]
+pub(crate) struct DeserializeError {
+    kind: DeserializeErrorKind,
+    location: Option<Box<ErrorLocation>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum DeserializeErrorKind {
+    /// The value has the wrong type or range. `found` describes the kind of value that serde found.
+    #[error("expected {expected}")]
+    Expected { expected: String, found: &'static str },
+    #[error("a key is not known")]
+    Unknown { known: &'static [&'static str] },
+    #[error("`{0}` is missing")]
+    Missing(&'static str),
+    /// A field is given by two of its names.
+    #[error("`{0}` is given twice")]
+    Duplicate(&'static str),
+    #[error("{0}")]
+    Other(String),
+}
+
+#[derive(Debug)]
+struct ErrorLocation {
+    key: String,
+    origin: Origin,
+    shown: String,
+    secret: bool,
+    is_table: bool,
+}
+
+impl ErrorLocation {
+    fn new(key: &KeyPath<'_>, node: &ConfigValue) -> Box<Self> {
+        let secret = key.is_secret();
+        Box::new(Self {
+            key: key.to_string(),
+            origin: node.origin.clone(),
+            shown: shown(node, secret),
+            secret,
+            is_table: matches!(node.kind, ValueKind::Table(_)),
+        })
+    }
+}
+
+impl DeserializeError {
+    fn new(kind: DeserializeErrorKind) -> Self {
+        Self { kind, location: None }
+    }
+
+    fn expected(expected: String, found: &'static str) -> Self {
+        Self::new(DeserializeErrorKind::Expected { expected, found })
+    }
+
+    pub(crate) fn is_duplicate(&self) -> bool {
+        matches!(self.kind, DeserializeErrorKind::Duplicate(_))
+    }
+
+    /// Sets the location, unless an inner value has already set it.
+    pub(crate) fn at(mut self, key: &KeyPath<'_>, node: &ConfigValue) -> Self {
+        self.location.get_or_insert_with(|| ErrorLocation::new(key, node));
+        self
+    }
+
+    /// Converts this to a [`ConfigError`]. Without a location, the error refers to the whole
+    /// `node`.
+    pub(crate) fn into_error(self, key: &KeyPath<'_>, node: &ConfigValue) -> ConfigError {
+        let ErrorLocation { key, origin, shown, secret, is_table } =
+            *self.location.unwrap_or_else(|| ErrorLocation::new(key, node));
+        let origin = Box::new(origin);
+        match self.kind {
+            DeserializeErrorKind::Expected { expected, found }
+                if is_table && found != "a table" =>
+            {
+                // With `flatten`, serde buffers the table before it reads the fields, so the key is
+                // lost.
+                let reason = format!("there is {found} in it where {expected} is expected");
+                ConfigError::Invalid { key, origin, value: shown, reason }
+            }
+            DeserializeErrorKind::Expected { mut expected, found } => {
+                let is_array = expected == "an array" || expected.starts_with("an array of length");
+                if is_array && !found.starts_with("an array") && origin.variable().is_some() {
+                    expected.push_str(r#", in brackets: `["a", "b"]` or `[1, 2]`"#);
+                }
+                ConfigError::Value { key, origin, value: shown, expected }
+            }
+            DeserializeErrorKind::Unknown { known } => {
+                let name = key.rsplit('.').next().unwrap_or_default();
+                let close = closest(name, known.iter().copied());
+                let known = known.iter().map(|&name| name.to_owned()).collect();
+                ConfigError::Unknown { key, origin, close, known }
+            }
+            DeserializeErrorKind::Missing(field) => {
+                let key = if key.is_empty() { field.to_owned() } else { format!("{key}.{field}") };
+                ConfigError::Missing { key, reason: None }
+            }
+            DeserializeErrorKind::Duplicate(field) => {
+                let reason = format!("`{field}` is given by two of its names");
+                ConfigError::Invalid { key, origin, value: shown, reason }
+            }
+            DeserializeErrorKind::Other(_) if secret => {
+                let expected = "another value".to_owned();
+                ConfigError::Value { key, origin, value: shown, expected }
+            }
+            DeserializeErrorKind::Other(reason) => {
+                ConfigError::Invalid { key, origin, value: shown, reason }
+            }
+        }
+    }
+}
+
+impl de::Error for DeserializeError {
+    fn custom<T: fmt::Display>(message: T) -> Self {
+        let mut text = message.to_string();
+        text.truncate(text.floor_char_boundary(MAX_REASON));
+        Self::new(DeserializeErrorKind::Other(text))
+    }
+
+    fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::expected(words(&expected.to_string()), kind(&found))
+    }
+
+    fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::invalid_type(found, expected)
+    }
+
+    fn invalid_length(_: usize, expected: &dyn Expected) -> Self {
+        Self::expected(words(&expected.to_string()), "an array of another length")
+    }
+
+    fn unknown_variant(_: &str, known: &'static [&'static str]) -> Self {
+        let names: Vec<String> = known.iter().map(|name| format!("`{name}`")).collect();
+        let expected = match names.as_slice() {
+            [] => "nothing, as there is no name to choose from".to_owned(),
+            [one] => one.clone(),
+            _ => format!("one of {}", names.join(", ")),
+        };
+        Self::expected(expected, "another name")
+    }
+
+    fn unknown_field(_: &str, known: &'static [&'static str]) -> Self {
+        Self::new(DeserializeErrorKind::Unknown { known })
+    }
+
+    fn missing_field(field: &'static str) -> Self {
+        Self::new(DeserializeErrorKind::Missing(field))
+    }
+
+    fn duplicate_field(field: &'static str) -> Self {
+        Self::new(DeserializeErrorKind::Duplicate(field))
+    }
+}
+
+/// Converts the type names of serde to readable descriptions.
+fn words(expected: &str) -> String {
+    let plain = match expected {
+        "u8" => "an integer from 0 to 255",
+        "u16" => "an integer from 0 to 65535",
+        "u32" => "an integer from 0 to 4294967295",
+        "u64" | "u128" | "usize" => "an unsigned integer",
+        "i8" => "an integer from -128 to 127",
+        "i16" => "an integer from -32768 to 32767",
+        "i32" => "an integer from -2147483648 to 2147483647",
+        "i64" | "i128" | "isize" => "an integer",
+        "f32" | "f64" => "a number",
+        "a sequence" => "an array",
+        "a map" => "a table",
+        other if other.starts_with("struct ") => "a table",
+        other if other.starts_with("enum ") => "a name, or a table with one",
+        other => other,
+    };
+    plain
+        .replace("a tuple of size", "an array of length")
+        .replace("a nonzero", "another number than 0, of type")
+}
+
+fn kind(found: &Unexpected<'_>) -> &'static str {
+    match found {
+        Unexpected::Bool(_) => "a boolean",
+        Unexpected::Unsigned(_) | Unexpected::Signed(_) => "an integer",
+        Unexpected::Float(_) => "a float",
+        Unexpected::Char(_) | Unexpected::Str(_) => "a string",
+        Unexpected::Seq => "an array",
+        Unexpected::Map => "a table",
+        _ => "another value",
+    }
+}

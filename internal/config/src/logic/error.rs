@@ -1,0 +1,382 @@
+//! The errors of a configuration, and the error that `validate` returns.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use nebula_util::text::Safe;
+
+use super::location::{Layer, MAX_DEPTH, MAX_VALUES, Origin};
+
+/// The error of an invalid configuration. The previous configuration is still in force.
+///
+/// `Display` is one sentence with the key, the value, its origin, and what was expected:
+///
+/// ```text
+/// `rate_limit.per_second` is "many" in the environment (USERS__RATE_LIMIT__PER_SECOND): expected an unsigned integer
+/// ```
+///
+/// A value is cut to 64 characters. It is hidden if it may be a secret. That is the case if a key
+/// in its path, without `_` and `-`, ends in `key` or contains `auth`, `cookie`, `credential`,
+/// `passphrase`, `passwd`, `password`, `secret` or `token`, or if the value is a URL with an `@`
+/// after its `://`. Messages of `validate` are shown unchanged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfigError {
+    /// A value has the wrong type or is out of range.
+    #[error("{} is {value} {origin}: expected {expected}", subject(key))]
+    Value {
+        /// The path of the key.
+        key: String,
+        /// The origin of the value.
+        origin: Box<Origin>,
+        /// The value as text, or a description of it.
+        value: String,
+        /// The expected type or range.
+        expected: String,
+    },
+    /// The type of the configuration, or its `validate`, refuses a value.
+    #[error("{} is {value} {origin}: {reason}", subject(key))]
+    Invalid {
+        /// The path of the key.
+        key: String,
+        /// The origin of the value.
+        origin: Box<Origin>,
+        /// The value as text, or a description of it.
+        value: String,
+        /// The error message of the type or of `validate`.
+        reason: String,
+    },
+    /// No layer contains a required value.
+    #[error("{} is in no layer{}", subject(key), after(reason))]
+    Missing {
+        /// The path of the key.
+        key: String,
+        /// The message of `validate`, if `validate` requires the value.
+        reason: Option<String>,
+    },
+    /// The start, an update or the addition of a plugin sets values for a plugin that the service
+    /// does not have, or that has no configuration. In a file and in the environment, which several
+    /// services may share, this is only a warning in the log.
+    #[error(
+        "`{key}` {origin} is for an unknown plugin: the service has none of this name that is \
+         configured{}",
+        hint(close, "plugins", known)
+    )]
+    UnknownPlugin {
+        /// The path of the section.
+        key: String,
+        /// The origin of the value.
+        origin: Box<Origin>,
+        /// A known plugin whose name differs by at most two letters.
+        close: Option<String>,
+        /// The names of the plugins that have a configuration.
+        known: Vec<String>,
+    },
+    /// The type of the configuration does not allow this key.
+    #[error("`{key}` {origin} is not known{}", hint(close, "keys", known))]
+    Unknown {
+        /// The path of the key.
+        key: String,
+        /// The origin of the value.
+        origin: Box<Origin>,
+        /// A known key that differs by at most two letters.
+        close: Option<String>,
+        /// The known keys.
+        known: Vec<String>,
+    },
+    /// A top-level key is reserved for the identity of the service, or the type of the
+    /// configuration has a field of that name.
+    #[error("`{key}` {origin} cannot be configured: {}", reserved(key, origin))]
+    Reserved {
+        /// The key.
+        key: String,
+        /// The origin of the value.
+        origin: Box<Origin>,
+    },
+    /// The text is not valid TOML, or contains a key twice.
+    #[error("there is no TOML {origin}, column {column}: {reason}")]
+    Syntax {
+        /// The origin of the text, with the line.
+        origin: Box<Origin>,
+        /// The column, counted from 1, in characters.
+        column: usize,
+        /// The message of the parser.
+        reason: String,
+    },
+    /// A file, text or variable is longer than 1 MiB.
+    #[error("{} is too long: 1 MiB at most is read", origin.source())]
+    TooLong {
+        /// The origin of the text.
+        origin: Box<Origin>,
+    },
+    /// More than 32 tables and arrays are nested.
+    #[error("`{key}` {origin} is nested too deep: at most {MAX_DEPTH} keys lead to a value")]
+    TooDeep {
+        /// The path of the key.
+        key: String,
+        /// The origin of the value.
+        origin: Box<Origin>,
+    },
+    /// A layer has more than 10 000 values.
+    #[error("there are too many values in {layer}: it may have {MAX_VALUES}")]
+    TooMany {
+        /// The layer.
+        layer: Layer,
+    },
+    /// The file cannot be read.
+    #[error("the file `{}` cannot be read: {source}", Safe(&path.to_string_lossy()))]
+    Read {
+        /// The absolute path of the file.
+        path: PathBuf,
+        /// The error of the file system.
+        source: io::Error,
+    },
+    /// The prefix of the variables is not valid.
+    #[error(
+        "`{}` is no prefix for variables: it has letters, digits and single `_`, and neither \
+         begins nor ends with `_`",
+        Safe(prefix)
+    )]
+    Prefix {
+        /// The prefix.
+        prefix: String,
+    },
+    /// The name of a variable is not a valid path of keys, or the variable is not Unicode.
+    #[error("the variable `{}` cannot be read: {reason}", Safe(variable))]
+    Variable {
+        /// The name. Invalid Unicode is replaced.
+        variable: String,
+        /// The reason.
+        reason: &'static str,
+    },
+    /// Two variables set the same key.
+    #[error("`{key}` is given by two variables, {} and {}", Safe(first), Safe(second))]
+    Twice {
+        /// The path of the key.
+        key: String,
+        /// The name of the first variable, in alphabetical order.
+        first: String,
+        /// The name of the second variable.
+        second: String,
+    },
+    /// A value from code has no representation in TOML.
+    #[error("{what} cannot be written in TOML: {reason}")]
+    Unwritable {
+        /// A description of the value.
+        what: String,
+        /// The message of the encoder.
+        reason: String,
+    },
+    /// A value from code would be lost, because its `Serialize` leaves it out or writes a mask in
+    /// its place.
+    ///
+    /// As long as no other layer changes a section, its value from the code counts as it is.
+    /// Otherwise:
+    ///
+    /// | the type | as defaults | in `Patch::of`, if it is the type of the settings |
+    /// |---|---|---|
+    /// | never writes a field (`skip_serializing`) | refused, unless another layer has the field | refused |
+    /// | writes a mask, such as `[REDACTED]` or `user:***@host` | the same | refused |
+    /// | leaves a value out (`skip_serializing_if`) | the same, if the field's default is another value | refused, if the field would have another value |
+    /// | has `None` | stays `None`, whatever the field's default is | changes nothing |
+    ///
+    /// To find masks, the type's `Deserialize` is given altered copies of those of its own texts
+    /// that look like masks: empty ones, those that begin with a sign such as `[`, and those with
+    /// `*`, `xxx` or `redacted`.
+    #[error(
+        "`{key}` {origin} would be lost, since its type leaves it out or masks it when it is \
+         written: {}",
+        not_written(origin)
+    )]
+    NotWritten {
+        /// The path of the key.
+        key: String,
+        /// The layer of the defaults or of the [`Patch`](crate::Patch).
+        origin: Box<Origin>,
+    },
+    /// The custom merge of a plugin refused an update.
+    #[error("{part} does not take what is {origin}: {reason}")]
+    Merge {
+        /// `the service`, or the name of the plugin.
+        part: String,
+        /// The origin of the update.
+        origin: Box<Origin>,
+        /// The message of the merge.
+        reason: String,
+    },
+    /// Code that writes, reads, validates or merges a configuration panicked.
+    #[error("the code that {task} the configuration of {part} panicked: {message}")]
+    Panicked {
+        /// `the service`, or the name of the plugin.
+        part: String,
+        /// The task of the code: `writes`, `reads`, `validates` or `merges`.
+        task: &'static str,
+        /// The message of the panic.
+        message: String,
+    },
+    /// The configuration has changed since this change was planned. Plan it again.
+    #[error("the configuration was changed by somebody else in the meantime: try again")]
+    Stale,
+}
+
+impl ConfigError {
+    /// Returns the path of the key that caused the error, if it is a single key.
+    pub fn key(&self) -> Option<&str> {
+        match self {
+            Self::Value { key, .. }
+            | Self::Invalid { key, .. }
+            | Self::Missing { key, .. }
+            | Self::UnknownPlugin { key, .. }
+            | Self::Unknown { key, .. }
+            | Self::Reserved { key, .. }
+            | Self::TooDeep { key, .. }
+            | Self::NotWritten { key, .. }
+            | Self::Twice { key, .. } => Some(key),
+            _ => None,
+        }
+    }
+
+    /// Returns the origin of the value that caused the error, if there is a single one.
+    pub fn origin(&self) -> Option<&Origin> {
+        match self {
+            Self::Value { origin, .. }
+            | Self::Invalid { origin, .. }
+            | Self::UnknownPlugin { origin, .. }
+            | Self::Unknown { origin, .. }
+            | Self::Reserved { origin, .. }
+            | Self::Syntax { origin, .. }
+            | Self::TooLong { origin }
+            | Self::TooDeep { origin, .. }
+            | Self::NotWritten { origin, .. }
+            | Self::Merge { origin, .. } => Some(origin),
+            _ => None,
+        }
+    }
+
+    /// Returns the layer that caused the error, if it is a single one.
+    pub fn layer(&self) -> Option<Layer> {
+        match self {
+            Self::TooMany { layer } => Some(*layer),
+            Self::Read { .. } => Some(Layer::File),
+            Self::Prefix { .. } | Self::Variable { .. } | Self::Twice { .. } => {
+                Some(Layer::Environment)
+            }
+            Self::Unwritable { .. } => Some(Layer::Code),
+            _ => self.origin().map(Origin::layer),
+        }
+    }
+}
+
+/// Identifies a section: the owner of a part of the configuration.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum SectionId {
+    /// The service itself: all top-level keys except `plugins`.
+    Service,
+    /// The plugin with this name: the table `[plugins.<name>]`.
+    Plugin(Arc<str>),
+}
+
+impl SectionId {
+    /// Returns the section with its name in lower case, as environment variables write it, if that
+    /// is different.
+    pub(crate) fn lower_case(&self) -> Option<Self> {
+        let Self::Plugin(name) = self else { return None };
+        let lower = name.to_lowercase();
+        (lower != **name).then(|| Self::Plugin(lower.into()))
+    }
+}
+
+impl fmt::Display for SectionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Service => f.write_str("the service"),
+            Self::Plugin(name) => write!(f, "the plugin `{}`", Safe(name)),
+        }
+    }
+}
+
+/// Names a key, or the whole configuration if the path is empty.
+fn subject(key: &str) -> String {
+    match key {
+        "" => "the configuration".to_owned(),
+        key => format!("`{key}`"),
+    }
+}
+
+fn after(reason: &Option<String>) -> String {
+    match reason {
+        None => ", and has no default".to_owned(),
+        Some(reason) => format!(": {reason}"),
+    }
+}
+
+fn hint(close: &Option<String>, what: &str, known: &[String]) -> String {
+    /// The maximum number of listed names.
+    const LISTED: usize = 20;
+    let close = close.as_ref().map(|key| format!(", did you mean `{key}`?")).unwrap_or_default();
+    let mut list: Vec<String> = known.iter().take(LISTED).map(|key| format!("`{key}`")).collect();
+    if known.len() > LISTED {
+        list.push(format!("{} more", known.len() - LISTED));
+    }
+    match list.is_empty() {
+        true => close,
+        false => format!("{close} ({what}: {})", list.join(", ")),
+    }
+}
+
+fn not_written(origin: &Origin) -> &'static str {
+    match origin.layer() {
+        Layer::Code => "give it in the file or the environment, or let the type write it",
+        _ => "write the change as text or as a table",
+    }
+}
+
+fn reserved(key: &str, origin: &Origin) -> &'static str {
+    match key {
+        _ if origin.layer() == Layer::Code => {
+            "no layer could give this field, since its key is kept for the service itself; call it \
+             otherwise, or give it another key with `#[serde(rename = \"..\")]`"
+        }
+        "plugins" => "that is the table of the sections of plugins, such as `[plugins.rate_limit]`",
+        _ => "that is said in the code, where the service or the node is built",
+    }
+}
+
+/// The error of a configuration that has the right type but invalid values: a key and a message.
+///
+/// The resulting [`ConfigError`](crate::ConfigError) also contains the value and its origin.
+///
+/// ```
+/// # mod nebula { pub use nebula_config as config; }
+/// use nebula::config::Invalid;
+///
+/// struct Store { decimals: u8 }
+///
+/// fn validate(store: &Store) -> Result<(), Invalid> {
+///     match store.decimals {
+///         0..=12 => Ok(()),
+///         _ => Err(Invalid::new("decimals", "there are at most 12")),
+///     }
+/// }
+/// assert!(validate(&Store { decimals: 13 }).is_err());
+/// ```
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Invalid {
+    pub(crate) key: String,
+    pub(crate) message: String,
+}
+
+impl Invalid {
+    /// Creates an error for one key, for example `pool.sizes[2]`, without the section of the
+    /// plugin. The message is a sentence without an initial capital letter and a full stop. It is
+    /// shown unchanged, so it must not contain secrets.
+    pub fn new(key: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { key: key.into(), message: message.into() }
+    }
+
+    /// Creates an error that no single key causes.
+    pub fn whole(message: impl Into<String>) -> Self {
+        Self::new("", message)
+    }
+}

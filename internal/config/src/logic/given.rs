@@ -1,0 +1,255 @@
+//! The values that code, a file or the environment gives for one layer, validated as far as
+//! possible without the types.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::Serialize;
+use toml::Table;
+
+use super::error::{ConfigError, SectionId};
+use super::location::{KeyPath, Layer, Origin};
+use super::parse::{parse_environment, parse_text};
+use super::serialize::{WrittenValue, serialize};
+use super::value::{ConfigValue, ValueKind, shown};
+
+/// Values that override a part of a configuration: a TOML text, a [`Table`], or any value that
+/// serde can serialize as a table.
+///
+/// Tables are merged key by key, to any depth; arrays and all other values are replaced. The
+/// sections of plugins are below `plugins`. Limits: 1 MiB of text, 32 nested keys and 10 000
+/// values.
+///
+/// ```
+/// # mod nebula { pub use nebula_config as config; }
+/// use nebula::config::{ConfigError, Patch};
+///
+/// #[derive(serde::Serialize)]
+/// struct Store {
+///     decimals: Option<u8>,
+///     currency: Option<String>,
+/// }
+///
+/// # fn main() -> Result<(), ConfigError> {
+/// let text: Patch = "decimals = 4\n[plugins.rate_limit]\nper_second = 500".into();
+/// let typed = Patch::of(&Store { decimals: Some(4), currency: None })?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// `Debug` does not show the values, because they may contain secrets.
+#[derive(Clone)]
+pub struct Patch(PatchContent);
+
+#[derive(Clone)]
+enum PatchContent {
+    Text(String),
+    Table(Table),
+    Written(WrittenValue),
+}
+
+impl Patch {
+    /// Creates a patch from a struct or a map. Fields that are `None` are omitted.
+    ///
+    /// If the type of the configuration leaves out another value or masks it, as with
+    /// `skip_serializing`, the change is refused with the name of that field.
+    ///
+    /// # Errors
+    ///
+    /// Values without a representation in TOML: anything except a table with string keys, integers
+    /// over `i64::MAX`, and `None` in an array.
+    pub fn of(value: &impl Serialize) -> Result<Self, ConfigError> {
+        let written = serialize(value).map_err(|error| ConfigError::Unwritable {
+            what: "the patch of a configuration".to_owned(),
+            reason: error.to_string(),
+        })?;
+        Ok(Self(PatchContent::Written(written)))
+    }
+
+    /// Returns what `Serialize` wrote, if the patch was made that way.
+    pub(crate) fn written(&self) -> Option<&WrittenValue> {
+        match &self.0 {
+            PatchContent::Written(written) => Some(written),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn into_node(self, layer: Layer) -> Result<ConfigValue, ConfigError> {
+        match self.0 {
+            PatchContent::Text(text) => parse_text(&text, &|line| Origin::in_text(layer, line)),
+            PatchContent::Written(written) => Self::from(written.to_table()).into_node(layer),
+            PatchContent::Table(table) => {
+                ConfigValue::from_value(table.into(), &Origin::whole(layer))
+            }
+        }
+    }
+}
+
+impl From<&str> for Patch {
+    fn from(text: &str) -> Self {
+        text.to_owned().into()
+    }
+}
+
+impl From<String> for Patch {
+    fn from(text: String) -> Self {
+        Self(PatchContent::Text(text))
+    }
+}
+
+impl From<Table> for Patch {
+    fn from(table: Table) -> Self {
+        Self(PatchContent::Table(table))
+    }
+}
+
+impl fmt::Debug for Patch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Patch").finish_non_exhaustive()
+    }
+}
+
+/// The top-level keys that are reserved for the identity of a service.
+pub(crate) const RESERVED: [&str; 5] = ["class", "name", "paused", "silent", "version"];
+
+/// The key of the table that contains the sections of plugins.
+pub(crate) const PLUGINS: &str = "plugins";
+
+/// The values of a layer, split into sections.
+#[derive(Clone)]
+pub struct LayerValues {
+    pub(crate) layer: Layer,
+    /// Whether the values were given with an added plugin, and are removed with it.
+    pub(crate) added: bool,
+    pub(crate) parts: BTreeMap<SectionId, ConfigValue>,
+    /// The sections as `Serialize` wrote them, if they come from [`Patch::of`].
+    pub(crate) written: Vec<(SectionId, WrittenValue)>,
+}
+
+impl LayerValues {
+    /// Parses the text of a file. The path is used only in messages.
+    ///
+    /// # Errors
+    ///
+    /// Invalid TOML, exceeded limits and reserved keys.
+    pub(crate) fn file(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        let path = Arc::from(path);
+        let node = parse_text(text, &|line| Origin::in_file(&path, line))?;
+        Self::split(Layer::File, node)
+    }
+
+    /// Parses the variables with this prefix; see [`parse_environment`].
+    ///
+    /// # Errors
+    ///
+    /// An invalid prefix, variables that are not Unicode, that are not a path of keys or that
+    /// conflict, exceeded limits and reserved keys.
+    pub(crate) fn environment(
+        prefix: &str,
+        variables: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
+        Self::split(Layer::Environment, parse_environment(prefix, variables)?)
+    }
+
+    /// Converts the values that are given at the start.
+    ///
+    /// # Errors
+    ///
+    /// As for [`file`](Self::file).
+    pub fn start(patch: Patch) -> Result<Self, ConfigError> {
+        Self::from_patch(Layer::Start, patch)
+    }
+
+    /// Converts an update at run time, which is applied after earlier ones.
+    ///
+    /// # Errors
+    ///
+    /// As for [`file`](Self::file).
+    pub fn runtime(patch: Patch) -> Result<Self, ConfigError> {
+        Self::from_patch(Layer::Runtime, patch)
+    }
+
+    /// Converts the values that are given with an added plugin, without the enclosing tables.
+    ///
+    /// # Errors
+    ///
+    /// As for [`file`](Self::file).
+    pub fn plugin(name: &Arc<str>, patch: Patch) -> Result<Self, ConfigError> {
+        let (layer, part) = (Layer::Start, SectionId::Plugin(name.clone()));
+        let written = Vec::from_iter(patch.written().map(|all| (part.clone(), all.clone())));
+        let parts = BTreeMap::from([(part, patch.into_node(layer)?)]);
+        Ok(Self { layer, added: true, parts, written })
+    }
+
+    fn from_patch(layer: Layer, patch: Patch) -> Result<Self, ConfigError> {
+        let mut written = Vec::new();
+        if let Some(all) = patch.written() {
+            written.push((SectionId::Service, all.clone()));
+            if let Some(WrittenValue::Table { entries, .. }) = all.get(PLUGINS) {
+                let part = |name: &str| SectionId::Plugin(name.into());
+                written.extend(entries.iter().map(|(name, it)| (part(name), it.clone())));
+            }
+        }
+        Ok(Self { written, ..Self::split(layer, patch.into_node(layer)?)? })
+    }
+
+    /// Returns the plugins that the program itself sets values for, with the origins. Files and the
+    /// environment are excluded, because other services may share them.
+    pub(crate) fn for_plugins(&self) -> Vec<(Arc<str>, Origin)> {
+        if !matches!(self.layer, Layer::Start | Layer::Runtime) {
+            return Vec::new();
+        }
+        let plugins = self.parts.iter().filter_map(|(part, node)| match part {
+            SectionId::Plugin(name) => Some((Arc::clone(name), node.origin.clone())),
+            SectionId::Service => None,
+        });
+        plugins.collect()
+    }
+
+    fn split(layer: Layer, mut node: ConfigValue) -> Result<Self, ConfigError> {
+        let mut parts = BTreeMap::new();
+        if let ValueKind::Table(nodes) = &mut node.kind {
+            if let Some(key) = RESERVED.into_iter().find(|&key| nodes.contains_key(key)) {
+                let origin = nodes.get(key).map_or(&node.origin, |node| &node.origin).clone();
+                return Err(ConfigError::Reserved {
+                    key: key.to_owned(),
+                    origin: Box::new(origin),
+                });
+            }
+            if let Some(plugins) = nodes.remove(PLUGINS) {
+                let key = KeyPath::Top.field(PLUGINS);
+                let expected = "a table with a section for each plugin, such as \
+                                `[plugins.rate_limit]`; which plugins there are is said in the code";
+                for (name, section) in table(plugins, &key, expected)? {
+                    let section_key = key.field(&name);
+                    table(section.clone(), &section_key, "the table of a plugin's section")?;
+                    parts.insert(SectionId::Plugin(name.into()), section);
+                }
+            }
+            if !nodes.is_empty() {
+                parts.insert(SectionId::Service, node);
+            }
+        }
+        Ok(Self { layer, added: false, parts, written: Vec::new() })
+    }
+}
+
+fn table(
+    node: ConfigValue,
+    key: &KeyPath<'_>,
+    expected: &str,
+) -> Result<BTreeMap<String, ConfigValue>, ConfigError> {
+    let value = shown(&node, false);
+    match node.kind {
+        ValueKind::Table(nodes) => Ok(nodes),
+        _ => Err(ConfigError::Value {
+            key: key.to_string(),
+            origin: Box::new(node.origin),
+            value,
+            expected: expected.to_owned(),
+        }),
+    }
+}

@@ -1,0 +1,268 @@
+//! Where a value is: its layer, its origin in that layer, and the path of keys that leads to it.
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use nebula_util::text::Safe;
+
+/// The maximum nesting depth of tables and arrays.
+pub(crate) const MAX_DEPTH: usize = 32;
+
+/// The maximum number of values in one layer, including tables and the elements of arrays.
+pub(crate) const MAX_VALUES: usize = 10_000;
+
+/// One of the five sources of a configuration, in their order: later layers override earlier ones.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[non_exhaustive]
+pub enum Layer {
+    /// The program: the default values of the service or of the plugin.
+    Code,
+    /// A TOML file.
+    File,
+    /// The environment of the process.
+    Environment,
+    /// The values that were given when this instance was started.
+    Start,
+    /// The updates at run time.
+    Runtime,
+}
+
+/// The origin of a value: its layer, and the line or the variable if there is one.
+///
+/// `Display` begins with `in`: "in the file \`users.toml\`, line 3".
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Origin {
+    layer: Layer,
+    place: PlaceInLayer,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+enum PlaceInLayer {
+    Whole,
+    File { path: Arc<Path>, line: usize },
+    Line(usize),
+    Variable(Arc<OsStr>),
+}
+
+impl Origin {
+    /// Returns the layer.
+    pub fn layer(&self) -> Layer {
+        self.layer
+    }
+
+    /// Returns the file, for [`Layer::File`].
+    pub fn file(&self) -> Option<&Path> {
+        match &self.place {
+            PlaceInLayer::File { path, .. } => Some(path),
+            _ => None,
+        }
+    }
+
+    /// Returns the line in the file or text, counted from 1.
+    pub fn line(&self) -> Option<usize> {
+        match self.place {
+            PlaceInLayer::File { line, .. } | PlaceInLayer::Line(line) => Some(line),
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the variable, for [`Layer::Environment`].
+    pub fn variable(&self) -> Option<&OsStr> {
+        match &self.place {
+            PlaceInLayer::Variable(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Describes the file, the variable or else the layer, without a line.
+    pub(crate) fn source(&self) -> String {
+        match &self.place {
+            PlaceInLayer::File { path, .. } => {
+                format!("the file `{}`", Safe(&path.to_string_lossy()))
+            }
+            PlaceInLayer::Variable(name) => {
+                format!("the variable `{}`", Safe(&name.to_string_lossy()))
+            }
+            PlaceInLayer::Whole | PlaceInLayer::Line(_) => self.layer.to_string(),
+        }
+    }
+
+    /// Creates the origin of a whole layer.
+    pub(crate) fn whole(layer: Layer) -> Self {
+        Self { layer, place: PlaceInLayer::Whole }
+    }
+
+    pub(crate) fn in_file(path: &Arc<Path>, line: usize) -> Self {
+        Self { layer: Layer::File, place: PlaceInLayer::File { path: path.clone(), line } }
+    }
+
+    /// Creates the origin of a line in a text from code.
+    pub(crate) fn in_text(layer: Layer, line: usize) -> Self {
+        Self { layer, place: PlaceInLayer::Line(line) }
+    }
+
+    pub(crate) fn in_variable(name: &OsStr) -> Self {
+        Self { layer: Layer::Environment, place: PlaceInLayer::Variable(name.into()) }
+    }
+}
+
+impl fmt::Display for Layer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Code => "the code",
+            Self::File => "the file",
+            Self::Environment => "the environment",
+            Self::Start => "what was given at the start",
+            Self::Runtime => "an update at run time",
+        })
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.place {
+            PlaceInLayer::Whole => write!(f, "in {}", self.layer),
+            PlaceInLayer::File { line, .. } => write!(f, "in {}, line {line}", self.source()),
+            PlaceInLayer::Line(line) => write!(f, "in {}, line {line}", self.layer),
+            PlaceInLayer::Variable(name) => {
+                write!(f, "in {} ({})", self.layer, Safe(&name.to_string_lossy()))
+            }
+        }
+    }
+}
+
+/// The maximum number of characters of a key that are shown.
+const MAX_SHOWN_KEY: usize = 64;
+
+/// A path of keys. It is a linked list on the stack of the functions that traverse the
+/// configuration.
+///
+/// `Display` writes it as TOML does: `pool.sizes[2]`, `plugins."rate limit"`.
+#[derive(Clone, Copy)]
+pub(crate) enum KeyPath<'a> {
+    Top,
+    Field(&'a KeyPath<'a>, &'a str),
+    Index(&'a KeyPath<'a>, usize),
+}
+
+/// One part of a path that is stored.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum KeyStep {
+    Field(String),
+    Index(usize),
+}
+
+impl KeyPath<'_> {
+    pub(crate) fn steps(&self) -> Vec<KeyStep> {
+        let (parent, step) = match *self {
+            Self::Top => return Vec::new(),
+            Self::Field(parent, name) => (parent, KeyStep::Field(name.to_owned())),
+            Self::Index(parent, index) => (parent, KeyStep::Index(index)),
+        };
+        let mut steps = parent.steps();
+        steps.push(step);
+        steps
+    }
+
+    /// Returns the number of keys and indices in this path.
+    pub(crate) fn depth(&self) -> usize {
+        match self {
+            Self::Top => 0,
+            Self::Field(parent, _) | Self::Index(parent, _) => parent.depth() + 1,
+        }
+    }
+
+    /// Returns this path with more steps, as text.
+    pub(crate) fn join(&self, steps: &[KeyStep]) -> String {
+        match steps {
+            [] => self.to_string(),
+            [KeyStep::Field(name), rest @ ..] => self.field(name).join(rest),
+            [KeyStep::Index(index), rest @ ..] => self.index(*index).join(rest),
+        }
+    }
+
+    pub(crate) fn field<'a>(&'a self, name: &'a str) -> KeyPath<'a> {
+        KeyPath::Field(self, name)
+    }
+
+    pub(crate) fn index(&self, index: usize) -> KeyPath<'_> {
+        KeyPath::Index(self, index)
+    }
+
+    /// Returns whether the value at this path is hidden in messages.
+    ///
+    /// This is the case if a key in the path, without `_` and `-`, ends in `key` or contains one of
+    /// the words in [`HIDDEN`].
+    pub(crate) fn is_secret(&self) -> bool {
+        match self {
+            Self::Top => false,
+            Self::Index(parent, _) => parent.is_secret(),
+            Self::Field(parent, name) => sounds_secret(name) || parent.is_secret(),
+        }
+    }
+}
+
+/// Like [`KeyPath::is_secret`], for a path in text form.
+pub(crate) fn is_secret_path(path: &str) -> bool {
+    path.split(['.', '[']).any(sounds_secret)
+}
+
+/// The words that mark a key as secret.
+const HIDDEN: [&str; 8] =
+    ["auth", "cookie", "credential", "passphrase", "passwd", "password", "secret", "token"];
+
+fn sounds_secret(name: &str) -> bool {
+    let name: String =
+        name.chars().filter(|c| !matches!(c, '_' | '-')).flat_map(char::to_lowercase).collect();
+    name.ends_with("key") || HIDDEN.iter().any(|word| name.contains(word))
+}
+
+impl fmt::Display for KeyPath<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Top => Ok(()),
+            Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
+            Self::Field(parent, name) => {
+                if !matches!(parent, KeyPath::Top) {
+                    write!(f, "{parent}.")?;
+                }
+                let bare = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
+                if !name.is_empty() && name.chars().all(bare) {
+                    write!(f, "{name:.MAX_SHOWN_KEY$}")
+                } else {
+                    write!(f, "{:?}", name.chars().take(MAX_SHOWN_KEY).collect::<String>())
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_displays_as_in_toml() {
+        let pool = KeyPath::Top.field("pool");
+        assert_eq!(pool.field("sizes").index(2).field("max").to_string(), "pool.sizes[2].max");
+        assert_eq!(pool.field("rate limit").to_string(), r#"pool."rate limit""#);
+        assert_eq!(pool.field("").to_string(), r#"pool."""#);
+        assert_eq!(pool.field("a\u{1b}[2J").to_string(), r#"pool."a\u{1b}[2J""#);
+        assert_eq!(KeyPath::Top.field(&"x".repeat(1000)).to_string(), "x".repeat(64));
+    }
+
+    #[test]
+    fn secret_keys_are_detected_by_name() {
+        for secret in
+            ["password", "DB_PASSWORD", "api_key", "apiKey", "key", "private-key", "authToken"]
+        {
+            assert!(KeyPath::Top.field(secret).is_secret(), "{secret}");
+            assert!(KeyPath::Top.field(secret).field("x").index(1).is_secret(), "{secret}");
+        }
+        for open in ["per_second", "keys_per_page", "pass_count", "name", ""] {
+            assert!(!KeyPath::Top.field(open).is_secret(), "{open}");
+        }
+    }
+}

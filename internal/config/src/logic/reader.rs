@@ -1,0 +1,394 @@
+//! Deserializes a configuration into its type, and collects the keys that the type does not use.
+//!
+//! Guarantee: errors and the list of unused keys contain the key and its origin. The value of a
+//! variable is converted to the expected type: if a string is expected, the text of the variable is
+//! used unchanged.
+//!
+//! Limits: `#[serde(flatten)]` and untagged enums buffer a table before they read it. Errors then
+//! refer to the whole table, and unused keys in it are not detected.
+
+use std::any::type_name;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Debug};
+use std::mem::discriminant;
+
+use macula_selector::closest;
+use serde::de::value::{MapDeserializer, StrDeserializer};
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess,
+    Unexpected, VariantAccess, Visitor,
+};
+use serde::forward_to_deserialize_any;
+use toml::Value;
+
+use super::deserialize_error::DeserializeError;
+use super::error::ConfigError;
+use super::location::{KeyPath, KeyStep, Origin};
+use super::value::{ConfigValue, ValueKind};
+
+/// The maximum number of recorded unused keys for each configuration.
+const MAX_UNUSED: usize = 16;
+
+type Result<T, E = DeserializeError> = std::result::Result<T, E>;
+
+/// Returns the deserialized value and its unused keys, at most [`MAX_UNUSED`].
+pub(crate) fn read<C: DeserializeOwned>(
+    node: &ConfigValue,
+    key: &KeyPath<'_>,
+) -> Result<(C, Vec<UnusedKey>), ConfigError> {
+    let (value, trace) = read_traced(node, key);
+    Ok((value.map_err(|error| error.into_error(key, node))?, trace.unused))
+}
+
+pub(crate) fn read_traced<C: DeserializeOwned>(
+    node: &ConfigValue,
+    key: &KeyPath<'_>,
+) -> (Result<C>, DeserializeTrace) {
+    let trace = RefCell::default();
+    let value = C::deserialize(ConfigReader { node, key, trace: &trace, siblings: &[] });
+    (value, trace.into_inner())
+}
+
+/// What a type has asked for while it was read, by path.
+#[derive(Default)]
+pub(crate) struct DeserializeTrace {
+    unused: Vec<UnusedKey>,
+    pub(crate) structs: BTreeMap<Vec<KeyStep>, TracedStruct>,
+    /// The numbers of fields of tuple structs and tuple variants.
+    pub(crate) tuples: BTreeMap<Vec<KeyStep>, usize>,
+    pub(crate) options: BTreeSet<Vec<KeyStep>>,
+    /// Equal for the keys that stand for one field of a struct.
+    pub(crate) field_ids: BTreeMap<Vec<KeyStep>, String>,
+}
+
+/// A struct or a struct variant that was read.
+pub(crate) struct TracedStruct {
+    pub(crate) type_name: &'static str,
+    /// The names and aliases of its fields.
+    pub(crate) fields: &'static [&'static str],
+}
+
+#[derive(Clone, Copy)]
+struct ConfigReader<'a> {
+    node: &'a ConfigValue,
+    key: &'a KeyPath<'a>,
+    trace: &'a RefCell<DeserializeTrace>,
+    /// The fields of the enclosing struct.
+    siblings: &'static [&'static str],
+}
+
+impl<'a> ConfigReader<'a> {
+    /// Returns the reader of a value inside this one.
+    fn child(self, key: &'a KeyPath<'a>, node: &'a ConfigValue) -> Self {
+        Self { node, key, siblings: &[], ..self }
+    }
+
+    /// Sets this value as the location of an error, unless a value inside it is.
+    fn locate(&self, error: DeserializeError) -> DeserializeError {
+        error.at(self.key, self.node)
+    }
+
+    /// Returns the text, if this can be read as a string.
+    fn text(&self) -> Option<&str> {
+        match (&self.node.kind, &self.node.raw) {
+            (_, Some(raw)) => Some(raw),
+            (ValueKind::Scalar(Value::String(text)), None) => Some(text),
+            _ => None,
+        }
+    }
+
+    // These functions are not generic, so that they are compiled once.
+    fn note_struct(&self, type_name: &'static str, fields: &'static [&'static str]) {
+        self.trace
+            .borrow_mut()
+            .structs
+            .insert(self.key.steps(), TracedStruct { type_name, fields });
+    }
+
+    fn note_tuple(&self, length: usize) {
+        self.trace.borrow_mut().tuples.insert(self.key.steps(), length);
+    }
+
+    fn note_option(&self) {
+        self.trace.borrow_mut().options.insert(self.key.steps());
+    }
+
+    fn note_unused(&self) {
+        let unused = &mut self.trace.borrow_mut().unused;
+        if unused.len() < MAX_UNUSED {
+            unused.push(UnusedKey::new(self.key, self.node, self.siblings.iter().copied()));
+        }
+    }
+
+    fn note_field(&self, name: &str, id: &dyn Debug) {
+        self.trace.borrow_mut().field_ids.insert(self.key.field(name).steps(), format!("{id:?}"));
+    }
+
+    fn table<'de, V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value> {
+        match &self.node.kind {
+            ValueKind::Table(nodes) => visitor.visit_map(TableReader {
+                table: self,
+                fields,
+                rest: nodes.iter(),
+                value: None,
+            }),
+            _ => self.deserialize_any(visitor),
+        }
+    }
+}
+
+impl<'de> Deserializer<'de> for ConfigReader<'_> {
+    type Error = DeserializeError;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        let visited = match &self.node.kind {
+            ValueKind::Scalar(Value::String(text)) => visitor.visit_str(text),
+            ValueKind::Scalar(Value::Integer(number)) => visitor.visit_i64(*number),
+            ValueKind::Scalar(Value::Float(number)) => visitor.visit_f64(*number),
+            ValueKind::Scalar(Value::Boolean(yes)) => visitor.visit_bool(*yes),
+            ValueKind::Scalar(Value::Datetime(time)) => visitor.visit_string(time.to_string()),
+            // `ValueKind` has variants of its own for these two.
+            ValueKind::Scalar(Value::Array(_) | Value::Table(_)) => visitor.visit_unit(),
+            ValueKind::Array(nodes) => {
+                let mut elements = ArrayReader { array: self, rest: nodes.iter().enumerate() };
+                visitor.visit_seq(&mut elements).and_then(|value| match elements.rest.len() {
+                    0 => Ok(value),
+                    rest => {
+                        let fewer = format!("an array of length {}", nodes.len() - rest);
+                        Err(de::Error::invalid_length(nodes.len(), &fewer.as_str()))
+                    }
+                })
+            }
+            ValueKind::Table(_) => self.table(&[], visitor),
+            ValueKind::None => visitor.visit_none(),
+        };
+        visited.map_err(|error| self.locate(error))
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.text() {
+            Some(text) => visitor.visit_str(text).map_err(|error| self.locate(error)),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_char<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.note_option();
+        let visited = match self.node.kind {
+            ValueKind::None => visitor.visit_none(),
+            _ => visitor.visit_some(self),
+        };
+        visited.map_err(|error| self.locate(error))
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value> {
+        self.note_tuple(length);
+        self.deserialize_any(visitor)
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value> {
+        visitor.visit_newtype_struct(self).map_err(|error| self.locate(error))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value> {
+        self.note_struct(type_name::<V::Value>(), fields);
+        let visited = match &self.node.kind {
+            // The date and time types of the crate `toml` expect a struct with one field.
+            ValueKind::Scalar(Value::Datetime(time)) => {
+                let entries = fields.iter().take(1).map(|&field| (field, time.to_string()));
+                visitor.visit_map(MapDeserializer::new(entries))
+            }
+            // Otherwise serde would assign the elements to the fields by position.
+            ValueKind::Array(_) => Err(de::Error::invalid_type(Unexpected::Seq, &visitor)),
+            _ => self.table(fields, visitor),
+        };
+        visited.map_err(|error| self.locate(error))
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value> {
+        let visited = match (&self.node.kind, self.text()) {
+            (ValueKind::Table(nodes), _) if nodes.len() == 1 => match nodes.iter().next() {
+                Some((name, node)) => {
+                    let key = self.key.field(name);
+                    visitor.visit_enum(VariantTable { name, content: self.child(&key, node) })
+                }
+                None => self.deserialize_any(visitor),
+            },
+            (_, Some(name)) => visitor.visit_enum(StrDeserializer::new(name)),
+            _ => self.deserialize_any(visitor),
+        };
+        visited.map_err(|error| self.locate(error))
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        self.note_unused();
+        visitor.visit_unit()
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 bytes byte_buf unit unit_struct seq
+        tuple map identifier
+    }
+}
+
+/// The elements of an array.
+struct ArrayReader<'a> {
+    array: ConfigReader<'a>,
+    rest: std::iter::Enumerate<std::slice::Iter<'a, ConfigValue>>,
+}
+
+impl<'de> SeqAccess<'de> for ArrayReader<'_> {
+    type Error = DeserializeError;
+
+    fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>> {
+        let Some((index, node)) = self.rest.next() else { return Ok(None) };
+        let key = self.array.key.index(index);
+        seed.deserialize(self.array.child(&key, node))
+            .map(Some)
+            .map_err(|error| error.at(&key, node))
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.rest.len())
+    }
+}
+
+/// The entries of a table.
+struct TableReader<'a> {
+    table: ConfigReader<'a>,
+    fields: &'static [&'static str],
+    rest: <&'a BTreeMap<String, ConfigValue> as IntoIterator>::IntoIter,
+    value: Option<(&'a str, &'a ConfigValue)>,
+}
+
+impl<'de> MapAccess<'de> for TableReader<'_> {
+    type Error = DeserializeError;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>> {
+        let Some((name, node)) = self.rest.next() else { return Ok(None) };
+        self.value = Some((name, node));
+        let read = seed.deserialize(StrDeserializer::<DeserializeError>::new(name));
+        let read = read.map_err(|error| error.at(&self.table.key.field(name), node))?;
+        if !self.fields.is_empty() {
+            // The derive reads a key as an enum with a variant for each field.
+            self.table.note_field(name, &discriminant(&read));
+        }
+        Ok(Some(read))
+    }
+
+    fn next_value_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<T::Value> {
+        let Some((name, node)) = self.value.take() else {
+            return Err(de::Error::custom("a value was asked for before its key"));
+        };
+        let key = self.table.key.field(name);
+        let reader = ConfigReader { siblings: self.fields, ..self.table.child(&key, node) };
+        seed.deserialize(reader).map_err(|error| error.at(&key, node))
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        Some(self.rest.len())
+    }
+}
+
+/// A variant with a value, written as a table of one key.
+struct VariantTable<'a> {
+    name: &'a str,
+    content: ConfigReader<'a>,
+}
+
+impl<'de, 'a> EnumAccess<'de> for VariantTable<'a> {
+    type Error = DeserializeError;
+    type Variant = ConfigReader<'a>;
+
+    fn variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<(T::Value, Self::Variant)> {
+        Ok((seed.deserialize(StrDeserializer::<DeserializeError>::new(self.name))?, self.content))
+    }
+}
+
+impl<'de> VariantAccess<'de> for ConfigReader<'_> {
+    type Error = DeserializeError;
+
+    fn unit_variant(self) -> Result<()> {
+        Err(self.locate(de::Error::custom("expected the name alone, without a value")))
+    }
+
+    fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value> {
+        seed.deserialize(self).map_err(|error| self.locate(error))
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value> {
+        self.deserialize_tuple_struct("", length, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value> {
+        self.deserialize_struct("", fields, visitor)
+    }
+}
+
+/// A key that a configuration does not use, probably because of a typo.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct UnusedKey {
+    pub(crate) key: String,
+    pub(crate) origin: Origin,
+    close: Option<String>,
+}
+
+impl UnusedKey {
+    pub(crate) fn new<'a>(
+        key: &KeyPath<'_>,
+        node: &ConfigValue,
+        known: impl Iterator<Item = &'a str>,
+    ) -> Self {
+        let close = match key {
+            KeyPath::Field(_, name) => closest(name, known),
+            _ => None,
+        };
+        Self { key: key.to_string(), origin: node.origin.clone(), close }
+    }
+}
+
+impl fmt::Display for UnusedKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "nobody asks for `{}` {}", self.key, self.origin)?;
+        match &self.close {
+            Some(close) => write!(f, ", did you mean `{close}`?"),
+            None => Ok(()),
+        }
+    }
+}

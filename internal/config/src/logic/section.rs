@@ -1,0 +1,303 @@
+//! The type, the defaults, the validation and the merge of the configuration of a service or a
+//! plugin.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use nebula_util::panics::panic_message;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use toml::Table;
+
+use super::error::{ConfigError, Invalid, SectionId};
+use super::given::{PLUGINS, RESERVED};
+use super::location::{KeyPath, KeyStep, Layer, Origin, is_secret_path};
+use super::losses::{LossCheck, RoundTripFn, round_trip};
+use super::reader::{UnusedKey, read};
+use super::serialize::{WrittenValue, serialize};
+use super::value::{ConfigValue, shown};
+
+type SectionFactory =
+    Box<dyn FnOnce(&SectionId) -> Result<SectionDefinition, ConfigError> + Send + Sync>;
+
+/// The description of a configuration: a type that serde can serialize and deserialize, its default
+/// values, and optionally validation and a custom merge.
+///
+/// ```
+/// # mod nebula { pub use nebula_config as config; }
+/// use nebula::config::{Invalid, Schema};
+///
+/// #[derive(serde::Deserialize, serde::Serialize)]
+/// struct Store {
+///     decimals: u8,
+/// }
+///
+/// let schema = Schema::checked(Store { decimals: 2 }, |store| match store.decimals {
+///     0..=12 => Ok(()),
+///     _ => Err(Invalid::new("decimals", "there are at most 12")),
+/// });
+/// # drop(schema);
+/// ```
+pub struct Schema {
+    make: SectionFactory,
+}
+
+impl Schema {
+    /// Creates a schema without further validation.
+    pub fn new<C>(defaults: C) -> Self
+    where
+        C: DeserializeOwned + Serialize + Send + Sync + 'static,
+    {
+        let make = move |part: &SectionId| SectionDefinition::new(part, defaults, None);
+        Self { make: Box::new(make) }
+    }
+
+    /// Creates a schema with validation. `check` must accept each whole configuration before it is
+    /// applied.
+    pub fn checked<C>(
+        defaults: C,
+        check: impl Fn(&C) -> Result<(), Invalid> + Send + Sync + 'static,
+    ) -> Self
+    where
+        C: DeserializeOwned + Serialize + Send + Sync + 'static,
+    {
+        let make =
+            move |part: &SectionId| SectionDefinition::new(part, defaults, Some(Box::new(check)));
+        Self { make: Box::new(make) }
+    }
+
+    /// Sets a custom merge. `merge` receives the current table and the table of the next layer, and
+    /// returns the final result. `None` selects the default merge, key by key.
+    pub fn merged(
+        self,
+        merge: impl Fn(&Table, &Table) -> Result<Option<Table>, String> + Send + Sync + 'static,
+    ) -> Self {
+        let make = move |part: &SectionId| Ok(self.section(part)?.merging(Arc::new(merge)));
+        Self { make: Box::new(make) }
+    }
+
+    #[doc(hidden)]
+    pub fn section(self, part: &SectionId) -> Result<SectionDefinition, ConfigError> {
+        (self.make)(part)
+    }
+}
+
+impl fmt::Debug for Schema {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Schema").finish_non_exhaustive()
+    }
+}
+
+/// A configuration value of any type.
+pub type AnyConfig = Arc<dyn Any + Send + Sync>;
+
+/// A custom merge of a section. It receives the current table and that of a later layer, and
+/// returns the final result, or `None` for the default merge.
+pub(crate) type CustomMergeFn =
+    Arc<dyn Fn(&Table, &Table) -> Result<Option<Table>, String> + Send + Sync>;
+
+/// Validates a deserialized configuration.
+pub(crate) type ValidateFn<C> = Box<dyn Fn(&C) -> Result<(), Invalid> + Send + Sync>;
+
+/// Deserializes and validates the merged values of a section.
+type CheckFn = dyn Fn(ConfigValue, &KeyPath<'_>, &SectionId) -> Result<CheckedSection, ConfigError>
+    + Send
+    + Sync;
+
+/// All sections of a configuration.
+pub type SectionDefinitions = BTreeMap<SectionId, SectionDefinition>;
+
+/// A section after all layers were merged, deserialized and validated.
+#[derive(Clone)]
+pub(crate) struct CheckedSection {
+    pub(crate) node: ConfigValue,
+    pub(crate) value: AnyConfig,
+    pub(crate) unused: Vec<UnusedKey>,
+}
+
+/// The definition of a section: its defaults, validation and merge.
+#[derive(Clone)]
+pub struct SectionDefinition {
+    code: ConfigValue,
+    check: Arc<CheckFn>,
+    round_trip: RoundTripFn,
+    merge: Option<CustomMergeFn>,
+}
+
+impl SectionDefinition {
+    /// Creates a section whose type serde deserializes and `validate` then validates.
+    ///
+    /// # Errors
+    ///
+    /// Values without a representation in TOML (see [`Patch::of`](crate::Patch::of)), exceeded
+    /// limits, and, in the configuration of a service, the key `plugins` or a reserved key.
+    pub(crate) fn new<C>(
+        part: &SectionId,
+        value: C,
+        validate: Option<ValidateFn<C>>,
+    ) -> Result<Self, ConfigError>
+    where
+        C: DeserializeOwned + Serialize + Send + Sync + 'static,
+    {
+        let written = guarded(part, "writes", || serialize(&value))?;
+        let written = written.map_err(|error| ConfigError::Unwritable {
+            what: format!("the configuration of {part} in the code"),
+            reason: error.to_string(),
+        })?;
+        let table = written.to_table();
+        let origin = Origin::whole(Layer::Code);
+        let mut reserved = RESERVED.into_iter().chain([PLUGINS]);
+        if *part == SectionId::Service
+            && let Some(key) = reserved.find(|&key| table.contains_key(key))
+        {
+            let key = key.to_owned();
+            return Err(ConfigError::Reserved { key, origin: Box::new(origin) });
+        }
+        let code = ConfigValue::from_value(table.into(), &origin)?;
+        let (defaults, value) = (code.clone(), Arc::new(value));
+        let check = move |node: ConfigValue, key: &KeyPath<'_>, part: &SectionId| {
+            // The type may not write all that it has, so the value itself counts as long as it can.
+            let (value, unused) = match node.same(&defaults) {
+                true => (Arc::clone(&value), Vec::new()),
+                false => {
+                    let node = LossCheck::new(&written, Layer::Code, &node, round_trip::<C>)
+                        .check_defaults(&defaults)
+                        .map_err(|path| not_written(key, &path, Layer::Code))?;
+                    let (value, unused) = guarded(part, "reads", || read::<C>(&node, key))??;
+                    (Arc::new(value), unused)
+                }
+            };
+            if let Some(validate) = &validate {
+                guarded(part, "validates", || validate(&value))?
+                    .map_err(|invalid| refusal(invalid, &node, key))?;
+            }
+            Ok(CheckedSection { node, value, unused })
+        };
+        Ok(Self { code, check: Arc::new(check), round_trip: round_trip::<C>, merge: None })
+    }
+
+    /// Sets a custom merge.
+    pub(crate) fn merging(mut self, merge: CustomMergeFn) -> Self {
+        self.merge = Some(merge);
+        self
+    }
+
+    /// Returns whether there is a custom merge. Updates must then be stored separately, because
+    /// they cannot be combined in advance.
+    pub(crate) fn has_merge(&self) -> bool {
+        self.merge.is_some()
+    }
+
+    /// Returns whether both sections have the same validation.
+    pub(crate) fn is_checked_like(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.check, &other.check)
+    }
+
+    /// Merges updates in their order into `base`, or into the defaults.
+    pub(crate) fn fold<'a>(
+        &self,
+        part: &SectionId,
+        base: Option<&ConfigValue>,
+        updates: impl Iterator<Item = &'a ConfigValue>,
+    ) -> Result<ConfigValue, ConfigError> {
+        let mut current = base.unwrap_or(&self.code).clone();
+        for update in updates {
+            match self.custom_merge(part, &current, update)? {
+                Some(merged) => current = merged,
+                None => current.merge(update.clone()),
+            }
+        }
+        Ok(current)
+    }
+
+    /// Calls the custom merge, if there is one.
+    fn custom_merge(
+        &self,
+        part: &SectionId,
+        current: &ConfigValue,
+        update: &ConfigValue,
+    ) -> Result<Option<ConfigValue>, ConfigError> {
+        let Some(merge) = &self.merge else { return Ok(None) };
+        let refused = |reason| ConfigError::Merge {
+            part: part.to_string(),
+            origin: Box::new(update.origin.clone()),
+            reason,
+        };
+        let (old, new) = (current.to_table(), update.to_table());
+        let merged = guarded(part, "merges", || merge(&old, &new))?.map_err(refused)?;
+        let Some(merged) = merged else { return Ok(None) };
+        let mut node = ConfigValue::from_value(merged.into(), &update.origin)?;
+        node.attribute(Some(current), Some(update));
+        Ok(Some(node))
+    }
+
+    /// Deserializes and validates a merged table.
+    pub(crate) fn check(
+        &self,
+        part: &SectionId,
+        node: ConfigValue,
+    ) -> Result<CheckedSection, ConfigError> {
+        with_key(part, |key| (self.check)(node, key, part))
+    }
+
+    /// Checks that the merged table has all values of a patch in this layer.
+    pub(crate) fn check_patch(
+        &self,
+        part: &SectionId,
+        patch: &WrittenValue,
+        layer: Layer,
+        node: &ConfigValue,
+    ) -> Result<(), ConfigError> {
+        match LossCheck::new(patch, layer, node, self.round_trip).lost_in_patch() {
+            Some(path) => Err(with_key(part, |key| not_written(key, &path, layer))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Calls `run` with the path of a section.
+fn with_key<T>(part: &SectionId, run: impl FnOnce(&KeyPath<'_>) -> T) -> T {
+    match part {
+        SectionId::Service => run(&KeyPath::Top),
+        SectionId::Plugin(name) => run(&KeyPath::Top.field(PLUGINS).field(name)),
+    }
+}
+
+fn not_written(section: &KeyPath<'_>, path: &[KeyStep], layer: Layer) -> ConfigError {
+    ConfigError::NotWritten { key: section.join(path), origin: Box::new(Origin::whole(layer)) }
+}
+
+/// Converts an error of `validate`.
+fn refusal(invalid: Invalid, node: &ConfigValue, key: &KeyPath<'_>) -> ConfigError {
+    let Invalid { key: path, message: reason } = invalid;
+    let key = match (key.to_string(), path.as_str()) {
+        (section, "") => section,
+        (section, path) if section.is_empty() => path.to_owned(),
+        (section, path) => format!("{section}.{path}"),
+    };
+    match node.find(&path) {
+        None => ConfigError::Missing { key, reason: Some(reason) },
+        Some(node) => ConfigError::Invalid {
+            value: shown(node, is_secret_path(&key)),
+            key,
+            origin: Box::new(node.origin.clone()),
+            reason,
+        },
+    }
+}
+
+/// Runs code of the application and converts its panic to an error.
+fn guarded<T>(
+    part: &SectionId,
+    task: &'static str,
+    run: impl FnOnce() -> T,
+) -> Result<T, ConfigError> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| ConfigError::Panicked {
+        part: part.to_string(),
+        task,
+        message: panic_message(panic),
+    })
+}

@@ -1,0 +1,322 @@
+//! A tree of configuration values with their origins, and how messages show a value.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use nebula_util::text::Safe;
+use toml::{Table, Value};
+
+use super::error::ConfigError;
+use super::location::{KeyPath, KeyStep, MAX_DEPTH, MAX_VALUES, Origin};
+
+/// A value with its origin. Nested values have their own origins.
+#[derive(Clone)]
+pub(crate) struct ConfigValue {
+    pub(crate) kind: ValueKind,
+    pub(crate) origin: Origin,
+    /// The text of the variable, for a value that was not written as a string. It is used if a
+    /// string is expected (`007`, not `7`).
+    pub(crate) raw: Option<Arc<str>>,
+    /// Whether this table replaced another value. It then replaces the values of lower layers
+    /// instead of being merged with them. This keeps the merge associative.
+    pub(crate) replaces: bool,
+}
+
+#[derive(Clone)]
+pub(crate) enum ValueKind {
+    /// Neither an array nor a table.
+    Scalar(Value),
+    Array(Vec<ConfigValue>),
+    Table(BTreeMap<String, ConfigValue>),
+    /// An `Option` without a value. No layer has it: it is only put in for the reader.
+    None,
+}
+
+impl ConfigValue {
+    pub(crate) fn new(kind: ValueKind, origin: Origin) -> Self {
+        Self { kind, origin, raw: None, replaces: false }
+    }
+
+    pub(crate) fn empty(origin: Origin) -> Self {
+        Self::new(ValueKind::Table(BTreeMap::new()), origin)
+    }
+
+    /// Converts a value that has a single origin, and checks the limits.
+    pub(crate) fn from_value(value: Value, origin: &Origin) -> Result<Self, ConfigError> {
+        ValueBudget::new().value(value, origin, &KeyPath::Top)
+    }
+
+    pub(crate) fn to_value(&self) -> Value {
+        match &self.kind {
+            ValueKind::Scalar(value) => value.clone(),
+            ValueKind::Array(nodes) => Value::Array(nodes.iter().map(Self::to_value).collect()),
+            ValueKind::Table(_) | ValueKind::None => Value::Table(self.to_table()),
+        }
+    }
+
+    /// Returns the table without origins. Returns an empty table for other values.
+    pub(crate) fn to_table(&self) -> Table {
+        match &self.kind {
+            ValueKind::Table(nodes) => {
+                nodes.iter().map(|(k, n)| (k.clone(), n.to_value())).collect()
+            }
+            _ => Table::new(),
+        }
+    }
+
+    /// Checks the limits of a value that was put together from several ones.
+    pub(crate) fn check_limits(&self) -> Result<(), ConfigError> {
+        if self.count() > MAX_VALUES {
+            return Err(ConfigError::TooMany { layer: self.origin.layer() });
+        }
+        ValueBudget::new().enter_all(self, &KeyPath::Top)
+    }
+
+    /// Returns the number of values, including this one.
+    pub(crate) fn count(&self) -> usize {
+        1 + match &self.kind {
+            ValueKind::Scalar(_) | ValueKind::None => 0,
+            ValueKind::Array(nodes) => nodes.iter().map(Self::count).sum(),
+            ValueKind::Table(nodes) => nodes.values().map(Self::count).sum(),
+        }
+    }
+
+    /// Returns the entry of this table with this name.
+    pub(crate) fn get(&self, name: &str) -> Option<&Self> {
+        match &self.kind {
+            ValueKind::Table(nodes) => nodes.get(name),
+            _ => None,
+        }
+    }
+
+    /// Returns the value at a path in text form (`pool.sizes[2]`), if it exists.
+    pub(crate) fn find(&self, path: &str) -> Option<&Self> {
+        path.split('.').filter(|step| !step.is_empty()).try_fold(self, |at, step| {
+            let mut parts = step.split('[');
+            let named = at.get(parts.next()?)?;
+            parts.try_fold(named, |at, index| match &at.kind {
+                ValueKind::Array(nodes) => {
+                    nodes.get(index.strip_suffix(']')?.parse::<usize>().ok()?)
+                }
+                _ => None,
+            })
+        })
+    }
+
+    /// Sets the value at a path. Does nothing if there is no table or element for it.
+    pub(crate) fn put(&mut self, path: &[KeyStep], kind: ValueKind) {
+        let Some((step, rest)) = path.split_first() else {
+            *self = Self::new(kind, self.origin.clone());
+            return;
+        };
+        let next = match (step, &mut self.kind) {
+            (KeyStep::Field(name), ValueKind::Table(nodes)) if rest.is_empty() => {
+                nodes.insert(name.clone(), Self::new(kind, self.origin.clone()));
+                return;
+            }
+            (KeyStep::Field(name), ValueKind::Table(nodes)) => nodes.get_mut(name),
+            (KeyStep::Index(index), ValueKind::Array(nodes)) => nodes.get_mut(*index),
+            _ => None,
+        };
+        if let Some(next) = next {
+            next.put(rest, kind);
+        }
+    }
+
+    /// Returns whether both values are equal for readers. Origins are ignored.
+    pub(crate) fn same(&self, other: &Self) -> bool {
+        self.raw == other.raw && self.same_kind(other)
+    }
+
+    fn same_kind(&self, other: &Self) -> bool {
+        match (&self.kind, &other.kind) {
+            // NaN is not equal to itself, so the bits are compared.
+            (ValueKind::Scalar(Value::Float(a)), ValueKind::Scalar(Value::Float(b))) => {
+                a.to_bits() == b.to_bits()
+            }
+            (ValueKind::Scalar(a), ValueKind::Scalar(b)) => a == b,
+            (ValueKind::Array(a), ValueKind::Array(b)) => {
+                a.len() == b.len() && a.iter().zip(b).all(|(a, b)| a.same(b))
+            }
+            (ValueKind::Table(a), ValueKind::Table(b)) => {
+                a.len() == b.len()
+                    && a.iter().zip(b).all(|((k, a), (other, b))| k == other && a.same(b))
+            }
+            _ => false,
+        }
+    }
+
+    /// Merges a later layer into this one. Tables are merged key by key, to any depth; all other
+    /// values, including arrays, are replaced.
+    ///
+    /// The merge is associative, so that updates can be merged with each other first.
+    pub(crate) fn merge(&mut self, over: Self) {
+        match (&mut self.kind, over) {
+            (
+                ValueKind::Table(nodes),
+                Self { kind: ValueKind::Table(others), origin, replaces: false, .. },
+            ) => {
+                for (name, other) in others {
+                    match nodes.get_mut(&name) {
+                        Some(node) => node.merge(other),
+                        None => drop(nodes.insert(name, other)),
+                    }
+                }
+                self.origin = origin;
+                // The raw text belongs only to a part of the table.
+                self.raw = None;
+            }
+            (_, over) => *self = Self { replaces: true, ..over },
+        }
+    }
+
+    /// Restores the origins of the result of a custom merge of `current` and `update`. Values that
+    /// are equal to those in `update` or in `current` receive their origins, in this order. Other
+    /// values keep their own origin.
+    pub(crate) fn attribute<'a>(&mut self, current: Option<&'a Self>, update: Option<&'a Self>) {
+        for known in [update, current].into_iter().flatten() {
+            // A table is attributed by its values.
+            if !matches!(self.kind, ValueKind::Table(_)) && self.same_kind(known) {
+                *self = known.clone();
+                return;
+            }
+        }
+        if let ValueKind::Table(nodes) = &mut self.kind {
+            for (name, node) in nodes {
+                let of = |known: Option<&'a Self>| known.and_then(|known| known.get(name));
+                node.attribute(of(current), of(update));
+            }
+        }
+        if let (ValueKind::Array(nodes), Some(ValueKind::Array(known))) =
+            (&mut self.kind, current.map(|current| &current.kind))
+        {
+            let kept = nodes.iter_mut().zip(known).filter(|(node, known)| node.same_kind(known));
+            kept.for_each(|(node, known)| node.clone_from(known));
+        }
+    }
+}
+
+/// The remaining number of values that a layer may have.
+pub(crate) struct ValueBudget(usize);
+
+impl ValueBudget {
+    pub(crate) fn new() -> Self {
+        Self(MAX_VALUES)
+    }
+
+    /// Counts one value and checks its depth.
+    pub(crate) fn enter(&mut self, key: &KeyPath<'_>, origin: &Origin) -> Result<(), ConfigError> {
+        if key.depth() > MAX_DEPTH {
+            return Err(ConfigError::TooDeep {
+                key: key.to_string(),
+                origin: Box::new(origin.clone()),
+            });
+        }
+        self.0 = self.0.checked_sub(1).ok_or(ConfigError::TooMany { layer: origin.layer() })?;
+        Ok(())
+    }
+
+    fn enter_all(&mut self, node: &ConfigValue, key: &KeyPath<'_>) -> Result<(), ConfigError> {
+        self.enter(key, &node.origin)?;
+        match &node.kind {
+            ValueKind::Scalar(_) | ValueKind::None => Ok(()),
+            ValueKind::Array(nodes) => {
+                nodes.iter().enumerate().try_for_each(|(i, it)| self.enter_all(it, &key.index(i)))
+            }
+            ValueKind::Table(nodes) => {
+                nodes.iter().try_for_each(|(name, it)| self.enter_all(it, &key.field(name)))
+            }
+        }
+    }
+
+    fn value(
+        &mut self,
+        value: Value,
+        origin: &Origin,
+        key: &KeyPath<'_>,
+    ) -> Result<ConfigValue, ConfigError> {
+        self.enter(key, origin)?;
+        let kind = match value {
+            Value::Array(values) => {
+                let nodes = values.into_iter().enumerate();
+                let nodes = nodes.map(|(i, v)| self.value(v, origin, &key.index(i)));
+                ValueKind::Array(nodes.collect::<Result<_, _>>()?)
+            }
+            Value::Table(values) => {
+                let nodes = values.into_iter().map(|(name, v)| {
+                    let node = self.value(v, origin, &key.field(&name))?;
+                    Ok((name, node))
+                });
+                ValueKind::Table(nodes.collect::<Result<_, _>>()?)
+            }
+            scalar => ValueKind::Scalar(scalar),
+        };
+        Ok(ConfigValue::new(kind, origin.clone()))
+    }
+}
+
+/// The maximum number of characters of a string that are shown.
+const SHOWN: usize = 64;
+
+/// Formats a value: scalars are cut to 64 characters. Arrays, tables and possible secrets are
+/// described only by their kind.
+pub(crate) fn shown(node: &ConfigValue, secret: bool) -> String {
+    let scalar = match &node.kind {
+        ValueKind::Array(nodes) => return format!("an array of length {}", nodes.len()),
+        ValueKind::None => return "`None`".to_owned(),
+        ValueKind::Table(_) => return "a table".to_owned(),
+        ValueKind::Scalar(scalar) if secret || has_credentials(scalar) => {
+            return format!("a hidden {}", scalar.type_str());
+        }
+        ValueKind::Scalar(scalar) => scalar,
+    };
+    match scalar {
+        Value::String(text) if text.chars().nth(SHOWN).is_some() => {
+            let cut: String = text.chars().take(SHOWN).collect();
+            format!("\"{}…\"", Safe(&cut))
+        }
+        Value::String(text) => format!("\"{}\"", Safe(text)),
+        Value::Integer(number) => number.to_string(),
+        Value::Float(number) => format!("{number:?}"),
+        Value::Boolean(yes) => yes.to_string(),
+        Value::Datetime(time) => time.to_string(),
+        Value::Array(_) | Value::Table(_) => scalar.type_str().to_owned(),
+    }
+}
+
+/// Returns whether this looks like a URL with a password: `postgres://user:word@host`.
+fn has_credentials(value: &Value) -> bool {
+    value.as_str().and_then(|text| text.split_once("://")).is_some_and(|(_, at)| at.contains('@'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::location::{Layer, Origin};
+    use super::*;
+
+    fn of(value: impl Into<Value>, secret: bool) -> String {
+        let node = ConfigValue::from_value(value.into(), &Origin::whole(Layer::Start));
+        shown(&node.unwrap_or_else(|_| panic!("within the bounds")), secret)
+    }
+
+    #[test]
+    fn messages_cut_strings_to_64_characters_and_only_describe_arrays_and_tables() {
+        assert_eq!(of("many", false), r#""many""#);
+        assert_eq!(of("x".repeat(64), false), format!("\"{}\"", "x".repeat(64)));
+        assert_eq!(of("é".repeat(65), false), format!("\"{}…\"", "é".repeat(64)));
+        assert_eq!(of("a\u{1b}[2J", false), r#""a\u{1b}[2J""#);
+        assert_eq!(of(3, false), "3");
+        assert_eq!(of(1.0, false), "1.0");
+        assert_eq!(of(true, false), "true");
+        assert_eq!(of(vec![1, 2], false), "an array of length 2");
+        assert_eq!(of(toml::Table::new(), false), "a table");
+    }
+
+    #[test]
+    fn messages_hide_secrets_and_urls_with_a_password() {
+        assert_eq!(of("hunter2", true), "a hidden string");
+        assert_eq!(of(1234, true), "a hidden integer");
+        assert_eq!(of("postgres://ada:hunter2@db/users", false), "a hidden string");
+        assert_eq!(of("postgres://db/users", false), r#""postgres://db/users""#);
+    }
+}

@@ -1,0 +1,162 @@
+//! Compares what a type writes with the schema of what it reads.
+//!
+//! They differ with `rename(serialize = ..)`, or `into` another type than `from`. A part that does
+//! not fit becomes a gap, so that no client relies on it. Only the keywords for the form of a value
+//! are checked, not those for lengths and formats.
+
+use serde_json::Value;
+
+use crate::definitions::{SchemaDefinitions, gap, referred};
+
+/// The most comparisons for one value, and the most schemas that are entered one inside the other.
+const MAX_STEPS: usize = 100_000;
+const MAX_DEPTH: usize = 384;
+/// The most parts that are replaced for one value. After that, the whole schema is.
+const MAX_REPAIRS: usize = 64;
+
+/// The part of a schema that a value does not fit.
+struct Misfit {
+    /// The definition that has the part; `None` for the schema itself.
+    definition: Option<String>,
+    /// The steps to the part, from the innermost one on.
+    steps: Vec<String>,
+    /// Whether the value is of another kind, and not just wrong further inside.
+    is_other_kind: bool,
+}
+
+impl Misfit {
+    fn here() -> Self {
+        Self { definition: None, steps: Vec::new(), is_other_kind: true }
+    }
+
+    fn below(mut self, steps: &[&str]) -> Self {
+        if self.definition.is_none() {
+            self.steps.extend(steps.iter().rev().map(|step| (*step).to_owned()));
+        }
+        Self { is_other_kind: false, ..self }
+    }
+}
+
+/// Replaces the parts of the schema that the value does not fit.
+pub(super) fn widen(schema: &mut Value, definitions: &mut SchemaDefinitions, value: &Value) {
+    let why = "the type writes another form than it reads";
+    for _ in 0..MAX_REPAIRS {
+        let mut check = Check { definitions, steps: 0 };
+        let Err(misfit) = check.fit(schema, value, 0) else { return };
+        let whole = match &misfit.definition {
+            Some(name) => definitions.0.get_mut(name),
+            None => Some(&mut *schema),
+        };
+        let part = misfit.steps.iter().rev().fold(whole, |part, step| match part? {
+            Value::Array(all) => all.get_mut(step.parse::<usize>().ok()?),
+            other => other.get_mut(step),
+        });
+        let Some(part) = part else { break };
+        *part = gap(why);
+    }
+    *schema = gap(why);
+}
+
+struct Check<'d> {
+    definitions: &'d SchemaDefinitions,
+    steps: usize,
+}
+
+impl Check<'_> {
+    fn fit(&mut self, schema: &Value, value: &Value, depth: usize) -> Result<(), Misfit> {
+        self.steps += 1;
+        if self.steps > MAX_STEPS || depth > MAX_DEPTH {
+            return Ok(());
+        }
+        if let Some((name, schema)) =
+            referred(schema).and_then(|it| Some((it, self.definitions.get(it)?)))
+        {
+            return self.fit(schema, value, depth + 1).map_err(|mut misfit| {
+                misfit.definition.get_or_insert_with(|| name.to_owned());
+                misfit
+            });
+        }
+        if !is_of_kind(schema, value) {
+            return Err(Misfit::here());
+        }
+        for keyword in ["anyOf", "oneOf"] {
+            if let Some(Value::Array(all)) = schema.get(keyword) {
+                self.fit_one(keyword, all, value, depth + 1)?;
+            }
+        }
+        // The schema at these steps, if there is one.
+        let mut fit = |steps: &[&str], part: Option<&Value>, value| match part {
+            Some(part) => self.fit(part, value, depth + 1).map_err(|misfit| misfit.below(steps)),
+            None => Ok(()),
+        };
+        match value {
+            Value::Array(items) => items.iter().enumerate().try_for_each(|(at, item)| match schema
+                .get("prefixItems")
+                .and_then(|all| all.get(at))
+            {
+                None => fit(&["items"], schema.get("items"), item),
+                own => fit(&["prefixItems", &at.to_string()], own, item),
+            }),
+            Value::Object(entries) => {
+                entries.iter().try_for_each(|(name, value)| match property(schema, name) {
+                    None => {
+                        fit(&["additionalProperties"], schema.get("additionalProperties"), value)
+                    }
+                    own => fit(&["properties", name], own, value),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn fit_one(
+        &mut self,
+        keyword: &str,
+        all: &[Value],
+        value: &Value,
+        depth: usize,
+    ) -> Result<(), Misfit> {
+        let mut nearest = None;
+        for (at, schema) in all.iter().enumerate() {
+            match self.fit(schema, value, depth) {
+                Ok(()) => return Ok(()),
+                Err(misfit) if misfit.is_other_kind => {}
+                Err(misfit) => {
+                    nearest = nearest.or(Some(misfit.below(&[keyword, &at.to_string()])))
+                }
+            }
+        }
+        Err(nearest.unwrap_or_else(Misfit::here))
+    }
+}
+
+fn property<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
+    schema.get("properties")?.get(name)
+}
+
+/// Whether the value has the type, the tag and the fields of the schema.
+fn is_of_kind(schema: &Value, value: &Value) -> bool {
+    let has_type = match schema.get("type").and_then(Value::as_str) {
+        Some("null") => value.is_null(),
+        Some("boolean") => value.is_boolean(),
+        Some("integer") => value.as_f64().is_some_and(|number| number.fract() == 0.0),
+        Some("number") => value.is_number(),
+        Some("string") => value.is_string(),
+        Some("array") => value.is_array(),
+        Some("object") => value.is_object(),
+        _ => true,
+    };
+    let list = |keyword| schema.get(keyword).and_then(Value::as_array);
+    let is_closed = schema.get("additionalProperties") == Some(&Value::Bool(false));
+    let fits = |(name, value): (&String, &Value)| match property(schema, name) {
+        Some(own) => own.get("const").is_none_or(|tag| tag == value),
+        None => !is_closed,
+    };
+    let has_fields = value.as_object().is_none_or(|entries| {
+        let mut required = list("required").into_iter().flatten().filter_map(Value::as_str);
+        required.all(|name| entries.contains_key(name)) && entries.iter().all(fits)
+    });
+    let has_length =
+        (list("prefixItems").zip(value.as_array())).is_none_or(|(a, b)| a.len() <= b.len());
+    has_type && has_fields && has_length && list("enum").is_none_or(|all| all.contains(value))
+}

@@ -1,0 +1,196 @@
+//! Lists, tuples, maps, and enums without a tag.
+
+use serde_json::{Map, Value, json};
+
+use crate::definitions::{gap, with_gap};
+use crate::explorer::{Explorer, Found, MAX_SAMPLES};
+use crate::notes::Note;
+use crate::objects::kinds;
+use crate::place::{Place, Step};
+use crate::sample::{Sample, UNKNOWN};
+use crate::wanted::{Kind, Wanted, pascal_case};
+
+/// The most items of a tuple that are described.
+const MAX_ELEMENTS: usize = 128;
+/// Longer tuples of one type are written like lists.
+const MAX_LISTED: usize = 4;
+/// The most parts in all samples of one struct or tuple.
+const MAX_PARTS: usize = 2048;
+
+/// Rows with one sample of each part, in which each sample occurs if there is room.
+/// Parts without any are `None`.
+pub(super) fn combinations<'f>(
+    parts: &'f [&'f Found],
+) -> impl Iterator<Item = impl Iterator<Item = Option<Sample>>> + 'f {
+    let rows = parts.iter().map(|part| part.samples.len()).max().unwrap_or(0);
+    (0..rows.min(MAX_PARTS / parts.len().max(1)).clamp(1, MAX_SAMPLES)).map(move |row| {
+        parts
+            .iter()
+            .map(move |part| part.samples.get(row.checked_rem(part.samples.len())?).cloned())
+    })
+}
+
+impl Explorer<'_, '_> {
+    pub(super) fn list(&mut self, place: &Place) -> Found {
+        let item = self.part(place, Step::Item, "");
+        let lengths = [0, 1, 2, 3].into_iter();
+        let mut lists =
+            lengths.map(|length| Sample::list(item.least.iter().cycle().take(length).cloned()));
+        let least = self.first_accepted(place, &mut lists);
+        let lists = item.samples.iter().map(|item| Sample::list([item.clone()]));
+        let samples = lists.chain(least.clone()).collect();
+        Found { schema: object([("type", "array".into()), ("items", item.schema)]), least, samples }
+    }
+
+    pub(super) fn tuple(&mut self, place: &Place, length: Option<usize>) -> Found {
+        let (mut parts, mut before) = (Vec::new(), Vec::new());
+        let is_complete = loop {
+            let is_complete = match length {
+                Some(length) => parts.len() == length,
+                None => !parts.is_empty() && self.accepts(place, &Sample::list(before.clone())),
+            };
+            if is_complete || before.len() < parts.len() || parts.len() == MAX_ELEMENTS {
+                break is_complete;
+            }
+            let part = self.part(place, Step::Element(before.clone()), "");
+            before.extend(part.least.clone());
+            parts.push(part);
+        };
+        let items: Vec<_> = parts.iter().map(|part| part.schema.clone()).collect();
+        let count = Value::from(items.len());
+        let items = match items.first() {
+            None => ("items", json!({})),
+            Some(first) if items.len() > MAX_LISTED && items.iter().all(|item| item == first) => {
+                ("items", first.clone())
+            }
+            Some(_) => ("prefixItems", items.into()),
+        };
+        if !is_complete {
+            let schema = json!({ "type": "array" });
+            return Found::new(with_gap(schema, "an item of the tuple accepts no sample"), None);
+        }
+        let bounds = [("minItems", count.clone()), ("maxItems", count)];
+        let schema = object([("type", "array".into()), items].into_iter().chain(bounds));
+        let least = self.first_accepted(place, &mut [Sample::list(before)].into_iter());
+        let parts: Vec<_> = parts.iter().collect();
+        let samples = combinations(&parts).map(|row| Sample::list(row.flatten())).collect();
+        Found { schema, least, samples }
+    }
+
+    pub(super) fn map(&mut self, place: &Place) -> Found {
+        let (keys, probed) = self.probe(place.child(Step::Key, "key"));
+        if matches!(probed.notes.first(), Some(Note::Asked(it)) if it.kind == Kind::Identifier) {
+            return self.object(place, None, 1);
+        }
+        let key = self.explore(keys, &probed);
+        let value = match key.least.clone() {
+            Some(key) => self.part(place, Step::Value(Vec::new(), key), ""),
+            None => Found::gap("the keys of the map accept no sample"),
+        };
+        let entry = |value: &Sample| Some(Sample::map([(key.least.clone()?, value.clone())]));
+        let maps = [Some(Sample::map([])), value.least.as_ref().and_then(entry)];
+        let least = self.first_accepted(place, &mut maps.into_iter().flatten());
+        let samples = value.samples.iter().filter_map(entry).chain(least.clone()).collect();
+        let keywords = [("type", "object".into()), ("additionalProperties", value.schema)];
+        let names = match (key.schema.get("type").and_then(Value::as_str), &key.least) {
+            (Some("integer"), _) if key.schema.get("minimum") == Some(&json!(0)) => {
+                Some(json!({ "pattern": "^(0|[1-9][0-9]*)$" }))
+            }
+            (Some("integer"), _) => Some(json!({ "pattern": "^(0|-?[1-9][0-9]*)$" })),
+            (Some("boolean"), _) => Some(json!({ "enum": ["true", "false"] })),
+            (_, Some(Sample::List(_) | Sample::Map(_))) => {
+                return Found::new(gap("JSON has no form for the keys of this map"), least);
+            }
+            (_, Some(Sample::Text(_))) if key.schema != json!({ "type": "string" }) => {
+                Some(key.schema)
+            }
+            _ => None,
+        };
+        let names = names.map(|names| ("propertyNames", names));
+        Found { schema: object(keywords.into_iter().chain(names)), least, samples }
+    }
+
+    /// The lists of variants that the types at a place name when they refuse an unknown one.
+    pub(super) fn variants(&mut self, place: &Place) -> Vec<&'static str> {
+        let mut all = Vec::new();
+        for note in self.offer(place, Sample::text(UNKNOWN)).notes {
+            if let Note::Variants(variants) = note {
+                let new: Vec<_> = variants.iter().filter(|name| !all.contains(*name)).collect();
+                all.extend(new);
+            }
+        }
+        all
+    }
+
+    pub(super) fn enumeration(&mut self, place: &Place, listed: Option<&[&'static str]>) -> Found {
+        if let Some(variants) = listed {
+            let takes_others = self.accepts(place, &Sample::text(UNKNOWN));
+            return self.enum_with(place, variants, takes_others);
+        }
+        let variants = self.variants(place);
+        if variants.is_empty() {
+            let least = self.first_accepted(place, &mut [Sample::text(UNKNOWN)].into_iter());
+            let schema = json!({ "anyOf": [{ "type": "string" }, { "type": "object" }] });
+            return Found::new(with_gap(schema, "the variants of an enum with `other`"), least);
+        }
+        // A buffer does not pass on the name of an enum.
+        let has_content = !variants.iter().all(|name| self.is_unit(place, name));
+        let mut wanted = Wanted::plain(Kind::Enum(None));
+        if has_content {
+            wanted.name =
+                Some(place.name.clone()).filter(|it| !it.is_empty()).unwrap_or("Value".into());
+            wanted.identity = format!("enum {variants:?}");
+        }
+        self.once(place, &wanted, &mut |explorer, place| {
+            explorer.enum_with(place, &variants, false)
+        })
+    }
+
+    /// Whether a variant has no content.
+    fn is_unit(&mut self, place: &Place, name: &str) -> bool {
+        let is_accepted = self.accepts(place, &Sample::text(name));
+        if !is_accepted || !self.accepts(place, &Sample::text(UNKNOWN)) {
+            return is_accepted;
+        }
+        // An `untagged` variant that takes any text may have taken the name.
+        let (_, content) = self.probe(place.child(Step::Value(Vec::new(), Sample::text(name)), ""));
+        kinds(&content).contains(&Kind::Null)
+    }
+
+    fn enum_with(&mut self, place: &Place, variants: &[&str], takes_others: bool) -> Found {
+        let (units, others): (Vec<&str>, Vec<&str>) =
+            variants.iter().partition(|name| self.is_unit(place, name));
+        let mut all = Vec::new();
+        if !units.is_empty() {
+            let keyword = if takes_others { "examples" } else { "enum" };
+            let samples: Vec<_> = units.iter().map(|name| Sample::text(name)).collect();
+            let schema = json!({ "type": "string", keyword: units });
+            all.push(Found { schema, least: samples.first().cloned(), samples });
+        }
+        for name in others {
+            let content = self.part(place, Step::Value(Vec::new(), Sample::text(name)), name);
+            let within = |content: &Sample| Sample::map([(Sample::text(name), content.clone())]);
+            let least = self.first_accepted(place, &mut content.least.iter().map(within));
+            let samples = content.samples.iter().map(within).collect();
+            let schema = object([
+                ("type", "object".into()),
+                ("properties", object([(name, content.schema)])),
+                ("required", json!([name])),
+                ("additionalProperties", false.into()),
+            ]);
+            let schema =
+                self.define(&pascal_case(&format!("{} {name} Variant", place.name)), schema);
+            all.push(Found { schema, least, samples });
+        }
+        Found::union("oneOf", all)
+    }
+}
+
+/// An object with these entries. Unlike `json!`, it does not copy them.
+pub(super) fn object<'k>(entries: impl IntoIterator<Item = (&'k str, Value)>) -> Value {
+    let mut all = Map::new();
+    for (key, value) in entries {
+        all.insert(key.to_owned(), value);
+    }
+    all.into()
+}

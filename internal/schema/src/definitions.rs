@@ -1,0 +1,263 @@
+//! Schemas by name, and the references between them.
+//!
+//! They may come from other nodes, so no reference has to lead anywhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+const DEFINITIONS: &str = "$defs";
+const REFERENCE: &str = "$ref";
+const PREFIX: &str = "#/$defs/";
+/// How the `description` of a part begins whose form is not known.
+const GAP: &str = "Not described: ";
+
+/// The JSON schemas of structs and enums, by their names. Other schemas refer to one as
+/// `{"$ref": "#/$defs/Order"}`. Needs the feature `json`.
+///
+/// ```
+/// # #[derive(serde::Deserialize, serde::Serialize)]
+/// # struct Order { id: u64 }
+/// # mod nebula {
+/// #     pub use nebula_schema as nodes;
+/// #     pub mod codec {
+/// #         pub fn json_schema<T: nebula_codec::wire::Wire>() -> serde_json::Value {
+/// #             nebula_schema::standalone_schema(nebula_schema::read_value::<T>)
+/// #         }
+/// #     }
+/// # }
+/// let mut definitions = nebula::nodes::SchemaDefinitions::default();
+/// let list = definitions.add(nebula::codec::json_schema::<Vec<Order>>());
+/// assert_eq!(list["items"]["$ref"], "#/$defs/Order");
+/// assert_eq!(definitions.get("Order").unwrap()["required"][0], "id");
+/// ```
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(transparent)]
+pub struct SchemaDefinitions(pub(super) BTreeMap<String, Value>);
+
+impl SchemaDefinitions {
+    /// The schema with this name.
+    pub fn get(&self, name: &str) -> Option<&Value> {
+        self.0.get(name)
+    }
+
+    /// All names with their schemas, in the order of the names.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Value)> {
+        self.0.iter().map(|(name, schema)| (&**name, schema))
+    }
+
+    /// The schema with the definitions that it needs in `$defs`, so that a validator can use it.
+    pub fn standalone(&self, schema: &Value) -> Value {
+        let needed = self.needed(schema).map(|(name, schema)| (name.to_owned(), schema.clone()));
+        let (needed, mut schema) = (needed.collect::<Map<_, _>>(), schema.clone());
+        if let Some(keywords) = schema.as_object_mut().filter(|_| !needed.is_empty()) {
+            keywords.insert(DEFINITIONS.to_owned(), needed.into());
+        }
+        schema
+    }
+
+    /// Moves the `$defs` of a schema here, and returns the rest of it. Equal types are kept once. If
+    /// the name of a type belongs to another one, it gets a number, as in `Order2`.
+    pub fn add(&mut self, mut standalone: Value) -> Value {
+        let others = match standalone.as_object_mut().and_then(|it| it.remove(DEFINITIONS)) {
+            Some(Value::Object(others)) => others.into_iter().collect(),
+            _ => BTreeMap::new(),
+        };
+        self.take_from(Self(others), standalone)
+    }
+
+    /// Like `add`, for definitions whose keys may have a `#` and more behind their name.
+    pub(super) fn take_from(&mut self, mut others: Self, mut schema: Value) -> Value {
+        // The name here of each key, and the key of each name that is new here.
+        let (mut names, mut added) = (BTreeMap::new(), BTreeMap::<String, String>::new());
+        let mut numbers = BTreeMap::new();
+        let (mut same_there, mut same_here) = (BTreeSet::new(), BTreeSet::new());
+        for (key, _) in others.needed(&schema) {
+            let stem = key.split('#').next().unwrap_or(key);
+            // With very many types of one name, only the last ones are compared.
+            let last: &mut usize = numbers.entry(stem).or_default();
+            for number in last.saturating_sub(MAX_NAMESAKES).max(1).. {
+                let name = if number == 1 { stem.to_owned() } else { format!("{stem}{number}") };
+                let fits = match added.get(&name) {
+                    Some(earlier) => is_same((&others, key), (&others, earlier), &mut same_there),
+                    None if self.0.contains_key(&name) => {
+                        is_same((&others, key), (self, &name), &mut same_here)
+                    }
+                    None => added.insert(name.clone(), key.to_owned()).is_none(),
+                };
+                if fits {
+                    *last = number.max(*last);
+                    names.insert(key.to_owned(), name);
+                    break;
+                }
+            }
+        }
+        for (name, key) in added {
+            let mut definition = others.0.remove(&key).unwrap_or_default();
+            rename(&mut definition, &names);
+            self.0.insert(name, definition);
+        }
+        rename(&mut schema, &names);
+        schema
+    }
+
+    /// The definitions to which a schema leads, the nearest first.
+    fn needed<'d>(&'d self, schema: &'d Value) -> impl Iterator<Item = (&'d str, &'d Value)> {
+        let (mut needed, mut seen) = (vec![("", schema)], BTreeSet::new());
+        let mut at = 0;
+        while let Some(&(_, schema)) = needed.get(at) {
+            each_object(schema, &mut |keywords| {
+                let name = keywords.get(REFERENCE).and_then(name_in).filter(|it| seen.insert(*it));
+                needed.extend(name.and_then(|name| Some((name, self.get(name)?))));
+            });
+            at += 1;
+        }
+        needed.into_iter().skip(1)
+    }
+
+    /// What is not described in a schema and its definitions, each with the name of the definition
+    /// or else with `name`.
+    #[doc(hidden)]
+    pub fn gaps(&self, name: &str, schema: &Value) -> Vec<String> {
+        let mut gaps = Vec::new();
+        for (name, schema) in [(name, schema)].into_iter().chain(self.needed(schema)) {
+            each_object(schema, &mut |keywords| {
+                let text = keywords.get("description").and_then(Value::as_str);
+                gaps.extend(
+                    text.and_then(|it| it.strip_prefix(GAP)).map(|it| format!("{name}: {it}")),
+                );
+            });
+        }
+        gaps
+    }
+}
+
+/// A schema with only this keyword.
+fn with_keyword(keyword: &str, value: Value) -> Value {
+    let mut schema = Map::new();
+    schema.insert(keyword.to_owned(), value);
+    schema.into()
+}
+
+/// The number of types with one name with which another one is compared.
+const MAX_NAMESAKES: usize = 64;
+
+fn each_object<'v>(value: &'v Value, see: &mut dyn FnMut(&'v Map<String, Value>)) {
+    match value {
+        Value::Array(items) => items.iter().for_each(|item| each_object(item, see)),
+        Value::Object(entries) => {
+            see(entries);
+            entries.values().for_each(|value| each_object(value, see));
+        }
+        _ => {}
+    }
+}
+
+fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| rename(item, names)),
+        Value::Object(entries) => {
+            for (key, value) in entries {
+                match name_in(value).filter(|_| key == REFERENCE).and_then(|it| names.get(it)) {
+                    Some(name) => *value = format!("{PREFIX}{name}").into(),
+                    None => rename(value, names),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Whether two definitions are equal, and all to which they lead. `same` has the pairs of which that is
+/// known.
+fn is_same(
+    (left, left_name): (&SchemaDefinitions, &str),
+    (right, right_name): (&SchemaDefinitions, &str),
+    same: &mut BTreeSet<(String, String)>,
+) -> bool {
+    let mut seen = BTreeSet::from([(left_name, right_name)]);
+    let mut open = vec![(left.get(left_name), right.get(right_name))];
+    while let Some(pair) = open.pop() {
+        match pair {
+            (Some(Value::Array(a)), Some(Value::Array(b))) if a.len() == b.len() => {
+                open.extend(a.iter().map(Some).zip(b.iter().map(Some)));
+            }
+            (Some(Value::Object(a)), Some(Value::Object(b))) if a.len() == b.len() => {
+                for (key, value) in a {
+                    match name_in(value)
+                        .zip(b.get(key).and_then(name_in))
+                        .filter(|_| key == REFERENCE)
+                    {
+                        Some((a, b))
+                            if !same.contains(&(a.into(), b.into())) && seen.insert((a, b)) =>
+                        {
+                            open.push((left.get(a), right.get(b)))
+                        }
+                        Some(_) => {}
+                        None => open.push((Some(value), b.get(key))),
+                    }
+                }
+            }
+            (a, b) if a == b => {}
+            _ => return false,
+        }
+    }
+    same.extend(seen.into_iter().map(|(a, b)| (a.to_owned(), b.to_owned())));
+    true
+}
+
+fn name_in(reference: &Value) -> Option<&str> {
+    reference.as_str()?.strip_prefix(PREFIX)
+}
+
+/// The name of the definition to which a schema refers.
+pub(super) fn referred(schema: &Value) -> Option<&str> {
+    name_in(schema.get(REFERENCE)?)
+}
+
+pub(super) fn reference(name: &str) -> Value {
+    with_keyword(REFERENCE, format!("{PREFIX}{name}").into())
+}
+
+/// Whether a value is a schema without references.
+pub(super) fn stands_alone(schema: &Value) -> bool {
+    let mut has_reference = false;
+    each_object(schema, &mut |keywords| has_reference |= keywords.contains_key(REFERENCE));
+    schema.is_object() && !has_reference
+}
+
+/// The schema that accepts every value, for this reason.
+pub(super) fn gap(why: &str) -> Value {
+    with_gap(Map::new().into(), why)
+}
+
+pub(super) fn with_gap(mut schema: Value, why: &str) -> Value {
+    if let Some(keywords) = schema.as_object_mut() {
+        keywords.insert("description".to_owned(), format!("{GAP}{why}").into());
+    }
+    schema
+}
+
+/// The union of schemas, with the keyword `anyOf` or `oneOf`.
+pub fn any_of(keyword: &str, schemas: impl Iterator<Item = Value>) -> Value {
+    let mut all = Vec::new();
+    for mut schema in schemas {
+        let inner = match schema.as_object_mut() {
+            Some(keywords) if keywords.is_empty() => return schema,
+            Some(keywords) if keywords.len() == 1 => keywords.get_mut(keyword).map(Value::take),
+            _ => None,
+        };
+        for one in if let Some(Value::Array(inner)) = inner { inner } else { vec![schema] } {
+            if !all.contains(&one) {
+                all.push(one);
+            }
+        }
+    }
+    match all.len() {
+        // An enum without variants has no value.
+        0 => with_keyword("not", Map::new().into()),
+        1 => all.pop().unwrap_or_default(),
+        _ => with_keyword(keyword, all.into()),
+    }
+}

@@ -1,0 +1,371 @@
+//! Walks through a type, one place after the other, and gives names to the types that it meets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use crate::definitions::{any_of, gap, reference, with_gap};
+use crate::notes::{Note, Watch};
+use crate::place::{Place, ReadValue, Step};
+use crate::sample::Sample;
+use crate::wanted::{ADJACENT, Kind, Wanted, pascal_case};
+
+/// The most values that are read in one walk through a type.
+const MAX_STEPS: usize = 1_000_000;
+/// The most levels of a type that are described.
+const MAX_LEVELS: usize = 48;
+/// The number of fields by whose types two structs of one name are told apart.
+const MAX_COMPARED: i64 = 64;
+/// The most samples that are kept of a type.
+pub(super) const MAX_SAMPLES: usize = 256;
+
+/// What is known about the type at a place.
+#[derive(Clone, Default)]
+pub(super) struct Found {
+    pub(super) schema: Value,
+    /// A short value that it has accepted.
+    pub(super) least: Option<Sample>,
+    /// Values that it may accept, which together have all of its fields and variants.
+    pub(super) samples: Vec<Sample>,
+}
+
+impl Found {
+    pub(super) fn new(schema: Value, least: Option<Sample>) -> Self {
+        Self { schema, samples: least.iter().cloned().collect(), least }
+    }
+
+    pub(super) fn gap(why: &str) -> Self {
+        Self::new(gap(why), None)
+    }
+
+    /// A value of one of these types. `keyword` is `anyOf`, or `oneOf` if no value has two of them.
+    pub(super) fn union(keyword: &str, all: Vec<Self>) -> Self {
+        let least = all.iter().find_map(|one| one.least.clone());
+        // Each gets its turn before the limit is reached.
+        let turn = |at| all.iter().filter_map(move |one| one.samples.get(at).cloned());
+        let turns = all.iter().map(|one| one.samples.len()).max().unwrap_or(0);
+        let samples = (0..turns).flat_map(turn).take(MAX_SAMPLES).collect();
+        Self { schema: any_of(keyword, all.into_iter().map(|one| one.schema)), least, samples }
+    }
+
+    pub(super) fn or_null(self) -> Self {
+        let null = Self::new(json!({ "type": "null" }), Some(Sample::Null));
+        Self { least: Some(Sample::Null), ..Self::union("anyOf", vec![self, null]) }
+    }
+}
+
+/// What one walk leaves for the next.
+#[derive(Default)]
+pub(super) struct Learned {
+    /// Values of types by their identity, for the places where a type contains itself.
+    pub(super) least: BTreeMap<String, Sample>,
+    /// The keys of each object that the type has written.
+    pub(super) written: BTreeSet<BTreeSet<String>>,
+    /// Fields that it has missed in values that seemed complete.
+    pub(super) missed: BTreeSet<&'static str>,
+}
+
+/// A type whose parts are being explored.
+struct OpenType {
+    identity: String,
+    /// The key of its definition.
+    key: String,
+    has_name: bool,
+    contains_itself: bool,
+}
+
+pub(super) struct Explorer<'e, 'r> {
+    read: &'e mut ReadValue<'r>,
+    pub(super) learned: &'e mut Learned,
+    /// By keys such as `Order#3`: two types may have one name.
+    pub(super) definitions: BTreeMap<String, Value>,
+    /// The types that were met inside themselves before a value of them was known.
+    pub(super) lacking: BTreeSet<String>,
+    /// Whether an object has not listed its fields.
+    pub(super) has_unlisted: bool,
+    open: Vec<OpenType>,
+    done: BTreeMap<String, Found>,
+    keys: usize,
+    cycles: usize,
+    steps: usize,
+}
+
+impl<'e, 'r> Explorer<'e, 'r> {
+    pub(super) fn new(read: &'e mut ReadValue<'r>, learned: &'e mut Learned) -> Self {
+        let (definitions, lacking, open, done) = Default::default();
+        let (has_unlisted, keys, cycles, steps) = Default::default();
+        Self { read, learned, definitions, lacking, has_unlisted, open, done, keys, cycles, steps }
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.steps >= MAX_STEPS
+    }
+
+    /// After the last step, nothing is accepted any more.
+    pub(super) fn offer(&mut self, place: &Place, sample: Sample) -> Watch {
+        if self.is_exhausted() {
+            return Watch::default();
+        }
+        let watch = place.offer(sample, self.read, None);
+        self.steps += watch.steps + place.depth() + 1;
+        watch
+    }
+
+    pub(super) fn accepts(&mut self, place: &Place, sample: &Sample) -> bool {
+        self.offer(place, sample.clone()).is_accepted
+    }
+
+    /// The first sample that is accepted. A panic ends the search, since each one is printed.
+    pub(super) fn first_accepted(
+        &mut self,
+        place: &Place,
+        samples: &mut dyn Iterator<Item = Sample>,
+    ) -> Option<Sample> {
+        let answers = samples.map(|sample| (self.offer(place, sample.clone()), sample));
+        let mut answers = answers.take_while(|(watch, _)| !watch.has_panicked);
+        answers.find(|(watch, _)| watch.is_accepted).map(|(_, sample)| sample)
+    }
+
+    /// Offers the probe. Returns the place as it has to be watched.
+    pub(super) fn probe(&mut self, place: Place) -> (Place, Watch) {
+        if let Some(watched) = place.watched() {
+            let watch = self.offer(&watched, Sample::Probe);
+            let is_buffer = matches!(watch.notes[..], [Note::AskedAny { is_buffer: true }]);
+            if !(is_buffer && watch.is_accepted) {
+                return (watched, watch);
+            }
+        }
+        let watch = self.offer(&place, Sample::Probe);
+        (place, watch)
+    }
+
+    /// Explores a part of the value at this place.
+    pub(super) fn part(&mut self, place: &Place, step: Step, name: &str) -> Found {
+        let (place, probed) = self.probe(place.child(step, name));
+        self.explore(place, &probed)
+    }
+
+    pub(super) fn explore(&mut self, mut place: Place, probed: &Watch) -> Found {
+        if place.depth() > MAX_LEVELS {
+            return Found::gap("the type nests too deep");
+        }
+        let found = match probed.notes.first() {
+            Some(Note::Stated(schema)) => self.stated(&place, schema),
+            Some(Note::Asked(wanted)) if probed.has_panicked => {
+                // It would panic again.
+                let scalar = crate::scalars::schema_of(wanted.kind);
+                scalar.map_or_else(|| self.wanted(&place, wanted), |it| Found::new(it, None))
+            }
+            Some(Note::Asked(wanted)) => self.wanted(&place, wanted),
+            _ => self.unasked(&mut place, probed),
+        };
+        // A part of what was found may be wrong then.
+        if self.is_exhausted() { Found::gap("the type is too large") } else { found }
+    }
+
+    fn wanted(&mut self, place: &Place, wanted: &Wanted) -> Found {
+        let mut wanted = wanted.clone();
+        // Inside an `untagged` enum, the fields of its other variants would answer too.
+        if wanted.identity.starts_with("struct ") && place.untagged.is_empty() {
+            wanted.identity += &self.field_types(place).join(", ");
+        }
+        self.once(place, &wanted, &mut |explorer, place| match wanted.kind {
+            Kind::Option => explorer.part(place, Step::Some, "").or_null(),
+            Kind::List => explorer.list(place),
+            Kind::Tuple(length) => explorer.tuple(place, length),
+            Kind::Map => explorer.map(place),
+            Kind::Object(fields) => explorer.object(place, fields, 1),
+            Kind::Enum(variants) => explorer.enumeration(place, variants),
+            scalar => explorer.scalar(place, scalar),
+        })
+    }
+
+    /// What the fields of a struct in a buffer expect, and their items. Only this tells `Page<A>` from
+    /// `Page<B>` there.
+    fn field_types(&mut self, place: &Place) -> Vec<String> {
+        let mut types = Vec::new();
+        for index in 0..MAX_COMPARED {
+            let field = place.child(Step::Field(Vec::new(), Sample::Integer(index)), "");
+            let before = types.len();
+            for sample in [Sample::Probe, Sample::list([Sample::Probe])] {
+                for note in self.offer(&field, sample).notes {
+                    if let Note::Expected(text) = note {
+                        types.push(text);
+                    }
+                }
+            }
+            if types.len() == before {
+                break;
+            }
+        }
+        types
+    }
+
+    /// Explores a type that has not said what it wants: it reads any value, or from a buffer.
+    fn unasked(&mut self, place: &mut Place, probed: &Watch) -> Found {
+        let (mut all, mut stated, mut untagged) = (Vec::new(), Vec::new(), Vec::new());
+        for note in &probed.notes {
+            match note {
+                Note::Expected(text) => all.push(Wanted::expected(text)),
+                Note::Stated(schema) => stated.push(*schema),
+                Note::NoVariant(name) => untagged.push(name.clone()),
+                _ => {}
+            }
+        }
+        let mut own = untagged.clone();
+        for outer in std::mem::replace(&mut place.untagged, untagged) {
+            own.iter().rposition(|name| *name == outer).map(|at| own.remove(at));
+        }
+        let takes_null = self.accepts(place, &Sample::Null);
+        let has_null = all.iter().any(|wanted| wanted.kind == Kind::Null);
+        let mut union = Wanted::plain(Kind::Unknown);
+        if let Some(name) = own.last() {
+            (union.name, union.identity) = (pascal_case(name), format!("untagged enum {name}"));
+        }
+        let found = self.once(place, &union, &mut |explorer, place| {
+            let mut found = explorer.alternatives(place, &all);
+            found.extend(stated.iter().map(|schema| explorer.stated(place, schema)));
+            let is_unknown = all.iter().any(|wanted| wanted.kind == Kind::Unknown);
+            match found.is_empty() || is_unknown || !own.is_empty() || probed.is_accepted {
+                true => explorer.by_trial(place, &all, found),
+                false => Found::union("anyOf", found),
+            }
+        });
+        if takes_null && !has_null { found.or_null() } else { found }
+    }
+
+    /// Explores each of the types that are expected at one place. Several are variants of an
+    /// `untagged` enum.
+    fn alternatives(&mut self, place: &Place, all: &[Wanted]) -> Vec<Found> {
+        let mut distinct: Vec<&Wanted> = Vec::new();
+        for wanted in all.iter().filter(|wanted| wanted.kind != Kind::Unknown) {
+            if !distinct.contains(&wanted) {
+                distinct.push(wanted);
+            }
+        }
+        let is_object = |wanted: &Wanted| matches!(wanted.kind, Kind::Object(_) | Kind::Map);
+        let objects = distinct.iter().filter(|wanted| is_object(wanted)).count();
+        if objects > 1 {
+            distinct.retain(|wanted| !is_object(wanted));
+        }
+        let mut found: Vec<_> = distinct.iter().map(|wanted| self.wanted(place, wanted)).collect();
+        // Errors do not say which of the types that read a list an item belongs to.
+        let reads_list =
+            |it: &&Wanted| matches!(it.kind, Kind::Tuple(_) | Kind::List | Kind::Object(_));
+        if all.iter().filter(reads_list).count() > 1 {
+            let tuples = found.iter_mut().zip(&distinct);
+            for (tuple, _) in tuples.filter(|(_, it)| matches!(it.kind, Kind::Tuple(_))) {
+                tuple.schema =
+                    with_gap(json!({ "type": "array" }), "a tuple in an `untagged` enum");
+            }
+        }
+        if objects > 1 {
+            found.push(self.object(place, None, objects));
+        }
+        // A struct also reads its fields from a list. Its first field is no item of the list beside it.
+        if place.is_item() && found.iter().any(|one| one.least.is_some()) {
+            found.retain(|one| one.least.is_some());
+        }
+        found
+    }
+
+    /// Explores a type with `find`, unless it was met before. A type with a name, or one that
+    /// contains itself, becomes a definition.
+    pub(super) fn once(
+        &mut self,
+        place: &Place,
+        wanted: &Wanted,
+        find: &mut dyn FnMut(&mut Self, &Place) -> Found,
+    ) -> Found {
+        let is_variant = wanted.name.is_empty() && matches!(wanted.kind, Kind::Object(_));
+        let has_name = !wanted.name.is_empty() || is_variant;
+        if wanted.identity.is_empty() && !has_name {
+            return find(self, place);
+        }
+        if let Some(known) = self.known(place, wanted, has_name) {
+            return known;
+        }
+        let place = place.named(if wanted.name.is_empty() { &place.name } else { &wanted.name });
+        let (identity, key) = (wanted.identity.clone(), self.new_key(&place.name));
+        self.open.push(OpenType { identity, key, has_name, contains_itself: false });
+        let cycles = self.cycles;
+        let mut found = find(self, &place);
+        let Some(OpenType { identity, key, contains_itself, .. }) = self.open.pop() else {
+            return found;
+        };
+        if has_name || contains_itself {
+            let schema = std::mem::replace(&mut found.schema, reference(&key));
+            self.definitions.insert(key, schema);
+            if let Some(least) = &found.least {
+                self.learned.least.insert(identity.clone(), least.clone());
+            }
+            // Types that contain each other are too many to explore at each place.
+            if wanted.is_unique || self.cycles > cycles {
+                self.done.insert(identity, found.clone());
+            }
+        }
+        found
+    }
+
+    fn known(&mut self, place: &Place, wanted: &Wanted, has_name: bool) -> Option<Found> {
+        let identity = Some(&wanted.identity).filter(|identity| !identity.is_empty())?;
+        // A cycle through a type with a name ends at that type.
+        let inner = self.open.iter().enumerate().rev();
+        let mut inner = inner.take_while(|(_, open)| has_name || !open.has_name);
+        let open = inner.find(|(_, open)| open.identity == *identity).map(|(at, _)| at);
+        let mut found = match open.and_then(|at| self.open.get(at)) {
+            Some(open) => {
+                Found::new(reference(&open.key), self.learned.least.get(identity).cloned())
+            }
+            None => self.done.get(identity)?.clone(),
+        };
+        // The type around it may check it, or it is another type of the same name.
+        if let Some(least) = found.least.take() {
+            let others = found.samples.iter().cloned().chain(least.variations());
+            found.least = self.first_accepted(place, &mut [least].into_iter().chain(others));
+            if found.least.is_none() && !wanted.is_unique {
+                return None;
+            }
+        } else if open.is_some() {
+            self.lacking.insert(identity.clone());
+        }
+        if let Some(open) = open.and_then(|at| self.open.get_mut(at)) {
+            open.contains_itself = true;
+        }
+        self.cycles += usize::from(open.is_some() || !wanted.is_unique);
+        Some(found)
+    }
+
+    /// Whether the innermost type is an enum with `tag` and `content`.
+    pub(super) fn is_in_adjacent_enum(&self) -> bool {
+        self.open.last().is_some_and(|open| open.identity.starts_with(ADJACENT))
+    }
+
+    fn new_key(&mut self, name: &str) -> String {
+        self.keys += 1;
+        let starts_well = name.starts_with(|c: char| c.is_ascii_alphabetic());
+        format!("{}{name}#{}", if starts_well { "" } else { "Value" }, self.keys)
+    }
+
+    /// Makes a definition of a schema, and returns the reference to it.
+    pub(super) fn define(&mut self, name: &str, schema: Value) -> Value {
+        let key = self.new_key(name);
+        let reference = reference(&key);
+        self.definitions.insert(key, schema);
+        reference
+    }
+
+    /// A type that states its schema. Its `examples` are the samples.
+    fn stated(&mut self, place: &Place, schema: &str) -> Found {
+        let schema = serde_json::from_str(schema).ok().filter(crate::definitions::stands_alone);
+        let Some(mut schema) = schema else {
+            return Found::gap("the stated schema is no JSON object, or has a `$ref`");
+        };
+        let examples = schema.get("examples").and_then(Value::as_array).into_iter().flatten();
+        let least = self.first_accepted(place, &mut examples.map(Sample::of));
+        if let Some(name) = schema.get("title").and_then(Value::as_str).map(pascal_case) {
+            schema = self.define(&name, schema);
+        }
+        Found::new(schema, least)
+    }
+}

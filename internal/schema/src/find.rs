@@ -1,0 +1,133 @@
+//! Finds the schema of a type: explores it, lets it write the samples, and begins again while that
+//! teaches something.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::check::widen;
+use crate::definitions::SchemaDefinitions;
+use crate::explorer::{Explorer, Found, Learned};
+use crate::notes::Refusal;
+use crate::objects::missing;
+use crate::place::{Place, ReadValue};
+use crate::reader::SampleReader;
+use crate::sample::Sample;
+
+/// The most walks through one type.
+const MAX_WALKS: usize = 6;
+/// The most values in all samples that it writes after one walk.
+const MAX_WRITTEN: usize = 100_000;
+
+/// Whether the program only reads values of a type, or also writes them.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Direction {
+    /// It only reads them.
+    Read,
+    /// It also writes them.
+    Written,
+}
+
+/// [`read_value`] for some type.
+pub type ReadFn = fn(SampleReader<'_>, Option<&mut Vec<u8>>) -> Result<(), Refusal>;
+
+/// The only function that is compiled for each type.
+pub fn read_value<T: DeserializeOwned + Serialize>(
+    from: SampleReader<'_>,
+    written: Option<&mut Vec<u8>>,
+) -> Result<(), Refusal> {
+    write_value(&T::deserialize(from)?, written);
+    Ok(())
+}
+
+/// Writes the value as JSON, if there is a buffer for it.
+pub fn write_value<T: Serialize>(value: &T, written: Option<&mut Vec<u8>>) {
+    if let Some(out) = written {
+        // What is incomplete is no JSON, and is ignored.
+        let _ = serde_json::to_writer(out, value);
+    }
+}
+
+/// The schema of a type, with the definitions that it needs in `$defs`.
+pub fn standalone_schema(mut read: ReadFn) -> Value {
+    let mut definitions = SchemaDefinitions::default();
+    let schema = find(&mut read, "", Direction::Written, &mut definitions);
+    definitions.standalone(&schema)
+}
+
+/// Whether the type can be read from `null`.
+pub fn takes_null(read: &mut ReadValue<'_>) -> bool {
+    Place::default().offer(Sample::Null, read, None).is_accepted
+}
+
+/// Returns the schema of a type, and adds its definitions. `name` is for parts that have none.
+pub fn find(
+    read: &mut ReadValue<'_>,
+    name: &str,
+    direction: Direction,
+    all: &mut SchemaDefinitions,
+) -> Value {
+    let (root, mut learned) = (Place::default().named(name), Learned::default());
+    let (mut schema, mut definitions) = Default::default();
+    let mut written = Vec::new();
+    for walk in 0..MAX_WALKS {
+        let mut explorer = Explorer::new(read, &mut learned);
+        let (place, probed) = explorer.probe(root.clone());
+        let found = explorer.explore(place, &probed);
+        let is_exhausted = explorer.is_exhausted();
+        if is_exhausted && walk > 0 {
+            break;
+        }
+        let Explorer { definitions: found_definitions, lacking, has_unlisted, .. } = explorer;
+        let known = (learned.written.len(), learned.missed.len());
+        if has_unlisted || direction == Direction::Written {
+            written = write_samples(read, &found, &mut learned.missed);
+        }
+        if has_unlisted {
+            written.iter().for_each(|value| collect_keys(value, &mut learned.written));
+        }
+        (schema, definitions) = (found.schema, SchemaDefinitions(found_definitions));
+        let has_names = has_unlisted && known != (learned.written.len(), learned.missed.len());
+        let has_values = lacking.iter().any(|identity| learned.least.contains_key(identity));
+        if is_exhausted || !(has_names || has_values) {
+            break;
+        }
+    }
+    if direction == Direction::Written {
+        written.iter().for_each(|value| widen(&mut schema, &mut definitions, value));
+    }
+    all.take_from(definitions, schema)
+}
+
+/// The values that the type writes for the samples that it accepts.
+fn write_samples(
+    read: &mut ReadValue<'_>,
+    found: &Found,
+    missed: &mut BTreeSet<&'static str>,
+) -> Vec<Value> {
+    let (mut values, mut json, mut steps) = (Vec::new(), Vec::new(), 0);
+    for sample in &found.samples {
+        json.clear();
+        let watch = Place::default().offer(sample.clone(), read, Some(&mut json));
+        steps += watch.steps;
+        if watch.has_panicked || steps > MAX_WRITTEN {
+            break;
+        }
+        missed.extend(missing(&watch));
+        values.extend(serde_json::from_slice::<Value>(&json));
+    }
+    values
+}
+
+fn collect_keys(value: &Value, keys: &mut BTreeSet<BTreeSet<String>>) {
+    match value {
+        Value::Array(items) => items.iter().for_each(|item| collect_keys(item, keys)),
+        Value::Object(entries) => {
+            keys.insert(entries.keys().cloned().collect());
+            entries.values().for_each(|value| collect_keys(value, keys));
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,102 @@
+//! Gives the items, entries and variants of a sample to a visitor.
+
+use std::slice;
+
+use serde::de::{self, DeserializeSeed, Deserializer as _, Visitor};
+
+use crate::notes::{Note, Refusal, note};
+use crate::reader::{Read, SampleReader, leave};
+use crate::sample::Sample;
+
+pub(super) struct Items<'s>(pub(super) SampleReader<'s>, pub(super) slice::Iter<'s, Sample>);
+
+impl<'s> de::SeqAccess<'s> for Items<'s> {
+    type Error = Refusal;
+
+    fn next_element_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<Option<S::Value>> {
+        let Some(item) = self.1.next() else { return Ok(None) };
+        read_seed(self.0, item, seed).map(Some)
+    }
+}
+
+fn read_seed<'s, S: DeserializeSeed<'s>>(
+    reader: SampleReader<'s>,
+    part: &'s Sample,
+    seed: S,
+) -> Read<S::Value> {
+    let result = seed.deserialize(reader.enter(part)?);
+    leave(part, result.is_ok());
+    result
+}
+
+pub(super) struct Entries<'s> {
+    reader: SampleReader<'s>,
+    rest: slice::Iter<'s, (Sample, Sample)>,
+    value: &'s Sample,
+}
+
+impl<'s> Entries<'s> {
+    pub(super) fn new(reader: SampleReader<'s>, entries: &'s [(Sample, Sample)]) -> Self {
+        Self { reader, rest: entries.iter(), value: &Sample::Null }
+    }
+}
+
+impl<'s> de::MapAccess<'s> for Entries<'s> {
+    type Error = Refusal;
+
+    fn next_key_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<Option<S::Value>> {
+        let Some((key, value)) = self.rest.next() else { return Ok(None) };
+        self.value = value;
+        read_seed(self.reader, key, seed).map(Some)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'s>>(&mut self, seed: S) -> Read<S::Value> {
+        read_seed(self.reader, self.value, seed)
+    }
+}
+
+pub(super) struct Variant<'s> {
+    pub(super) reader: SampleReader<'s>,
+    pub(super) name: &'s Sample,
+    pub(super) content: Option<&'s Sample>,
+}
+
+impl<'s> Variant<'s> {
+    fn content(&self) -> Read<&'s Sample> {
+        self.content.ok_or_else(|| note(Note::WrongType))
+    }
+}
+
+impl<'s> de::EnumAccess<'s> for Variant<'s> {
+    type Error = Refusal;
+    type Variant = Self;
+
+    fn variant_seed<S: DeserializeSeed<'s>>(self, seed: S) -> Read<(S::Value, Self)> {
+        Ok((read_seed(self.reader, self.name, seed)?, self))
+    }
+}
+
+impl<'s> de::VariantAccess<'s> for Variant<'s> {
+    type Error = Refusal;
+
+    fn unit_variant(self) -> Read<()> {
+        let read = |content| self.reader.read(content, de::Deserialize::deserialize);
+        self.content.map_or(Ok(()), read)
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'s>>(self, seed: S) -> Read<S::Value> {
+        read_seed(self.reader, self.content()?, seed)
+    }
+
+    fn tuple_variant<V: Visitor<'s>>(self, length: usize, visitor: V) -> Read<V::Value> {
+        self.reader.read(self.content()?, |content| content.deserialize_tuple(length, visitor))
+    }
+
+    fn struct_variant<V: Visitor<'s>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Read<V::Value> {
+        self.reader.read(self.content()?, |content| content.deserialize_struct("", fields, visitor))
+    }
+}

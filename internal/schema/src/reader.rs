@@ -1,0 +1,329 @@
+//! The deserializer from which types read samples. It behaves like that of JSON.
+//!
+//! Each type of a program is compiled for it. So each method calls only the methods of a visitor
+//! that fit, and leaves the rest to functions that are not generic.
+
+use std::any::type_name;
+
+use serde::de::{self, Deserializer, Error as _, Expected, Unexpected, Visitor};
+
+use crate::notes::{self, Note, Refusal, note};
+use crate::parts::{Entries, Items, Variant};
+use crate::sample::{PROBE, Sample, TEXT};
+use crate::wanted::{ADJACENT, Kind, Wanted};
+
+/// The deepest nesting of a sample, as in `serde_json`. Newtypes count too.
+const MAX_DEPTH: usize = 128;
+/// The name under which a `RawValue` asks for its text.
+const RAW_VALUE: &str = "$serde_json::private::RawValue";
+
+pub(super) type Read<T> = Result<T, Refusal>;
+
+/// Gives one sample to a type.
+#[derive(Clone, Copy, Debug)]
+pub struct SampleReader<'s> {
+    sample: &'s Sample,
+    depth: usize,
+}
+
+impl<'s> SampleReader<'s> {
+    pub(super) fn new(sample: &'s Sample) -> Self {
+        Self { sample, depth: 0 }
+    }
+
+    /// Reads a part of the sample.
+    pub(super) fn read<T>(self, part: &'s Sample, read: impl FnOnce(Self) -> Read<T>) -> Read<T> {
+        let result = read(self.enter(part)?);
+        leave(part, result.is_ok());
+        result
+    }
+
+    pub(super) fn enter(self, mut sample: &'s Sample) -> Read<Self> {
+        if self.depth >= MAX_DEPTH || !notes::count_value() {
+            return Err(note(Note::Other));
+        }
+        if let Sample::Watched(watched) = sample {
+            notes::begin_watch(matches!(**watched, Sample::Probe));
+            sample = watched;
+        }
+        Ok(Self { sample, depth: self.depth + 1 })
+    }
+
+    /// Whether the sample is the probe. If so, notes what is wanted.
+    fn asks(self, wanted: &dyn Fn() -> Wanted) -> bool {
+        let is_probe = matches!(self.sample, Sample::Probe);
+        if is_probe {
+            note(Note::Asked(wanted()));
+        }
+        is_probe
+    }
+
+    fn refuse(self, expected: &dyn Expected) -> Refusal {
+        match self.sample {
+            Sample::Char(given) => Refusal::invalid_type(Unexpected::Char(*given), expected),
+            _ => note(Note::WrongType),
+        }
+    }
+
+    // The probe gets a likely value, not an error: some types panic at errors.
+
+    fn integer(self, kind: Kind, expected: &dyn Expected) -> Read<i64> {
+        match self.sample {
+            Sample::Integer(number) => Ok(*number),
+            _ if self.asks(&|| Wanted::plain(kind)) => Ok(1),
+            _ => Err(self.refuse(expected)),
+        }
+    }
+
+    fn float(self, bits: u32, expected: &dyn Expected) -> Read<f64> {
+        match self.sample {
+            Sample::Float(number) => Ok(*number),
+            _ => self.integer(Kind::Float { bits }, expected).map(|number| number as f64),
+        }
+    }
+
+    fn text(self, kind: Kind, expected: &dyn Expected) -> Read<&'s str> {
+        match self.sample {
+            Sample::Text(text) => Ok(text),
+            _ if self.asks(&|| Wanted::plain(kind)) => Ok(TEXT),
+            _ => Err(self.refuse(expected)),
+        }
+    }
+
+    fn items(self, kind: Kind, names: (&str, &str), expected: &dyn Expected) -> Read<Items<'s>> {
+        match self.sample {
+            Sample::List(items) => Ok(Items(self, items.iter())),
+            _ if self.asks(&|| Wanted::asked(kind, names, "")) => Ok(Items(self, [].iter())),
+            _ => Err(self.refuse(expected)),
+        }
+    }
+
+    fn entries(
+        self,
+        kind: Kind,
+        names: (&str, &str),
+        name: &str,
+        expected: &dyn Expected,
+    ) -> Read<Entries<'s>> {
+        let wanted = || {
+            let described = Wanted::expected(&expected.to_string());
+            let is_adjacent = described.identity.starts_with(ADJACENT);
+            let (kind, name) = match (kind, described.kind) {
+                // Its content depends on its tag.
+                _ if is_adjacent => (Kind::Object(None), name),
+                // A struct with `flatten`.
+                (Kind::Map, Kind::Object(_)) => (Kind::Object(None), &*described.name),
+                _ => (kind, name),
+            };
+            let mut wanted = Wanted::asked(kind, names, name);
+            if is_adjacent {
+                wanted.identity.insert_str(0, ADJACENT);
+            } else if kind != Kind::Map && name.is_empty() {
+                // The visitors of all variants of an enum have the same name.
+                wanted.identity.clear();
+            }
+            wanted
+        };
+        match self.sample {
+            Sample::Map(entries) => Ok(Entries::new(self, entries)),
+            _ if self.asks(&wanted) => Ok(Entries::new(self, &[])),
+            _ => Err(self.refuse(expected)),
+        }
+    }
+
+    fn variant(self, wanted: &dyn Fn() -> Wanted, expected: &dyn Expected) -> Read<Variant<'s>> {
+        match self.sample {
+            Sample::Text(_) => Ok(Variant { reader: self, name: self.sample, content: None }),
+            Sample::Map(entries) => match &**entries {
+                [(name, content)] => Ok(Variant { reader: self, name, content: Some(content) }),
+                _ => Err(note(Note::Other)),
+            },
+            _ if self.asks(wanted) => Err(Refusal),
+            _ => Err(self.refuse(expected)),
+        }
+    }
+}
+
+pub(super) fn leave(sample: &Sample, is_accepted: bool) {
+    if matches!(sample, Sample::Watched(_)) {
+        notes::end_watch(is_accepted);
+    }
+}
+
+fn names<'s, V: Visitor<'s>>() -> (&'static str, &'static str) {
+    (type_name::<V>(), type_name::<V::Value>())
+}
+
+macro_rules! integers {
+    ($($method:ident $bits:literal $is_signed:literal,)*) => {$(
+        fn $method<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+            let kind = Kind::Integer { bits: $bits, is_signed: $is_signed };
+            let number = self.integer(kind, &visitor)?;
+            match u64::try_from(number) {
+                Ok(number) => visitor.visit_u64(number),
+                Err(_) => visitor.visit_i64(number),
+            }
+        }
+    )*};
+}
+
+impl<'s> Deserializer<'s> for SampleReader<'s> {
+    type Error = Refusal;
+
+    integers! {
+        deserialize_u8 8 false, deserialize_u16 16 false, deserialize_u32 32 false,
+        deserialize_u64 64 false, deserialize_u128 128 false,
+        deserialize_i8 8 true, deserialize_i16 16 true, deserialize_i32 32 true,
+        deserialize_i64 64 true, deserialize_i128 128 true,
+    }
+
+    fn deserialize_f32<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        let number = self.float(32, &visitor)?;
+        visitor.visit_f64(number)
+    }
+
+    fn deserialize_f64<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        let number = self.float(64, &visitor)?;
+        visitor.visit_f64(number)
+    }
+
+    fn deserialize_bool<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        match self.sample {
+            Sample::Bool(value) => visitor.visit_bool(*value),
+            _ if self.asks(&|| Wanted::plain(Kind::Bool)) => visitor.visit_bool(true),
+            _ => Err(self.refuse(&visitor)),
+        }
+    }
+
+    fn deserialize_char<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        let text = self.text(Kind::Char, &visitor)?;
+        visitor.visit_borrowed_str(text)
+    }
+
+    fn deserialize_str<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        let text = self.text(Kind::Text, &visitor)?;
+        visitor.visit_borrowed_str(text)
+    }
+
+    fn deserialize_string<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_identifier<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        if let Sample::Integer(index) = self.sample {
+            return visitor.visit_u64(index.unsigned_abs());
+        }
+        let text = self.text(Kind::Identifier, &visitor)?;
+        visitor.visit_borrowed_str(text)
+    }
+
+    fn deserialize_bytes<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        let items = self.items(Kind::Bytes, ("", ""), &visitor)?;
+        visitor.visit_seq(items)
+    }
+
+    fn deserialize_byte_buf<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        self.deserialize_bytes(visitor)
+    }
+
+    fn deserialize_unit<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        match matches!(self.sample, Sample::Null) || self.asks(&|| Wanted::plain(Kind::Null)) {
+            true => visitor.visit_unit(),
+            false => Err(self.refuse(&visitor)),
+        }
+    }
+
+    fn deserialize_unit_struct<V: Visitor<'s>>(self, _: &str, visitor: V) -> Read<V::Value> {
+        self.deserialize_unit(visitor)
+    }
+
+    fn deserialize_option<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        let content = match self.sample {
+            Sample::Null => return visitor.visit_none(),
+            _ if self.asks(&|| Wanted::asked(Kind::Option, names::<V>(), "")) => {
+                return visitor.visit_none();
+            }
+            Sample::Some(content) => content,
+            content => content,
+        };
+        self.read(content, |content| visitor.visit_some(content))
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'s>>(self, name: &str, visitor: V) -> Read<V::Value> {
+        if name == RAW_VALUE {
+            self.asks(&|| Wanted::plain(Kind::Raw));
+            let text = de::value::MapDeserializer::new([(RAW_VALUE, TEXT)].into_iter());
+            return visitor.visit_map(text);
+        }
+        visitor.visit_newtype_struct(self.enter(self.sample)?)
+    }
+
+    fn deserialize_seq<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        let items = self.items(Kind::List, names::<V>(), &visitor)?;
+        visitor.visit_seq(items)
+    }
+
+    fn deserialize_tuple<V: Visitor<'s>>(self, length: usize, visitor: V) -> Read<V::Value> {
+        let items = self.items(Kind::Tuple(Some(length)), names::<V>(), &visitor)?;
+        visitor.visit_seq(items)
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'s>>(
+        self,
+        _: &str,
+        length: usize,
+        visitor: V,
+    ) -> Read<V::Value> {
+        self.deserialize_tuple(length, visitor)
+    }
+
+    fn deserialize_map<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        let entries = self.entries(Kind::Map, names::<V>(), "", &visitor)?;
+        visitor.visit_map(entries)
+    }
+
+    fn deserialize_struct<V: Visitor<'s>>(
+        self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Read<V::Value> {
+        let entries = self.entries(Kind::Object(Some(fields)), names::<V>(), name, &visitor)?;
+        visitor.visit_map(entries)
+    }
+
+    fn deserialize_enum<V: Visitor<'s>>(
+        self,
+        name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Read<V::Value> {
+        let wanted = || Wanted::asked(Kind::Enum(Some(variants)), names::<V>(), name);
+        let variant = self.variant(&wanted, &visitor)?;
+        visitor.visit_enum(variant)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        visitor.visit_unit()
+    }
+
+    fn deserialize_any<V: Visitor<'s>>(self, visitor: V) -> Read<V::Value> {
+        match self.sample {
+            Sample::Null => visitor.visit_unit(),
+            Sample::Bool(value) => visitor.visit_bool(*value),
+            Sample::Integer(_) => self.deserialize_i64(visitor),
+            Sample::Float(number) => visitor.visit_f64(*number),
+            Sample::Char(given) => visitor.visit_char(*given),
+            Sample::Text(text) => visitor.visit_borrowed_str(text),
+            Sample::List(items) => visitor.visit_seq(Items(self, items.iter())),
+            Sample::Map(entries) => visitor.visit_map(Entries::new(self, entries)),
+            Sample::Some(content) | Sample::Watched(content) => {
+                self.read(content, |content| content.deserialize_any(visitor))
+            }
+            Sample::Probe => {
+                note(Note::AskedAny { is_buffer: type_name::<V>().contains("ContentVisitor") });
+                visitor.visit_char(PROBE)
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The values that are offered to a type.
+
+use std::rc::Rc;
+
+use serde_json::Value;
+
+/// The character that a [`Sample::Probe`] is in a buffer. Hardly any type takes a character, and
+/// serde's error then says what the type has expected.
+pub(super) const PROBE: char = '§';
+/// A character whose refusal shows that everything before it was accepted.
+pub(super) const END: char = '¤';
+/// A name that no field and no variant has.
+pub(super) const UNKNOWN: &str = "¿";
+/// The first text that is offered. Types that parse a number take it too.
+pub const TEXT: &str = "1";
+
+/// A value of JSON, whose objects keep their order and may have a key twice.
+#[derive(Clone, Debug)]
+pub(super) enum Sample {
+    Null,
+    Bool(bool),
+    Integer(i64),
+    Float(f64),
+    Char(char),
+    Text(Rc<str>),
+    List(Rc<[Sample]>),
+    Map(Rc<[(Sample, Sample)]>),
+    /// The content of an `Option`.
+    Some(Rc<Sample>),
+    /// Asks the type what it wants here.
+    Probe,
+    /// The value about which [notes](crate::notes) are taken.
+    Watched(Rc<Sample>),
+}
+
+impl Sample {
+    pub(super) fn text(text: &str) -> Self {
+        Self::Text(text.into())
+    }
+
+    pub(super) fn list(items: impl IntoIterator<Item = Self>) -> Self {
+        Self::List(items.into_iter().collect())
+    }
+
+    pub(super) fn map(entries: impl IntoIterator<Item = (Self, Self)>) -> Self {
+        Self::Map(entries.into_iter().collect())
+    }
+
+    pub(super) fn of(value: &Value) -> Self {
+        match value {
+            Value::Null => Self::Null,
+            Value::Bool(value) => Self::Bool(*value),
+            Value::Number(number) => match number.as_i64() {
+                Some(number) => Self::Integer(number),
+                None => Self::Float(number.as_f64().unwrap_or_default()),
+            },
+            Value::String(text) => Self::text(text),
+            Value::Array(items) => Self::list(items.iter().map(Self::of)),
+            Value::Object(all) => Self::map(all.iter().map(|(k, v)| (Self::text(k), Self::of(v)))),
+        }
+    }
+
+    /// An object with other integers in its fields, for types that check them together: rising
+    /// ones, as in a range, and the code of an HTTP status.
+    pub(super) fn variations(&self) -> Vec<Self> {
+        let Self::Map(entries) = self else { return Vec::new() };
+        let with = |first: i64, step: i64| {
+            Self::map((0..).zip(entries.iter()).map(|(at, (key, value))| match value {
+                Self::Integer(_) => (key.clone(), Self::Integer(first + at * step)),
+                other => (key.clone(), other.clone()),
+            }))
+        };
+        vec![with(1, 1), with(500, 0)]
+    }
+}

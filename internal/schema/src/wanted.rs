@@ -1,0 +1,119 @@
+//! What a type wants at some place, and the name that it gets.
+
+/// The longest name of a definition.
+const MAX_NAME: usize = 64;
+/// How the identity of an enum with `tag` and `content` begins.
+pub(super) const ADJACENT: &str = "adjacently tagged enum ";
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Kind {
+    Null,
+    Bool,
+    Integer {
+        bits: u32,
+        is_signed: bool,
+    },
+    Float {
+        bits: u32,
+    },
+    Char,
+    Text,
+    Bytes,
+    Option,
+    List,
+    /// With its length, if that is known.
+    Tuple(Option<usize>),
+    Map,
+    /// A struct with the names and aliases of its fields, or a type that does not list them.
+    Object(Option<&'static [&'static str]>),
+    /// An enum without `tag` or `untagged`, with its variants if it lists them.
+    Enum(Option<&'static [&'static str]>),
+    /// The name of a field or a variant.
+    Identifier,
+    /// JSON as text.
+    Raw,
+    Unknown,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Wanted {
+    pub(super) kind: Kind,
+    /// The name for its definition; empty if it has none of its own.
+    pub(super) name: String,
+    /// What tells its type from others; empty if nothing does.
+    pub(super) identity: String,
+    /// Whether no other type has this identity. Behind a buffer, `Page<A>` and `Page<B>` share one.
+    pub(super) is_unique: bool,
+}
+
+impl Wanted {
+    pub(super) fn plain(kind: Kind) -> Self {
+        Self { kind, name: String::new(), identity: String::new(), is_unique: false }
+    }
+
+    /// A type that has called the deserializer, with the Rust names of its visitor and its value, and
+    /// with its name in serde.
+    pub(super) fn asked(kind: Kind, (visitor, value): (&str, &str), name: &str) -> Self {
+        let path = value.split('<').next().unwrap_or(value);
+        let is_renamed = path.rsplit("::").next() != Some(name);
+        let identity = format!("{visitor} {name} {kind:?}");
+        let name = if is_renamed { pascal_case(name) } else { without_paths(value) };
+        Self { kind, name, identity, is_unique: true }
+    }
+
+    /// A type that has refused the probe, by the words with which serde's visitors describe themselves.
+    pub(super) fn expected(text: &str) -> Self {
+        let starts = |starts: &[&str]| starts.iter().any(|start| text.starts_with(start));
+        let last = text.rsplit(' ').next().unwrap_or(text);
+        let kind = match text {
+            "unit" => Kind::Null,
+            "a boolean" => Kind::Bool,
+            "a string" | "path string" => Kind::Text,
+            "a sequence" => Kind::List,
+            "a map" => Kind::Map,
+            "string or map" => Kind::Enum(None),
+            "variant identifier" => Kind::Identifier,
+            "an empty array" => Kind::Tuple(Some(0)),
+            _ if starts(&["unit struct ", "unit variant "]) => Kind::Null,
+            _ if starts(&["a tuple of size ", "an array of length "]) => {
+                Kind::Tuple(last.parse().ok())
+            }
+            _ if starts(&["tuple struct ", "tuple variant"]) => Kind::Tuple(None),
+            _ if starts(&["struct ", "internally tagged enum ", ADJACENT]) => {
+                let name = if starts(&["struct variant"]) { "" } else { last };
+                let (name, identity) = (pascal_case(name), text.to_owned());
+                return Self { kind: Kind::Object(None), name, identity, is_unique: false };
+            }
+            _ => number(text.strip_prefix("a nonzero ").unwrap_or(text)).unwrap_or(Kind::Unknown),
+        };
+        Self::plain(kind)
+    }
+}
+
+/// The kind of a type such as `u32`.
+fn number(name: &str) -> Option<Kind> {
+    let (letter, bits) = name.split_at_checked(1)?;
+    let bits = if bits == "size" { 64 } else { bits.parse().ok()? };
+    match (letter, bits) {
+        ("f", 32 | 64) => Some(Kind::Float { bits }),
+        ("u" | "i", 8 | 16 | 32 | 64 | 128) => {
+            Some(Kind::Integer { bits, is_signed: letter == "i" })
+        }
+        _ => None,
+    }
+}
+
+/// `PageOrder` for `shop::Page<shop::Order>`.
+fn without_paths(ty: &str) -> String {
+    let names = ty.split(['<', '>', ',', '(', '[']).filter_map(|path| path.rsplit("::").next());
+    pascal_case(&names.collect::<Vec<_>>().join(" "))
+}
+
+/// A name that OpenAPI allows for a schema, and that languages allow for a type.
+pub fn pascal_case(text: &str) -> String {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
+    let letters = words.flat_map(|word| {
+        word.char_indices().map(|(at, c)| if at == 0 { c.to_ascii_uppercase() } else { c })
+    });
+    letters.take(MAX_NAME).collect()
+}

@@ -1,0 +1,262 @@
+//! Contains the task that supervises the children of one plugin.
+
+use std::collections::VecDeque;
+use std::future::ready;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use nebula_util::panics::panicked;
+use nebula_util::text::Safe;
+use nebula_util::wait::{deadline_after, or_pending};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::supervisor::{ChildEndReaction, RestartLimiter, Supervisor};
+use super::{ChildResult, ChildSpec, Children, MOST};
+
+/// The timeout for an aborted child, which may block its thread and never end.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Children {
+    /// Spawns all children for the plugin `owner`, and the task that supervises them. `gave_up`
+    /// receives the reason if the limit of restarts is exceeded. Fails, and starts none, if there
+    /// are too many children.
+    #[doc(hidden)]
+    pub fn start(
+        self,
+        owner: impl Into<Arc<str>>,
+        gave_up: impl FnOnce(String) + Send + 'static,
+    ) -> Result<ChildrenHandle, String> {
+        let Self { children, strategy, most, within, grace } = self;
+        let count = children.len();
+        if count > MOST {
+            return Err(format!("{count} children are too many: a plugin may have {MOST}"));
+        }
+        let names = children.iter().map(|child| (Arc::clone(&child.name), child.restart));
+        let supervisor = Supervisor::new(names, strategy, RestartLimiter::new(most, within));
+        let slots = children.into_iter().map(|child| ChildSlot { child, run: 0, stop: None });
+        let (stop, stop_now) = (CancellationToken::new(), CancellationToken::new());
+        let mut driver = SupervisorTask {
+            owner: owner.into(),
+            supervisor,
+            slots: slots.collect(),
+            tasks: FuturesUnordered::new(),
+            backlog: VecDeque::new(),
+            grace,
+            root_token: stop_now.clone(),
+            until: None,
+            gave_up: Some(Box::new(gave_up)),
+        };
+        (0..count).for_each(|position| driver.start(position));
+        let task = (count > 0).then(|| tokio::spawn(driver.run(stop.clone()).boxed()));
+        Ok(ChildrenHandle { stop, stop_now, task: task.map(AbortOnDropHandle::new) })
+    }
+}
+
+/// A handle of running children. Dropping it aborts them.
+#[derive(Debug)]
+pub struct ChildrenHandle {
+    stop: CancellationToken,
+    /// Cancels all remaining children at once.
+    stop_now: CancellationToken,
+    task: Option<AbortOnDropHandle<()>>,
+}
+
+impl ChildrenHandle {
+    /// Stops the children one by one, the last one first, each with its own grace period. After
+    /// `limit`, the remaining children are stopped together with one grace period. Dropping the
+    /// future aborts the remaining children.
+    pub async fn stop(mut self, limit: Duration) {
+        self.stop.cancel();
+        let Some(task) = &mut self.task else { return };
+        if timeout(limit, &mut *task).await.is_err() {
+            self.stop_now.cancel();
+            let _ = task.await;
+        }
+    }
+}
+
+/// Starts and stops the children of one plugin, as its [`Supervisor`] decides.
+struct SupervisorTask {
+    /// The plugin, for the log.
+    owner: Arc<str>,
+    supervisor: Supervisor,
+    slots: Vec<ChildSlot>,
+    /// The current runs. Dropping one aborts it.
+    tasks: FuturesUnordered<BoxFuture<'static, EndedChildRun>>,
+    /// Runs that ended while the driver waited for another one.
+    backlog: VecDeque<EndedChildRun>,
+    grace: Duration,
+    /// The parent of the tokens of all runs.
+    root_token: CancellationToken,
+    /// The deadline of the remaining children, once all are stopped at once.
+    until: Option<Instant>,
+    gave_up: Option<Box<dyn FnOnce(String) + Send>>,
+}
+
+/// A child and its current run, if there is one.
+struct ChildSlot {
+    child: ChildSpec,
+    /// The number of the current run. The end of an earlier run is ignored.
+    run: u64,
+    /// The means to stop the current run.
+    stop: Option<(CancellationToken, AbortHandle)>,
+}
+
+/// The end of a run.
+struct EndedChildRun {
+    position: usize,
+    run: u64,
+    end: ChildResult,
+}
+
+impl SupervisorTask {
+    async fn run(mut self, stop: CancellationToken) {
+        loop {
+            if !stop.is_cancelled()
+                && let Some(ended) = self.backlog.pop_front()
+            {
+                self.ended(ended).await;
+                continue;
+            }
+            let next = self.supervisor.next();
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                Some(ended) = self.tasks.next(), if !self.tasks.is_empty() => {
+                    self.backlog.push_back(ended);
+                }
+                () = or_pending(next.map(sleep_until)) => {
+                    for position in self.supervisor.due(Instant::now()) {
+                        self.start(position);
+                    }
+                }
+            }
+        }
+        for position in (0..self.slots.len()).rev() {
+            self.stop(position).await;
+        }
+    }
+
+    fn start(&mut self, position: usize) {
+        let Some(slot) = self.slots.get_mut(position) else { return };
+        slot.run += 1;
+        let token = self.root_token.child_token();
+        let made = catch_unwind(AssertUnwindSafe(|| (slot.child.run)(token.clone())));
+        let body = made.unwrap_or_else(|panic| ready(Err(panicked(panic))).boxed());
+        let caught = AssertUnwindSafe(body).catch_unwind();
+        let task = tokio::spawn(caught.map(|ended| ended.map_err(panicked).flatten()).boxed());
+        slot.stop = Some((token, task.abort_handle()));
+        let run = slot.run;
+        let ended = AbortOnDropHandle::new(task).map(move |joined| {
+            let end = joined.unwrap_or_else(|_| Err("it was aborted".into()));
+            EndedChildRun { position, run, end }
+        });
+        self.tasks.push(ended.boxed());
+    }
+
+    /// Executes the reaction of the supervisor to the end of a child, unless the child was stopped.
+    async fn ended(&mut self, EndedChildRun { position, run, end }: EndedChildRun) {
+        let Some(slot) = self.slots.get_mut(position) else { return };
+        if slot.run != run || slot.stop.take().is_none() {
+            return;
+        }
+        let (owner, name) = (&self.owner, Arc::clone(&slot.child.name));
+        match &end {
+            Ok(()) => tracing::debug!(
+                target: "nebula::service::children::driver",
+                plugin = %owner,
+                child = %name,
+                "a child came to its end"
+            ),
+            Err(why) => {
+                tracing::warn!(
+                    target: "nebula::service::children::driver",
+                    plugin = %owner,
+                    child = %name,
+                    "a child failed: {}",
+                    Safe(why)
+                );
+            }
+        }
+        match self.supervisor.ended(position, &end, Instant::now()) {
+            ChildEndReaction::Nothing => {}
+            ChildEndReaction::Stop(others) => {
+                for other in others {
+                    self.stop(other).await;
+                }
+            }
+            ChildEndReaction::GiveUp(why) => {
+                tracing::error!(
+                    target: "nebula::service::children::driver",
+                    plugin = %owner,
+                    "its children are given up: {why}"
+                );
+                if let Some(owner) = self.gave_up.take() {
+                    owner(why);
+                }
+            }
+        }
+    }
+
+    /// Stops a child. Aborts it after the grace period and then waits for at most
+    /// [`ABORT_TIMEOUT`].
+    async fn stop(&mut self, position: usize) {
+        let Some(slot) = self.slots.get_mut(position) else { return };
+        let Some((token, abort)) = slot.stop.take() else { return };
+        let (run, name) = (slot.run, Arc::clone(&slot.child.name));
+        token.cancel();
+        let grace = self.grace();
+        if timeout(grace, self.end_of(position, run)).await.is_ok() {
+            return;
+        }
+        let owner = &self.owner;
+        tracing::warn!(
+            target: "nebula::service::children::driver",
+            plugin = %owner,
+            child = %name,
+            "aborted, since it did not end in {grace:?}"
+        );
+        abort.abort();
+        if timeout(ABORT_TIMEOUT, self.end_of(position, run)).await.is_err() {
+            let owner = &self.owner;
+            tracing::error!(
+                target: "nebula::service::children::driver",
+                plugin = %owner,
+                child = %name,
+                "left behind: it blocks its thread"
+            );
+        }
+    }
+
+    /// Returns the grace period of a child that is stopped now.
+    fn grace(&mut self) -> Duration {
+        if !self.root_token.is_cancelled() {
+            return self.grace;
+        }
+        let until = *self.until.get_or_insert_with(|| deadline_after(self.grace));
+        until.saturating_duration_since(Instant::now())
+    }
+
+    async fn end_of(&mut self, position: usize, run: u64) {
+        let is_it = |ended: &EndedChildRun| (ended.position, ended.run) == (position, run);
+        if self.backlog.iter().any(is_it) {
+            return;
+        }
+        while let Some(ended) = self.tasks.next().await {
+            if is_it(&ended) {
+                return;
+            }
+            self.backlog.push_back(ended);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,293 @@
+//! Decides what happens after a child has ended: which children restart and when, or that there
+//! were too many restarts.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nebula_util::text::Safe;
+use tokio::time::Instant;
+
+use super::{ChildResult, Restart, Strategy};
+
+/// The reaction to the end of a child.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum ChildEndReaction {
+    /// The other children continue without it.
+    Nothing,
+    /// Stop these children now, in this order. [`Supervisor::due`] returns the children to restart.
+    Stop(Vec<usize>),
+    /// The limit is exceeded: no child is restarted. The text names the child that ended last.
+    GiveUp(String),
+}
+
+/// The state of the children, which are identified by their position in the start order.
+#[derive(Debug)]
+pub(crate) struct Supervisor {
+    /// The name and the policy of each child.
+    children: Vec<(Arc<str>, Restart)>,
+    strategy: Strategy,
+    intensity: RestartLimiter,
+    gave_up: bool,
+    /// The time of the next start of each child that waits for a restart.
+    waiting: BTreeMap<usize, Instant>,
+}
+
+impl Supervisor {
+    /// Creates a supervisor of running children.
+    pub(crate) fn new(
+        children: impl IntoIterator<Item = (Arc<str>, Restart)>,
+        strategy: Strategy,
+        intensity: RestartLimiter,
+    ) -> Self {
+        let (children, waiting) = (children.into_iter().collect(), BTreeMap::new());
+        Self { children, strategy, intensity, gave_up: false, waiting }
+    }
+
+    /// Returns the reaction to a child that has ended by itself.
+    pub(crate) fn ended(
+        &mut self,
+        position: usize,
+        end: &ChildResult,
+        now: Instant,
+    ) -> ChildEndReaction {
+        let Some((name, restart)) = self.children.get(position) else {
+            return ChildEndReaction::Nothing;
+        };
+        let again = match restart {
+            Restart::Never => false,
+            Restart::OnFailure => end.is_err(),
+            Restart::Always => true,
+        };
+        if !again || self.gave_up {
+            return ChildEndReaction::Nothing;
+        }
+        let Some(wait) = self.intensity.restart(now) else {
+            self.gave_up = true;
+            self.waiting.clear();
+            let why = Safe(end.as_ref().err().map_or("it came to an end", String::as_str));
+            let (name, limit) = (Safe(name), self.intensity.limit());
+            return ChildEndReaction::GiveUp(format!("child `{name}` ended: {why}; {limit}"));
+        };
+        let affected = match self.strategy {
+            Strategy::OneForOne => position..position + 1,
+            Strategy::OneForAll => 0..self.children.len(),
+            Strategy::RestForOne => position..self.children.len(),
+        };
+        // A child with `Restart::Never` is not restarted with the others.
+        let again = affected.clone().filter(|other| {
+            self.children.get(*other).is_some_and(|(_, restart)| *restart != Restart::Never)
+        });
+        self.waiting.extend(again.map(|other| (other, now + wait)));
+        ChildEndReaction::Stop(affected.rev().filter(|other| *other != position).collect())
+    }
+
+    /// Returns the time of the next restart.
+    pub(crate) fn next(&self) -> Option<Instant> {
+        self.waiting.values().min().copied()
+    }
+
+    /// Returns the children to start now, in this order.
+    pub(crate) fn due(&mut self, now: Instant) -> Vec<usize> {
+        let due = self.waiting.iter().filter(|(_, at)| **at <= now);
+        let due: Vec<_> = due.map(|(position, _)| *position).collect();
+        self.waiting.retain(|_, at| *at > now);
+        due
+    }
+}
+
+/// The delay of the second restart in the window. It doubles with each further restart.
+const BASE: Duration = Duration::from_millis(100);
+/// The shortest window. A window of zero length would count nothing.
+const SHORTEST: Duration = Duration::from_millis(1);
+/// The highest limit for the number of restarts, which bounds the memory.
+const MOST: u32 = 1000;
+
+/// The sliding window over the restarts of one supervisor.
+#[derive(Debug)]
+pub(crate) struct RestartLimiter {
+    most: u32,
+    within: Duration,
+    restarts: VecDeque<Instant>,
+}
+
+impl RestartLimiter {
+    /// Allows `most` restarts within this time, at most 1000.
+    pub(crate) fn new(most: u32, within: Duration) -> Self {
+        Self { most: most.min(MOST), within: within.max(SHORTEST), restarts: VecDeque::new() }
+    }
+
+    /// Records a restart and returns its delay. Returns `None` if the limit is exceeded.
+    ///
+    /// The first restart in the window has no delay, the second one 0.1 s, each later one twice as
+    /// much. The delay is capped, so that a child that always fails can exceed the limit within the
+    /// window. For the same reason it is a whole number of milliseconds, the resolution of the
+    /// timer.
+    pub(crate) fn restart(&mut self, now: Instant) -> Option<Duration> {
+        while self.restarts.front().is_some_and(|at| now.duration_since(*at) > self.within) {
+            self.restarts.pop_front();
+        }
+        let before = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
+        if before >= self.most {
+            return None;
+        }
+        self.restarts.push_back(now);
+        let doubled = match before.checked_sub(1) {
+            None => Duration::ZERO,
+            Some(doublings) => BASE.saturating_mul(2_u32.saturating_pow(doublings)),
+        };
+        let wait = doubled.min(self.within / self.most.saturating_mul(2));
+        Some(Duration::from_millis(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)))
+    }
+
+    /// Describes the limit for an error message.
+    pub(crate) fn limit(&self) -> String {
+        format!("more than {} restarts within {:?}", self.most, self.within)
+    }
+}
+
+#[cfg(test)]
+mod supervisor_tests {
+    use std::time::Duration;
+
+    use super::*;
+    use Restart::{Always, Never, OnFailure};
+    use Strategy::{OneForAll, OneForOne, RestForOne};
+
+    const MS: Duration = Duration::from_millis(1);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The start time is arbitrary.
+    #[allow(clippy::disallowed_methods)]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    fn supervisor(restarts: &[Restart], strategy: Strategy) -> Supervisor {
+        let children = restarts.iter().enumerate();
+        let children =
+            children.map(|(position, restart)| (Arc::from(format!("child {position}")), *restart));
+        Supervisor::new(children, strategy, RestartLimiter::new(3, 5 * SECOND))
+    }
+
+    fn failed() -> ChildResult {
+        Err("oh".into())
+    }
+
+    #[test]
+    fn restart_policy_decides_whether_a_child_restarts() {
+        for (restart, end, again) in [
+            (Never, Ok(()), false),
+            (Never, failed(), false),
+            (OnFailure, Ok(()), false),
+            (OnFailure, failed(), true),
+            (Always, Ok(()), true),
+            (Always, failed(), true),
+        ] {
+            let (mut supervisor, now) = (supervisor(&[restart], OneForOne), start());
+            let then =
+                if again { ChildEndReaction::Stop(Vec::new()) } else { ChildEndReaction::Nothing };
+            assert_eq!(supervisor.ended(0, &end, now), then, "{restart:?} {end:?}");
+            assert_eq!(supervisor.next(), again.then_some(now));
+            assert_eq!(supervisor.due(now).len(), usize::from(again));
+            assert_eq!(supervisor.next(), None);
+        }
+    }
+
+    #[test]
+    fn strategy_decides_which_children_restart_together() {
+        let restarts = [OnFailure, Always, Never, OnFailure];
+        for (strategy, stopped, started) in [
+            (OneForOne, vec![], vec![1]),
+            (OneForAll, vec![3, 2, 0], vec![0, 1, 3]),
+            (RestForOne, vec![3, 2], vec![1, 3]),
+        ] {
+            let (mut supervisor, now) = (supervisor(&restarts, strategy), start());
+            assert_eq!(
+                supervisor.ended(1, &failed(), now),
+                ChildEndReaction::Stop(stopped),
+                "{strategy:?}"
+            );
+            assert_eq!(supervisor.due(now), started);
+        }
+    }
+
+    #[test]
+    fn each_child_restarts_after_its_own_delay() {
+        let (mut supervisor, now) = (supervisor(&[Always; 3], OneForOne), start());
+        supervisor.ended(2, &failed(), now);
+        supervisor.ended(0, &failed(), now);
+        supervisor.ended(1, &failed(), now);
+        assert_eq!(supervisor.due(now), [2]);
+        assert_eq!(supervisor.next(), Some(now + 100 * MS));
+        assert_eq!(supervisor.due(now + 99 * MS), [0_usize; 0]);
+        assert_eq!(supervisor.due(now + 200 * MS), [0, 1]);
+    }
+
+    #[test]
+    fn supervisor_gives_up_once_and_permanently_over_the_restart_limit() {
+        let (mut supervisor, now) = (supervisor(&[Always; 2], OneForOne), start());
+        for _ in 0..3 {
+            assert_eq!(supervisor.ended(0, &failed(), now), ChildEndReaction::Stop(Vec::new()));
+        }
+        let ChildEndReaction::GiveUp(gave_up) = supervisor.ended(1, &Ok(()), now) else { panic!() };
+        let said = "child `child 1` ended: it came to an end; more than 3 restarts within 5s";
+        assert_eq!(gave_up, said);
+        assert_eq!(supervisor.next(), None);
+        assert_eq!(supervisor.ended(0, &failed(), now + 60 * SECOND), ChildEndReaction::Nothing);
+    }
+}
+
+#[cfg(test)]
+mod intensity_tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// The start time is arbitrary.
+    #[allow(clippy::disallowed_methods)]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    #[test]
+    fn restart_over_the_limit_is_refused_until_an_earlier_one_leaves_the_window() {
+        let (mut intensity, now) = (RestartLimiter::new(3, 5 * SECOND), start());
+        let at = |intensity: &mut RestartLimiter, time| intensity.restart(now + time);
+        assert_eq!(at(&mut intensity, Duration::ZERO), Some(Duration::ZERO));
+        assert_eq!(at(&mut intensity, SECOND), Some(100 * MS));
+        assert_eq!(at(&mut intensity, 2 * SECOND), Some(200 * MS));
+        assert_eq!(at(&mut intensity, 5 * SECOND), None);
+        // The first restart has left the window.
+        assert_eq!(at(&mut intensity, 5 * SECOND + MS), Some(200 * MS));
+        assert_eq!(at(&mut intensity, 6 * SECOND), None);
+        assert_eq!(at(&mut intensity, 60 * SECOND), Some(Duration::ZERO));
+        assert_eq!(intensity.limit(), "more than 3 restarts within 5s");
+    }
+
+    #[test]
+    fn restart_limit_of_zero_allows_no_restart() {
+        assert_eq!(RestartLimiter::new(0, SECOND).restart(start()), None);
+    }
+
+    proptest! {
+        #[test]
+        fn child_that_always_fails_exceeds_any_restart_limit(most: u32, within in 0_u64..100_000) {
+            let mut intensity = RestartLimiter::new(most, Duration::from_millis(within));
+            let (mut now, mut restarts) = (start(), 0);
+            while let Some(wait) = intensity.restart(now) {
+                prop_assert_eq!(wait.subsec_nanos() % 1_000_000, 0);
+                // Some time passes between restarts, less than the resolution of the timer.
+                now += wait + Duration::from_nanos(500);
+                restarts += 1;
+                prop_assert!(restarts <= most.min(MOST));
+            }
+            prop_assert_eq!(restarts, most.min(MOST));
+        }
+    }
+}

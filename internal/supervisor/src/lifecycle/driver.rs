@@ -1,0 +1,286 @@
+//! The task that drives one service: it sends events to the state machine, executes the returned
+//! actions, and answers the commands of handles.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::SystemTime;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use nebula_util::wait::or_pending;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, sleep_until};
+
+use super::managed::{FailureCause, FailureReporter, NotReady, log_panic};
+use super::reconcile::{
+    DualClockTime, LifecycleAction, LifecycleEvent, LifecycleMachine, LifecycleWork, jitter,
+};
+pub use super::runner::HookRunner;
+pub(super) use super::runner::READY_LIMIT;
+use super::runner::ReadinessPoller;
+use super::status::{DesiredState, Failure, ServiceState, ServiceStatus};
+
+/// The maximum number of waiting callers for each service. Further commands stay in the channel.
+const WAITERS: usize = 64;
+
+/// A request from a handle to the driver.
+pub(super) enum LifecycleCommand {
+    /// Reach the requested state: for a new service, its initial one.
+    Start,
+    /// Reach this state, for a reason.
+    SetAdmin(DesiredState, Arc<str>),
+    /// Stop permanently, for a reason.
+    Shutdown(Arc<str>),
+    /// Refuse new calls. Does not wait for running ones.
+    Drain,
+    /// Call the readiness hooks again, if they are called at all. With `unchecked`, the service
+    /// counts as not ready until they have returned.
+    Refresh { unchecked: bool },
+}
+
+/// A command whose caller waits until it is carried out.
+pub(super) struct LifecycleRequest {
+    pub(super) command: LifecycleCommand,
+    pub(super) reply: oneshot::Sender<Result<(), LifecycleError>>,
+}
+
+/// Spawns the driver. Aborting it does not stop the service.
+pub(super) fn spawn(
+    hooks: HookRunner,
+    initial: DesiredState,
+    commands: mpsc::Receiver<LifecycleRequest>,
+) -> AbortHandle {
+    let machine = LifecycleMachine::new(SystemTime::now());
+    hooks.cell.set(Arc::clone(machine.status()));
+    let driver = LifecycleDriver {
+        hooks,
+        machine,
+        readiness: None,
+        initial: Some(initial),
+        work: None,
+        reports: None,
+        waiters: Vec::new(),
+        finished: false,
+    };
+    tokio::spawn(driver.run(commands).boxed()).abort_handle()
+}
+
+struct LifecycleDriver {
+    hooks: HookRunner,
+    machine: LifecycleMachine,
+    /// `None` in the states in which readiness is not checked.
+    readiness: Option<ReadinessPoller>,
+    /// The state that [`LifecycleCommand::Start`] requests, until any state has been requested.
+    initial: Option<DesiredState>,
+    /// The current work. Its result is the next event for the state machine.
+    work: Option<BoxFuture<'static, LifecycleEvent>>,
+    /// Receives the first failure of the parts that the last start has started.
+    reports: Option<mpsc::Receiver<FailureCause>>,
+    waiters: Vec<LifecycleRequest>,
+    finished: bool,
+}
+
+impl LifecycleDriver {
+    async fn run(mut self, mut commands: mpsc::Receiver<LifecycleRequest>) {
+        while !self.finished {
+            let Self { hooks, machine, readiness, work, reports, waiters, .. } = &mut self;
+            let has_room = waiters.len() < WAITERS;
+            tokio::select! {
+                biased;
+                event = or_pending(work.as_mut()) => {
+                    self.work = None;
+                    self.on(event).await;
+                }
+                Some(cause) = or_pending(reports.as_mut().map(mpsc::Receiver::recv)) => {
+                    self.reports = None;
+                    self.on(LifecycleEvent::ChildFailed(cause)).await;
+                }
+                () = or_pending(machine.retry_at().map(sleep_until)) => {
+                    self.on(LifecycleEvent::RetryDue).await;
+                }
+                is_ready = or_pending(readiness.as_mut().map(|poller| poller.next(hooks))) => {
+                    self.on(LifecycleEvent::Ready(is_ready)).await;
+                }
+                Some(pending) = commands.recv(), if has_room => self.on_command(pending).await,
+                () = caller_gone(waiters), if !has_room => {}
+            }
+            self.answer();
+        }
+        commands.close();
+        let mut waiters = std::mem::take(&mut self.waiters);
+        waiters.extend(std::iter::from_fn(|| commands.try_recv().ok()));
+        // The driver is dropped before the replies, so that it holds no reference to the service
+        // then.
+        drop(self);
+        for LifecycleRequest { command, reply } in waiters {
+            let _ = reply.send(match command {
+                LifecycleCommand::Shutdown(_)
+                | LifecycleCommand::SetAdmin(DesiredState::Inactive, _) => Ok(()),
+                _ => Err(LifecycleError::Stopped),
+            });
+        }
+    }
+
+    async fn on_command(&mut self, pending: LifecycleRequest) {
+        match &pending.command {
+            LifecycleCommand::Start | LifecycleCommand::SetAdmin(..) if self.machine.ending() => {
+                let _ = pending.reply.send(Err(LifecycleError::Stopped));
+                return;
+            }
+            LifecycleCommand::Start => {
+                if let Some(admin) = self.initial.take() {
+                    self.on(LifecycleEvent::SetAdmin(admin, "start".into())).await;
+                }
+            }
+            LifecycleCommand::SetAdmin(admin, reason) => {
+                self.initial = None;
+                self.on(LifecycleEvent::SetAdmin(*admin, Arc::clone(reason))).await;
+            }
+            LifecycleCommand::Shutdown(reason) => {
+                self.on(LifecycleEvent::Shutdown(Arc::clone(reason))).await;
+            }
+            LifecycleCommand::Drain => self.on(LifecycleEvent::Drain).await,
+            LifecycleCommand::Refresh { unchecked } => {
+                self.readiness = None;
+                if *unchecked {
+                    self.step(LifecycleEvent::Ready(false)).await;
+                }
+                self.observe().await;
+            }
+        }
+        self.waiters.push(pending);
+    }
+
+    /// Sends an event to the state machine, executes its actions, and updates the readiness checks.
+    async fn on(&mut self, event: LifecycleEvent) {
+        self.step(event).await;
+        self.observe().await;
+    }
+
+    async fn step(&mut self, event: LifecycleEvent) {
+        let now = DualClockTime { at: Instant::now(), time: SystemTime::now() };
+        let jitter = jitter(&mut rand::rng());
+        for action in self.machine.on(event, now, jitter) {
+            match action {
+                LifecycleAction::Announce(old, new) => self.hooks.announce(&old, new).await,
+                LifecycleAction::Publish(status) => self.hooks.cell.set(status),
+                LifecycleAction::Begin(work) => self.begin(work),
+                LifecycleAction::Cancel => self.work = None,
+                LifecycleAction::Advertise => {
+                    log_panic("advertise", || self.hooks.managed.advertise())
+                }
+                LifecycleAction::Withdraw => {
+                    log_panic("withdraw", || self.hooks.managed.withdraw())
+                }
+                LifecycleAction::Finish => self.finished = true,
+            }
+        }
+    }
+
+    fn begin(&mut self, work: LifecycleWork) {
+        let hooks = self.hooks.clone();
+        self.work = Some(match work {
+            LifecycleWork::Start => {
+                let (reporter, reports) = FailureReporter::new();
+                self.reports = Some(reports);
+                Box::pin(async move { LifecycleEvent::Started(hooks.start(reporter).await) })
+            }
+            LifecycleWork::Stop => {
+                self.reports = None;
+                Box::pin(async move {
+                    hooks.stop().await;
+                    LifecycleEvent::Stopped
+                })
+            }
+            LifecycleWork::Drain => Box::pin(async move {
+                hooks.drain().await;
+                LifecycleEvent::Drained
+            }),
+        });
+    }
+
+    /// Starts or stops the readiness checks, depending on the state.
+    async fn observe(&mut self) {
+        if !self.machine.wants_readiness() {
+            self.readiness = None;
+        } else if self.readiness.is_none() {
+            if self.hooks.managed.watches_readiness() {
+                self.readiness = Some(ReadinessPoller::new(&self.hooks));
+            } else {
+                self.readiness = Some(ReadinessPoller::without_hooks());
+                self.step(LifecycleEvent::Ready(true)).await;
+            }
+        }
+    }
+
+    /// Replies to the callers whose goal is reached or cannot be reached.
+    fn answer(&mut self) {
+        let status = self.machine.status();
+        // A start is complete only when the readiness hooks have returned once.
+        let checked = self.readiness.as_ref().is_none_or(ReadinessPoller::has_answer);
+        let settled = self.machine.settled() && checked;
+        let is_over = |waiter: &mut LifecycleRequest| match waiter.command {
+            _ if waiter.reply.is_closed() => true,
+            LifecycleCommand::Start => settled,
+            LifecycleCommand::SetAdmin(admin, _) => settled || admin != status.admin,
+            LifecycleCommand::Shutdown(_) => false,
+            LifecycleCommand::Drain => true,
+            LifecycleCommand::Refresh { .. } => checked,
+        };
+        for LifecycleRequest { command, reply } in self.waiters.extract_if(.., is_over) {
+            let _ = reply.send(reply_to(&command, status));
+        }
+    }
+}
+
+fn reply_to(command: &LifecycleCommand, status: &ServiceStatus) -> Result<(), LifecycleError> {
+    let superseded = match command {
+        LifecycleCommand::Drain | LifecycleCommand::Refresh { .. } => return Ok(()),
+        LifecycleCommand::Start => status.running == ServiceState::Stopped,
+        LifecycleCommand::SetAdmin(admin, _) => *admin != status.admin,
+        LifecycleCommand::Shutdown(_) => false,
+    };
+    match &status.error {
+        _ if superseded => Err(LifecycleError::Superseded),
+        Some(failure) => Err(LifecycleError::Failed(failure.clone())),
+        None => Ok(()),
+    }
+}
+
+/// Waits until one of the callers has dropped its future.
+async fn caller_gone(waiters: &mut [LifecycleRequest]) {
+    poll_fn(|task| match waiters.iter_mut().any(|one| one.reply.poll_closed(task).is_ready()) {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    })
+    .await;
+}
+
+/// The error of an operation that did not reach the requested state.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LifecycleError {
+    /// The service failed and is neither active nor paused. It is restarted automatically while its
+    /// requested state is active.
+    #[error("the service has failed: {0}")]
+    Failed(Failure),
+    /// The service has been stopped permanently, or is being stopped. Nothing was changed.
+    #[error("the service has been stopped for good: start a new one")]
+    Stopped,
+    /// Another request replaced this one before it was completed. The last request counts.
+    #[error("somebody asked the service for something else meanwhile")]
+    Superseded,
+    /// These parts still have work after the timeout. The service keeps refusing new calls: drain
+    /// it again, or stop it.
+    #[error("the service is not drained: {}", NotReady::list(.0))]
+    NotDrained(Vec<NotReady>),
+    /// The operation was called in a hook of the same service, where it would deadlock. Nothing was
+    /// changed.
+    #[error("a hook cannot wait for its own service: spawn a task that does")]
+    WithinHook,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,361 @@
+//! What a service and its lifecycle driver share: the operations that the driver calls, the scope
+//! that limits the time of hooks and catches their panics, and the cell with the status.
+//!
+//! Guarantee: reading the status takes no lock. Calls do not read it: the gates of the service admit
+//! or refuse them.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::SeqCst;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use nebula_util::panics::{panic_message, panicked};
+use nebula_util::text::Safe;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+
+use super::status::{DesiredState, ServiceState, ServiceStatus};
+
+/// The source of a failure that no plugin caused.
+pub const SERVICE: &str = "service";
+
+/// A service with its plugins, as the lifecycle driver uses it.
+///
+/// The driver calls `start` and `stop` alternately, never concurrently, and awaits both to
+/// completion. The other futures may be dropped at any await. Each hook of a plugin has its own
+/// timeout, and its panics are caught.
+pub trait ManagedService: Send + Sync + 'static {
+    /// Starts all plugins, bottom-up. If this fails, the driver calls `stop`, which stops the
+    /// plugins that were started. `reporter` receives later failures.
+    fn start(&self, reporter: FailureReporter) -> BoxFuture<'_, Result<(), FailureCause>>;
+
+    /// Stops the started plugins top-down, each once. `limit` is the timeout of each single hook,
+    /// so a slow hook does not shorten the time of the others. Children have their own grace
+    /// periods.
+    fn stop(&self, limit: Duration) -> BoxFuture<'_, ()>;
+
+    /// Advertises the service in the cluster.
+    fn advertise(&self);
+
+    /// Withdraws the service from the cluster.
+    fn withdraw(&self);
+
+    /// Calls the status hooks of all plugins top-down, each with a timeout of `limit`. A failed
+    /// hook does not stop the others.
+    fn changed(
+        &self,
+        old: &ServiceStatus,
+        new: &ServiceStatus,
+        limit: Duration,
+    ) -> BoxFuture<'_, ()>;
+
+    /// Returns whether there are readiness hooks. If not, `ready` is never called.
+    fn watches_readiness(&self) -> bool;
+
+    /// Returns the parts that are not ready for calls, with reasons. An empty list means ready.
+    /// Called only while the service runs. A hook that exceeds `limit` counts as not ready.
+    fn ready(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>>;
+
+    /// Returns the parts that still have work from before the drain, with a description. A hook
+    /// that exceeds `limit` counts as having work.
+    fn drained(&self, limit: Duration) -> BoxFuture<'_, Vec<NotReady>>;
+
+    /// Waits until no call is running or queued.
+    fn idle(&self) -> BoxFuture<'_, ()>;
+
+    /// Returns the number of running calls and of queued calls.
+    fn load(&self) -> (usize, usize);
+}
+
+/// A failure: its source and its message.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct FailureCause {
+    /// The name of a plugin, or [`SERVICE`].
+    pub(crate) who: Arc<str>,
+    pub(crate) message: Arc<str>,
+}
+
+impl FailureCause {
+    /// Creates the failure of a plugin, or of [`SERVICE`].
+    pub fn new(who: impl Into<Arc<str>>, message: impl Into<Arc<str>>) -> Self {
+        Self { who: who.into(), message: message.into() }
+    }
+}
+
+/// A part of a service that is not ready or not drained yet.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct NotReady {
+    /// The part: the name of a plugin, `calls`, or `service`.
+    pub who: Arc<str>,
+    /// The reason, as the part describes it.
+    pub reason: String,
+}
+
+impl NotReady {
+    #[doc(hidden)]
+    pub fn new(who: impl Into<Arc<str>>, reason: impl Into<String>) -> Self {
+        Self { who: who.into(), reason: reason.into() }
+    }
+
+    /// Formats all of them in one line.
+    pub(crate) fn list(all: &[Self]) -> String {
+        all.iter().map(Self::to_string).collect::<Vec<_>>().join("; ")
+    }
+}
+
+impl fmt::Display for NotReady {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", Safe(&self.who), Safe(&self.reason))
+    }
+}
+
+/// Reports to the driver that a started part of the service has failed.
+///
+/// It belongs to one start. Reports after the following stop are ignored, so that an earlier run
+/// cannot make the current one fail.
+#[derive(Clone, Debug)]
+pub struct FailureReporter(mpsc::Sender<FailureCause>);
+
+impl FailureReporter {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<FailureCause>) {
+        let (sender, receiver) = mpsc::channel(1);
+        (Self(sender), receiver)
+    }
+
+    /// Reports a failure. Only the first report of a start counts, since later failures are usually
+    /// its consequences.
+    pub fn failed(&self, who: impl Into<Arc<str>>, message: impl Into<Arc<str>>) {
+        let _ = self.0.try_send(FailureCause::new(who, message));
+    }
+}
+
+tokio::task_local! {
+    /// The service whose hook the current task runs.
+    static CURRENT: HookScope;
+}
+
+/// The scope in which the hooks of one service run. It is identified by the address of the status
+/// cell of the service.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct HookScope(pub(crate) usize);
+
+impl HookScope {
+    /// Returns whether this is called in a hook of the service. Such a hook must not wait for other
+    /// hooks. Tasks that a hook spawns are outside its scope.
+    pub fn within_hook(self) -> bool {
+        CURRENT.try_with(|service| *service == self).unwrap_or(false)
+    }
+
+    /// Awaits hooks that have their own timeouts. The error contains the panic message.
+    pub(crate) async fn contain<T>(self, hooks: impl Future<Output = T>) -> Result<T, String> {
+        let hooks = CatchPanicOnDrop(Some(Box::pin(CURRENT.scope(self, hooks))));
+        AssertUnwindSafe(hooks).catch_unwind().await.map_err(panicked)
+    }
+
+    /// Awaits a hook with a timeout. The error describes the panic or the timeout.
+    pub async fn call<T>(
+        self,
+        limit: Duration,
+        hook: impl Future<Output = T>,
+    ) -> Result<T, String> {
+        match timeout(limit, self.contain(hook)).await {
+            Ok(contained) => contained,
+            Err(_) => Err(format!("it took longer than {limit:?} and was given up")),
+        }
+    }
+}
+
+/// A future that catches panics when it is dropped.
+struct CatchPanicOnDrop<F>(Option<Pin<Box<F>>>);
+
+impl<F: Future> Future for CatchPanicOnDrop<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<F::Output> {
+        // The future is present until the drop.
+        self.0.as_mut().map_or(Poll::Pending, |future| future.as_mut().poll(task))
+    }
+}
+
+impl<F> Drop for CatchPanicOnDrop<F> {
+    fn drop(&mut self) {
+        log_panic("drop a hook", || drop(self.0.take()));
+    }
+}
+
+/// Calls a function, and logs its panic.
+pub fn log_panic(what: &str, work: impl FnOnce()) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(work)) {
+        tracing::error!(
+            target: "nebula::service::lifecycle::managed",
+            "to {what} panicked: {}",
+            panic_message(panic)
+        );
+    }
+}
+
+/// The layout of the packed byte: three bits of `ServiceState`, then two of `DesiredState`.
+const RUNNING: u8 = 0b111;
+const ADMIN_AT: u8 = 3;
+
+/// The status of one service.
+pub struct StatusCell {
+    packed: AtomicU8,
+    current: ArcSwap<ServiceStatus>,
+    watch: watch::Sender<Arc<ServiceStatus>>,
+    /// Receives the old and the new status of each change.
+    listener: Box<dyn Fn(Arc<ServiceStatus>, Arc<ServiceStatus>) + Send + Sync>,
+}
+
+impl StatusCell {
+    /// Creates a cell with an initial status.
+    pub fn new(
+        status: ServiceStatus,
+        listener: impl Fn(Arc<ServiceStatus>, Arc<ServiceStatus>) + Send + Sync + 'static,
+    ) -> Self {
+        let status = Arc::new(status);
+        Self {
+            packed: AtomicU8::new(pack(&status)),
+            current: ArcSwap::new(Arc::clone(&status)),
+            watch: watch::Sender::new(status),
+            listener: Box::new(listener),
+        }
+    }
+
+    /// Sets the status and notifies watchers and the listener.
+    pub(crate) fn set(&self, status: Arc<ServiceStatus>) {
+        self.packed.store(pack(&status), SeqCst);
+        let old = self.current.swap(Arc::clone(&status));
+        self.watch.send_replace(Arc::clone(&status));
+        (self.listener)(old, status);
+    }
+
+    /// Returns the actual state.
+    #[inline]
+    pub fn running(&self) -> ServiceState {
+        let number = self.packed.load(SeqCst) & RUNNING;
+        ServiceState::ALL.get(usize::from(number)).copied().unwrap_or(ServiceState::Stopped)
+    }
+
+    /// Returns the requested state.
+    #[inline]
+    pub fn admin(&self) -> DesiredState {
+        let number = self.packed.load(SeqCst) >> ADMIN_AT;
+        DesiredState::ALL.get(usize::from(number)).copied().unwrap_or(DesiredState::Inactive)
+    }
+
+    /// Returns the complete status.
+    pub fn status(&self) -> Arc<ServiceStatus> {
+        self.current.load_full()
+    }
+
+    /// Watches the status. A slow receiver sees the latest status, not each one.
+    pub fn watch(&self) -> watch::Receiver<Arc<ServiceStatus>> {
+        self.watch.subscribe()
+    }
+
+    /// The scope of the hooks of this service.
+    pub fn hook_scope(&self) -> HookScope {
+        HookScope(std::ptr::from_ref(self).addr())
+    }
+}
+
+fn pack(status: &ServiceStatus) -> u8 {
+    status.running as u8 | (status.admin as u8) << ADMIN_AT
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn failure_reporter_keeps_only_the_first_failure() {
+        let (reporter, mut reports) = FailureReporter::new();
+        reporter.clone().failed("a", "gave up");
+        reporter.failed("b", "lost a");
+        assert_eq!(reports.try_recv(), Ok(FailureCause::new("a", "gave up")));
+        assert!(reports.is_empty());
+        drop(reports);
+        reporter.failed("c", "nobody listens");
+    }
+
+    #[test]
+    fn not_ready_list_is_one_line() {
+        let all = [NotReady::new("db", "cold"), NotReady::new("calls", "3\trun")];
+        assert_eq!(NotReady::list(&all), "db: cold; calls: 3\\trun");
+    }
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn hook_panics_and_timeouts_become_errors() {
+        let service = HookScope(1);
+        assert_eq!(service.call(SECOND, async { 7 }).await, Ok(7));
+        let panicked = service.call(SECOND, async { panic!("oh") }).await;
+        assert_eq!(panicked, Err::<(), _>("it panicked: oh".into()));
+        let hung = service.call(SECOND, std::future::pending::<()>()).await.unwrap_err();
+        assert_eq!(hung, "it took longer than 1s and was given up");
+        log_panic("test this", || panic!("oh"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hook_panic_on_drop_is_caught() {
+        struct Bad;
+        impl Drop for Bad {
+            fn drop(&mut self) {
+                panic!("oh")
+            }
+        }
+        let bad = async || {
+            let _bad = Bad;
+            std::future::pending::<()>().await;
+        };
+        let service = HookScope(1);
+        let hung = service.call(SECOND, bad()).await.unwrap_err();
+        assert_eq!(hung, "it took longer than 1s and was given up");
+        // Also if the caller drops the future before the timeout.
+        assert!(timeout(SECOND, service.call(2 * SECOND, bad())).await.is_err());
+        assert!(timeout(SECOND, service.contain(bad())).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn within_hook_is_true_only_in_hooks_of_the_same_service() {
+        let inside = HookScope(1).call(SECOND, async {
+            let spawned = tokio::spawn(async { HookScope(1).within_hook() });
+            let other = HookScope(2).call(SECOND, async { HookScope(1).within_hook() }).await;
+            (HookScope(1).within_hook(), HookScope(2).within_hook(), spawned.await.unwrap(), other)
+        });
+        assert_eq!(inside.await, Ok((true, false, false, Ok(false))));
+        assert!(!HookScope(1).within_hook());
+    }
+
+    #[test]
+    fn all_reads_of_a_status_cell_return_the_last_stored_status() {
+        // LC-19: the value read without a lock follows each transition.
+        let fresh = ServiceStatus::fresh(SystemTime::UNIX_EPOCH);
+        let cell = StatusCell::new(fresh.clone(), |_, _| {});
+        let mut watch = cell.watch();
+        for admin in DesiredState::ALL {
+            for running in ServiceState::ALL {
+                for draining in [false, true] {
+                    let status = ServiceStatus { admin, running, draining, ..fresh.clone() };
+                    cell.set(Arc::new(status.clone()));
+                    assert_eq!((cell.admin(), cell.running()), (admin, running));
+                    assert_eq!(*cell.status(), status);
+                    assert!(watch.has_changed().unwrap());
+                    assert_eq!(**watch.borrow_and_update(), status);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! The lifecycle of a service: its requested state, its actual state, and the transitions between
+//! them.
+//!
+//! The state machine in [`reconcile`] decides on transitions; see there for its guarantees. The
+//! [`driver`], one task for each service, takes commands from a [`LifecycleHandle`], and lets the
+//! [`runner`] call the service through the trait in [`managed`].
+//!
+//! Limits: all hooks have timeouts and their panics are caught. The number of waiting commands is
+//! bounded. A hook that waits for its own service receives an error instead of a deadlock.
+
+mod driver;
+pub mod managed;
+mod reconcile;
+mod runner;
+mod status;
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::AbortHandle;
+
+use self::driver::{LifecycleCommand, LifecycleRequest, READY_LIMIT};
+use self::managed::{ManagedService, SERVICE, StatusCell};
+use self::runner::drained;
+pub use driver::{HookRunner, LifecycleError};
+pub use managed::NotReady;
+pub use status::{DesiredState, Failure, ServiceState, ServiceStatus, UnknownStatus};
+
+/// The capacity of the command channel. Further callers wait until there is room.
+const WAITING: usize = 16;
+
+/// The handle of the lifecycle of one service: requests changes of its state.
+///
+/// The driver executes a received command even if the caller drops its future. Dropping all handles
+/// does not stop the service. In a hook of the same service, operations that wait for hooks return
+/// [`LifecycleError::WithinHook`].
+#[derive(Clone)]
+pub struct LifecycleHandle {
+    commands: mpsc::Sender<LifecycleRequest>,
+    cell: Arc<StatusCell>,
+    /// Weak, because the service may hold its own lifecycle. The driver holds the strong reference.
+    managed: Weak<dyn ManagedService>,
+    driver: AbortHandle,
+}
+
+impl LifecycleHandle {
+    /// Spawns the driver of a service, without starting the service. [`start`](Self::start) then
+    /// requests the state `initial`. Must be called in a tokio runtime.
+    pub fn new(hooks: HookRunner, initial: DesiredState) -> Self {
+        let (commands, taken) = mpsc::channel(WAITING);
+        let (cell, managed) = (Arc::clone(&hooks.cell), Arc::downgrade(&hooks.managed));
+        Self { commands, cell, managed, driver: driver::spawn(hooks, initial, taken) }
+    }
+
+    /// Requests the same as [`start`](Self::start) without waiting. Called before there are other
+    /// handles, so that this is the first command.
+    pub fn begin(&self) {
+        let (reply, _) = oneshot::channel();
+        // The channel is empty, so this cannot fail.
+        let _ =
+            self.commands.try_send(LifecycleRequest { command: LifecycleCommand::Start, reply });
+    }
+
+    /// Aborts the driver in any state. No hooks are called. The caller must stop what the service
+    /// has started.
+    pub fn abandon(&self, reason: impl Into<Arc<str>>) {
+        self.driver.abort();
+        let last = ServiceStatus {
+            admin: DesiredState::Inactive,
+            running: ServiceState::Stopped,
+            reason: reason.into(),
+            ..ServiceStatus::fresh(SystemTime::now())
+        };
+        self.cell.set(Arc::new(last));
+    }
+
+    /// Starts the service, or pauses it if that is its initial state. After an earlier request, this
+    /// only waits. Returns when the service runs or is paused, or returns the failure. A failed
+    /// start is retried until the service is stopped. When the service runs, its readiness hooks
+    /// have returned, and it accepts calls unless one of them refused.
+    pub async fn start(&self) -> Result<(), LifecycleError> {
+        self.ask(LifecycleCommand::Start).await
+    }
+
+    /// Requests a state and waits until it is reached: running or failed, paused, stopped. A
+    /// repeated request changes nothing, with two exceptions: activation ends a drain, and it
+    /// restarts a failed service at once.
+    ///
+    /// If a failed service is paused, it stays failed until it is stopped or activated.
+    pub async fn set_admin(
+        &self,
+        admin: DesiredState,
+        reason: impl Into<Arc<str>>,
+    ) -> Result<(), LifecycleError> {
+        self.ask(LifecycleCommand::SetAdmin(admin, reason.into())).await
+    }
+
+    /// Withdraws the service and refuses new calls, then waits until running calls have ended and
+    /// no drain hook has work left. After `within` it returns the parts that still have work, and
+    /// the service keeps draining: this can be called again. [`set_admin`](Self::set_admin) to
+    /// active ends the drain. A timeout of zero only checks whether the service is drained. The
+    /// time of status hooks that are running at the call is not included.
+    pub async fn drain(&self, within: Duration) -> Result<(), LifecycleError> {
+        let mut changes = self.cell.watch();
+        self.ask(LifecycleCommand::Drain).await?;
+        // If the driver has ended meanwhile, it has drained the service itself.
+        let Some(managed) = self.managed.upgrade() else { return Ok(()) };
+        tokio::select! {
+            biased;
+            outcome = drained(&*managed, self.cell.hook_scope(), within) => {
+                outcome.map_err(LifecycleError::NotDrained)
+            }
+            _ = changes.wait_for(|status| status.accepts_calls()) => {
+                Err(LifecycleError::Superseded)
+            }
+        }
+    }
+
+    /// Drains the service for its grace period, stops it, and ends its driver. This
+    /// cannot be reverted.
+    pub async fn stop(&self, reason: impl Into<Arc<str>>) -> Result<(), LifecycleError> {
+        self.ask(LifecycleCommand::Shutdown(reason.into())).await
+    }
+
+    /// Calls the readiness hooks again after they have changed. Waits until they have returned, if
+    /// the service runs. With `unchecked`, the service counts as not ready until then.
+    pub async fn refresh(&self, unchecked: bool) -> Result<(), LifecycleError> {
+        self.ask(LifecycleCommand::Refresh { unchecked }).await
+    }
+
+    /// Returns the parts that are not ready for calls, with reasons. An empty list means ready. The
+    /// hooks are called only while the service runs.
+    pub async fn readiness(&self) -> Vec<NotReady> {
+        let not = |reason: String| vec![NotReady::new(SERVICE, reason)];
+        let status = self.cell.status();
+        if status.running != ServiceState::Running || status.draining {
+            return not(status.to_string());
+        }
+        let Some(managed) = self.managed.upgrade() else {
+            return not(ServiceState::Stopped.to_string());
+        };
+        if !managed.watches_readiness() {
+            return Vec::new();
+        }
+        if self.cell.hook_scope().within_hook() {
+            return not("asked in one of its own hooks, which cannot wait for others".into());
+        }
+        managed.ready(READY_LIMIT).await
+    }
+
+    fn ask(&self, command: LifecycleCommand) -> BoxFuture<'_, Result<(), LifecycleError>> {
+        Box::pin(async move {
+            if self.cell.hook_scope().within_hook() {
+                return Err(LifecycleError::WithinHook);
+            }
+            let (reply, answer) = oneshot::channel();
+            let sent = self.commands.send(LifecycleRequest { command, reply }).await;
+            sent.map_err(|_| LifecycleError::Stopped)?;
+            answer.await.unwrap_or(Err(LifecycleError::Stopped))
+        })
+    }
+}

@@ -1,0 +1,90 @@
+mod invariants;
+mod table;
+
+use std::time::Duration;
+
+use super::*;
+use crate::lifecycle::reconcile::JITTER;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A state machine with a manual clock.
+struct Harness {
+    machine: LifecycleMachine,
+    now: DualClockTime,
+}
+
+impl Harness {
+    /// The start time is arbitrary.
+    #[allow(clippy::disallowed_methods)]
+    fn new() -> Self {
+        let now = DualClockTime { at: Instant::now(), time: SystemTime::UNIX_EPOCH };
+        Self { machine: LifecycleMachine::new(now.time), now }
+    }
+
+    fn after(&mut self, time: Duration) {
+        self.now = DualClockTime { at: self.now.at + time, time: self.now.time + time };
+    }
+
+    /// Applies an event without jitter.
+    fn on(&mut self, event: LifecycleEvent) -> Vec<LifecycleAction> {
+        self.machine.on(event, self.now, JITTER)
+    }
+
+    /// Returns the actions as text.
+    fn actions(&mut self, event: LifecycleEvent) -> String {
+        let words: Vec<_> = self.on(event).iter().map(describe).collect();
+        words.join(" ")
+    }
+
+    fn all(&mut self, events: &[&str]) -> String {
+        let mut said = Vec::new();
+        for name in events {
+            said.push(self.actions(event(name)));
+        }
+        said.retain(|words| !words.is_empty());
+        said.join(" ")
+    }
+}
+
+fn describe(action: &LifecycleAction) -> String {
+    match action {
+        LifecycleAction::Announce(old, new) => format!("{}>{}", old.running, new.running),
+        LifecycleAction::Publish(status) if status.draining => {
+            format!("[{} draining]", status.admin)
+        }
+        LifecycleAction::Publish(status) => format!("[{}]", status.admin),
+        LifecycleAction::Begin(work) => format!("{work:?}").to_lowercase(),
+        LifecycleAction::Cancel => "cancel".into(),
+        LifecycleAction::Advertise => "advertise".into(),
+        LifecycleAction::Withdraw => "withdraw".into(),
+        LifecycleAction::Finish => "finish".into(),
+    }
+}
+
+fn event(name: &str) -> LifecycleEvent {
+    let cause = || FailureCause::new("db", "gone");
+    match name {
+        "active" => LifecycleEvent::SetAdmin(DesiredState::Active, name.into()),
+        "paused" => LifecycleEvent::SetAdmin(DesiredState::Paused, name.into()),
+        "inactive" => LifecycleEvent::SetAdmin(DesiredState::Inactive, name.into()),
+        "drain" => LifecycleEvent::Drain,
+        "ok" => LifecycleEvent::Started(Ok(())),
+        "err" => LifecycleEvent::Started(Err(cause())),
+        "stopped" => LifecycleEvent::Stopped,
+        "drained" => LifecycleEvent::Drained,
+        "child" => LifecycleEvent::ChildFailed(cause()),
+        "ready" => LifecycleEvent::Ready(true),
+        "unready" => LifecycleEvent::Ready(false),
+        "due" => LifecycleEvent::RetryDue,
+        "shutdown" => LifecycleEvent::Shutdown(name.into()),
+        _ => panic!("`{name}` is no event"),
+    }
+}
+
+/// Creates a state machine and applies these events.
+fn after(events: &[&str]) -> Harness {
+    let mut harness = Harness::new();
+    harness.all(events);
+    harness
+}

@@ -1,0 +1,240 @@
+//! Runs the hooks of a service for its driver: start, stop, status changes, readiness and drain.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use nebula_util::wait::deadline_after;
+use tokio::time::{Instant, sleep_until};
+
+use super::managed::HookScope;
+use crate::lifecycle::managed::{
+    FailureCause, FailureReporter, ManagedService, NotReady, SERVICE, StatusCell,
+};
+use crate::lifecycle::status::{ServiceState, ServiceStatus};
+
+/// The timeout of each stop hook. Also the time for stopping the children of a plugin one by one,
+/// before the rest is stopped at once.
+const STOP_LIMIT: Duration = Duration::from_secs(60);
+/// The timeout of each status hook for one change.
+const STATUS_LIMIT: Duration = Duration::from_secs(5);
+
+/// Runs the hooks of one service for its driver, and logs their failures.
+#[derive(Clone)]
+pub struct HookRunner {
+    /// The name of the service in the log.
+    pub name: Arc<str>,
+    pub cell: Arc<StatusCell>,
+    pub managed: Arc<dyn ManagedService>,
+    /// The grace period for calls and drain hooks before a stop.
+    pub grace: Duration,
+}
+
+impl HookRunner {
+    pub(super) async fn announce(&self, old: &ServiceStatus, new: Arc<ServiceStatus>) {
+        self.cell.set(Arc::clone(&new));
+        if new.running == ServiceState::Failed {
+            tracing::error!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "{new}"
+            );
+        } else {
+            tracing::info!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "{new}"
+            );
+        }
+        let hooks = async { self.managed.changed(old, &new, STATUS_LIMIT).await };
+        if let Err(why) = self.cell.hook_scope().contain(hooks).await {
+            tracing::error!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "a status hook did not end: {why}"
+            );
+        }
+    }
+
+    pub(super) async fn start(&self, reporter: FailureReporter) -> Result<(), FailureCause> {
+        let hooks = async { self.managed.start(reporter).await };
+        let started = self.cell.hook_scope().contain(hooks).await.unwrap_or_else(|why| {
+            Err(FailureCause::new(SERVICE, format!("a start hook did not end: {why}")))
+        });
+        if started.is_err() {
+            // Stops the parts that were started before the failure.
+            self.stop().await;
+        }
+        started
+    }
+
+    pub(super) async fn stop(&self) {
+        // There is no timeout for all hooks together, because the remaining plugins would never be
+        // stopped. Each hook has its own.
+        let hooks = async { self.managed.stop(STOP_LIMIT).await };
+        if let Err(why) = self.cell.hook_scope().contain(hooks).await {
+            tracing::error!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "a stop hook did not end: {why}"
+            );
+        }
+    }
+
+    pub(super) async fn drain(&self) {
+        if let Err(left) = drained(&*self.managed, self.cell.hook_scope(), self.grace).await {
+            tracing::warn!(
+                target: "nebula::service::lifecycle::runner",
+                service = %self.name,
+                "stopped with work left: {}",
+                NotReady::list(&left)
+            );
+        }
+    }
+}
+
+/// The timeout of each readiness hook.
+pub(crate) const READY_LIMIT: Duration = Duration::from_secs(1);
+/// The interval of the checks while the service is ready.
+const READY_PERIOD: Duration = Duration::from_secs(1);
+/// The first interval after a service was not ready. It doubles up to the normal period.
+const FIRST_RECHECK: Duration = Duration::from_millis(100);
+
+/// The readiness checks of a running service.
+pub(super) struct ReadinessPoller {
+    /// The current or next call of the hooks.
+    asking: BoxFuture<'static, Vec<NotReady>>,
+    /// The parts that were not ready at the last check.
+    last: Option<Vec<NotReady>>,
+    pause: Duration,
+}
+
+impl ReadinessPoller {
+    /// Calls the hooks now and then periodically.
+    pub(super) fn new(hooks: &HookRunner) -> Self {
+        Self { asking: ask(hooks, Instant::now()), last: None, pause: FIRST_RECHECK }
+    }
+
+    /// For a service without readiness hooks, which is always ready.
+    pub(super) fn without_hooks() -> Self {
+        Self { asking: Box::pin(pending()), last: Some(Vec::new()), pause: FIRST_RECHECK }
+    }
+
+    /// Returns whether the hooks have returned at least once.
+    pub(super) fn has_answer(&self) -> bool {
+        self.last.is_some()
+    }
+
+    /// Waits for the next check, and returns whether the service is ready. Cancel safe.
+    pub(super) async fn next(&mut self, hooks: &HookRunner) -> bool {
+        let waiting = (&mut self.asking).await;
+        let is_ready = waiting.is_empty();
+        let pause = if is_ready { READY_PERIOD } else { self.pause.min(READY_PERIOD) };
+        self.pause = if is_ready { FIRST_RECHECK } else { pause * 2 };
+        self.asking = ask(hooks, Instant::now() + pause);
+        if self.last.as_ref() != Some(&waiting) {
+            match waiting.as_slice() {
+                [] => tracing::info!(
+                    target: "nebula::service::lifecycle::runner",
+                    service = %hooks.name,
+                    "ready"
+                ),
+                who => tracing::warn!(
+                    target: "nebula::service::lifecycle::runner",
+                    service = %hooks.name,
+                    "not ready: {}",
+                    NotReady::list(who)
+                ),
+            }
+        }
+        self.last = Some(waiting);
+        is_ready
+    }
+}
+
+fn ask(hooks: &HookRunner, at: Instant) -> BoxFuture<'static, Vec<NotReady>> {
+    let managed = Arc::clone(&hooks.managed);
+    Box::pin(async move {
+        sleep_until(at).await;
+        managed.ready(READY_LIMIT).await
+    })
+}
+
+/// The first and the longest interval between calls of the drain hooks.
+const SOON: Duration = Duration::from_millis(10);
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// Waits for the calls first and calls the drain hooks then, since a call may leave work behind.
+/// After `within` it returns the parts that still have work.
+pub(crate) async fn drained(
+    managed: &dyn ManagedService,
+    scope: HookScope,
+    within: Duration,
+) -> Result<(), Vec<NotReady>> {
+    let until = deadline_after(within);
+    let left = || until.saturating_duration_since(Instant::now());
+    if scope.call(left(), async { managed.idle().await }).await.is_err()
+        && let Some(left) = calls(managed.load())
+    {
+        return Err(vec![NotReady::new("calls", left)]);
+    }
+    let mut waiting: Vec<NotReady> = Vec::new();
+    let mut pause = SOON;
+    loop {
+        let mut still = managed.drained(left()).await;
+        if still.is_empty() {
+            return Ok(());
+        }
+        if left().is_zero() {
+            // An earlier reason is more useful than a timeout.
+            for now in &mut still {
+                let before = waiting.iter().find(|before| before.who == now.who);
+                before.inspect(|before| now.reason.clone_from(&before.reason));
+            }
+            return Err(still);
+        }
+        waiting = still;
+        sleep_until(until.min(Instant::now() + pause)).await;
+        pause = (pause * 2).min(PERIOD);
+    }
+}
+
+/// Formats the number of calls, like `2 still run and 1 waits to run`. Returns `None` if there are
+/// none.
+fn calls((running, waiting): (usize, usize)) -> Option<String> {
+    let running = match running {
+        0 => None,
+        1 => Some("1 still runs".to_owned()),
+        more => Some(format!("{more} still run")),
+    };
+    let waiting = match waiting {
+        0 => None,
+        1 => Some("1 waits to run".to_owned()),
+        more => Some(format!("{more} wait to run")),
+    };
+    match (running, waiting) {
+        (Some(running), Some(waiting)) => Some(format!("{running} and {waiting}")),
+        (running, waiting) => running.or(waiting),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drain_error_counts_remaining_calls() {
+        let table = [
+            ((0, 0), None),
+            ((1, 0), Some("1 still runs")),
+            ((3, 0), Some("3 still run")),
+            ((0, 1), Some("1 waits to run")),
+            ((2, 1), Some("2 still run and 1 waits to run")),
+            ((1, 7), Some("1 still runs and 7 wait to run")),
+        ];
+        for (load, said) in table {
+            assert_eq!(calls(load).as_deref(), said);
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Defines the requested state, the actual state and the complete status of a service.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use nebula_util::text::Safe;
+
+/// The maximum length of the invalid text in an error, in bytes.
+const REPEATED: usize = 64;
+
+/// The requested state of a service. The service reaches it later, or not at all. [`ServiceState`] is
+/// the actual state.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub enum DesiredState {
+    /// Started, and accepting calls.
+    #[default]
+    Active,
+    /// Refusing calls. Everything that was started keeps running; nothing else is started.
+    Paused,
+    /// Stopped, with everything that was started.
+    Inactive,
+}
+
+impl DesiredState {
+    /// All values.
+    pub const ALL: [Self; 3] = [Self::Active, Self::Paused, Self::Inactive];
+
+    /// Returns the text that [`Display`](fmt::Display) writes and [`FromStr`] parses.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Paused => "paused",
+            Self::Inactive => "inactive",
+        }
+    }
+}
+
+impl fmt::Display for DesiredState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl FromStr for DesiredState {
+    type Err = UnknownStatus;
+
+    fn from_str(text: &str) -> Result<Self, UnknownStatus> {
+        let found = Self::ALL.into_iter().find(|status| status.as_str() == text);
+        found.ok_or_else(|| UnknownStatus::new(text, &Self::ALL.map(Self::as_str)))
+    }
+}
+
+/// The actual state of a service. It accepts calls only in [`ServiceState`](Self::Running). In other
+/// states calls are refused before any part of them is executed.
+#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub enum ServiceState {
+    /// The start hooks are running or about to run, or the service resumes after a pause.
+    Starting,
+    /// Started, and accepting calls unless it drains or a plugin is not ready.
+    Running,
+    /// Changing from running to paused.
+    Pausing,
+    /// Refusing calls. Everything that was started keeps running.
+    Paused,
+    /// The stop hooks are running or about to run.
+    Stopping,
+    /// Nothing of the service is running.
+    Stopped,
+    /// The start failed, or a running part failed: [`ServiceStatus::error`] contains the source and
+    /// the time. Everything that was started is stopped.
+    Failed,
+}
+
+impl ServiceState {
+    /// All values.
+    pub const ALL: [Self; 7] = [
+        Self::Starting,
+        Self::Running,
+        Self::Pausing,
+        Self::Paused,
+        Self::Stopping,
+        Self::Stopped,
+        Self::Failed,
+    ];
+
+    /// Returns the text that [`Display`](fmt::Display) writes and [`FromStr`] parses.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Pausing => "pausing",
+            Self::Paused => "paused",
+            Self::Stopping => "stopping",
+            Self::Stopped => "stopped",
+            Self::Failed => "failed",
+        }
+    }
+}
+
+impl fmt::Display for ServiceState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl FromStr for ServiceState {
+    type Err = UnknownStatus;
+
+    fn from_str(text: &str) -> Result<Self, UnknownStatus> {
+        let found = Self::ALL.into_iter().find(|status| status.as_str() == text);
+        found.ok_or_else(|| UnknownStatus::new(text, &Self::ALL.map(Self::as_str)))
+    }
+}
+
+/// The error of parsing an unknown state. Nothing was changed.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("`{}` is no status: write one of {known}", Safe(.text))]
+pub struct UnknownStatus {
+    text: String,
+    known: String,
+}
+
+impl UnknownStatus {
+    fn new(text: &str, known: &[&str]) -> Self {
+        let text = text[..text.floor_char_boundary(REPEATED)].to_owned();
+        Self { text, known: known.join(", ") }
+    }
+}
+
+/// A snapshot of the status of a service, with its reason and its error.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct ServiceStatus {
+    /// The requested state.
+    pub admin: DesiredState,
+    /// The actual state.
+    pub running: ServiceState,
+    /// The reason that was given for `admin`.
+    pub reason: Arc<str>,
+    /// The time of the last change of `running`.
+    pub since: SystemTime,
+    /// The failure, while the service is [`Failed`](ServiceState::Failed) and while it is started or
+    /// stopped after that. `None` once it runs, is paused or has stopped.
+    pub error: Option<Failure>,
+    /// Whether new calls are refused until running calls have ended.
+    pub draining: bool,
+}
+
+impl ServiceStatus {
+    /// Returns the status of a service that has not been started.
+    #[doc(hidden)]
+    pub fn fresh(now: SystemTime) -> Self {
+        Self {
+            admin: DesiredState::Inactive,
+            running: ServiceState::Stopped,
+            reason: "not started yet".into(),
+            since: now,
+            error: None,
+            draining: false,
+        }
+    }
+
+    /// Returns whether the service runs and does not drain. Calls are also refused while a plugin
+    /// is not ready (`Plugin::ready`), which only
+    /// `ServiceHandle::accepts_calls` takes into account.
+    pub fn accepts_calls(&self) -> bool {
+        self.running == ServiceState::Running && !self.draining
+    }
+
+    /// Returns whether the service is in any state except [`Failed`](ServiceState::Failed).
+    pub fn is_live(&self) -> bool {
+        self.running != ServiceState::Failed
+    }
+
+    /// Returns whether nothing of the service runs any more: it has stopped or failed.
+    pub fn has_ended(&self) -> bool {
+        matches!(self.running, ServiceState::Stopped | ServiceState::Failed)
+    }
+}
+
+/// Formats the status in one line: `paused (night)`, `running, draining (start)`, `failed: plugin
+/// …`.
+impl fmt::Display for ServiceStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.running)?;
+        if self.draining {
+            f.write_str(", draining")?;
+        }
+        match &self.error {
+            Some(failure) => write!(f, ": {failure}"),
+            None => write!(f, " ({})", Safe(&self.reason)),
+        }
+    }
+}
+
+/// The failure of a service that is [`Failed`](ServiceState::Failed).
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("{} failed at attempt {attempt}: {}{}", Safe(.who), Safe(.message), again(*.since, *.retry_at))]
+#[non_exhaustive]
+pub struct Failure {
+    /// The part that failed: the name of a plugin, or `service`.
+    pub who: Arc<str>,
+    /// The error message.
+    pub message: Arc<str>,
+    /// The time of the failure.
+    pub since: SystemTime,
+    /// The number of consecutive failures, from 1. It is reset after one minute of running, and by
+    /// each request for another state or an immediate start.
+    pub attempt: u32,
+    /// The time of the next start. `None` if the requested state is not active.
+    pub retry_at: Option<SystemTime>,
+}
+
+/// Formats the delay until the next start, if there is one.
+fn again(since: SystemTime, retry_at: Option<SystemTime>) -> String {
+    let wait = retry_at.and_then(|at| at.duration_since(since).ok());
+    wait.map(|wait| format!(" (it is started again after {wait:.1?})")).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_round_trips_through_text() {
+        for status in DesiredState::ALL {
+            assert_eq!(status.to_string().parse(), Ok(status));
+        }
+        for status in ServiceState::ALL {
+            assert_eq!(status.to_string().parse(), Ok(status));
+        }
+    }
+
+    #[test]
+    fn unknown_status_error_lists_the_known_ones() {
+        // Gotcha 6: a wrong status does not stop the service.
+        let error = "pause\u{1b}".parse::<DesiredState>().unwrap_err();
+        let said = "`pause\\u{1b}` is no status: write one of active, paused, inactive";
+        assert_eq!(error.to_string(), said);
+        let long = "ä".repeat(1000).parse::<ServiceState>().unwrap_err();
+        assert!(long.to_string().len() < 2 * REPEATED + 64);
+        assert!("Running".parse::<ServiceState>().is_err());
+    }
+
+    #[test]
+    fn only_a_failed_service_is_not_live() {
+        // LC-17
+        for running in ServiceState::ALL {
+            let status = ServiceStatus { running, ..ServiceStatus::fresh(SystemTime::UNIX_EPOCH) };
+            assert_eq!(status.is_live(), running != ServiceState::Failed);
+            assert_eq!(status.accepts_calls(), running == ServiceState::Running);
+            let has_ended = matches!(running, ServiceState::Stopped | ServiceState::Failed);
+            assert_eq!(status.has_ended(), has_ended);
+            assert!(!ServiceStatus { draining: true, ..status }.accepts_calls());
+        }
+    }
+
+    #[test]
+    fn status_displays_as_one_line() {
+        let mut status = ServiceStatus::fresh(SystemTime::UNIX_EPOCH);
+        assert_eq!(status.to_string(), "stopped (not started yet)");
+        (status.running, status.draining) = (ServiceState::Running, true);
+        assert_eq!(status.to_string(), "running, draining (not started yet)");
+        (status.running, status.draining) = (ServiceState::Failed, false);
+        status.error = Some(Failure {
+            who: "plugin `db`".into(),
+            message: "no\nroute".into(),
+            since: SystemTime::UNIX_EPOCH,
+            attempt: 2,
+            retry_at: None,
+        });
+        let said = "failed: plugin `db` failed at attempt 2: no\\nroute";
+        assert_eq!(status.to_string(), said);
+        let error = status.error.as_mut().unwrap();
+        error.retry_at = Some(SystemTime::UNIX_EPOCH + std::time::Duration::from_millis(2040));
+        assert_eq!(status.to_string(), format!("{said} (it is started again after 2.0s)"));
+    }
+}
