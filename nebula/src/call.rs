@@ -57,8 +57,8 @@ pub use crate::client::strategy::threshold::{
     available_majority, majority,
 };
 pub use crate::cluster::logic::snapshot::Path;
-pub use crate::service::info::method::SignatureKey;
-pub use crate::trace::{KEY_HEADER, TURNS_HEADER};
+pub use crate::context::trace::{KEY_HEADER, TURNS_HEADER};
+pub use crate::contract::method::SignatureKey;
 
 /// The former name of [`AttemptLog`].
 #[deprecated(note = "write `AttemptLog`")]

@@ -11,7 +11,7 @@
 
 pub(crate) mod errors;
 mod extras;
-pub(crate) mod limits;
+pub(crate) mod trace;
 
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,12 +25,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::errors::ExtendError;
-use crate::service::info::ServiceInfo;
-use crate::trace;
-use crate::trace::TraceContext;
+use self::trace::TraceContext;
+use crate::contract::ServiceInfo;
+use crate::contract::limits::{CallTimeLimits, EXTENSIONS_DEFAULT};
 use extras::ContextExtras;
 pub(crate) use extras::ReplyHeadersGuard;
-use limits::{CallTimeLimits, EXTENSIONS_DEFAULT};
 
 /// The call that a handler serves: its caller, its deadline, and whether it was cancelled.
 ///

@@ -7,6 +7,8 @@ use std::{fmt, io};
 
 use nebula_config::ConfigError;
 
+use crate::context::errors::ExtendError;
+use crate::contract::BadServiceName;
 use crate::status::{IntoStatus, Status};
 
 /// The result type of programs that use this crate.
@@ -109,6 +111,18 @@ impl From<ConfigError> for Error {
             ConfigError::Read { source, .. } => text.caused_by(source),
             _ => text,
         }
+    }
+}
+
+impl From<BadServiceName> for Error {
+    fn from(error: BadServiceName) -> Self {
+        Self::of(&error)
+    }
+}
+
+impl From<ExtendError> for Error {
+    fn from(error: ExtendError) -> Self {
+        Self::of(&error)
     }
 }
 

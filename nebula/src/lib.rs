@@ -109,6 +109,7 @@ mod cluster;
 pub mod codec;
 pub mod config;
 mod context;
+mod contract;
 pub mod diagnostics;
 mod error;
 pub mod keyed;
@@ -128,7 +129,6 @@ pub mod status;
 pub mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod trace;
 
 pub use macula::identity::NodeId;
 pub use macula::rpc::{HeaderError, Headers};
@@ -166,6 +166,8 @@ pub use nebula_supervisor::lifecycle::{
     DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus, UnknownStatus,
 };
 
+pub use context::trace::{BadTraceContext, TraceContext};
+pub use contract::{BadServiceName, Stragglers};
 pub use node::Node;
 pub use node::builder::NodeBuilder;
 pub use node::cluster::ClusterHandle;
@@ -178,7 +180,6 @@ pub use nodes::{
 pub use registry::Registry;
 pub use remote_error::RemoteError;
 pub use service::events::{Events, NodeEvent, ServiceEvent};
-pub use service::info::{BadServiceName, Stragglers};
 pub use service::instance::{Service, ServiceError, ServiceHandle};
 pub use service::method::Idempotent;
 pub use service::plugin;
@@ -187,7 +188,6 @@ pub use service::serve::{InArc, Serve};
 pub use service::streams::incoming::Incoming;
 pub use status::{IntoStatus, Status};
 pub use stream::Stream;
-pub use trace::{BadTraceContext, TraceContext};
 
 /// The former name of [`ExtendError`].
 #[deprecated(note = "write `ExtendError`")]
@@ -217,13 +217,13 @@ pub mod __private {
     pub use crate::client::declared::transparent::{IntoDeclared, deferred};
     pub use crate::client::handle::Handle;
     pub use crate::client::key::HasKey;
-    pub use crate::cluster::Policy;
     pub use crate::cluster::logic::topology::topology;
+    pub use crate::contract::policy::Policy;
+    pub use crate::contract::{MethodInfo, ServiceInfo, parse_selector};
     pub use crate::keyed::objects::Turn;
     pub use crate::node::keyed::ProvidesKeyed;
     pub use crate::service::encoding::args::Args;
     pub use crate::service::encoding::shape::{Shape, ShapeOf};
-    pub use crate::service::info::{MethodInfo, ServiceInfo, parse_selector};
     pub use crate::service::input::{Input, Started};
     pub use crate::service::method::{Error, Method, Service, Value};
     pub use crate::service::payload::CallValues;

@@ -19,19 +19,20 @@ pub use nebula_schema::SchemaDefinitions;
 
 pub use crate::cluster::{
     BadVersion, Coloured, IntoSelector, NodeFacts, NodeInfo, NodeName, NodeState, Nodes, NodesIter,
-    Policy, Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime,
-    Selector, SelectorFault, SelectorParseError, StickyKey, Tag, Topology, TopologyConflict,
-    TopologyError, TopologyHash, UnknownInSelector, UnknownPolicy, VersionRequirement, node, parse,
-    tag,
+    Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime, Selector,
+    SelectorFault, SelectorParseError, Tag, Topology, TopologyConflict, TopologyError,
+    TopologyHash, UnknownInSelector, VersionRequirement, node, parse, tag,
 };
-pub use crate::service::info::description::{
+pub use crate::contract::description::{
     ArgumentDescription, MethodDescription, ServiceDescription,
 };
+pub use crate::contract::policy::{Policy, UnknownPolicy};
+#[cfg(feature = "json")]
+pub use crate::contract::schemas::MethodSchemas;
+pub use crate::contract::sticky_key::StickyKey;
 pub use crate::service::instances::{
     DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
 };
-#[cfg(feature = "json")]
-pub use crate::service::method_schemas::MethodSchemas;
 
 /// The former name of [`RouteOrder`].
 #[deprecated(note = "write `RouteOrder`")]

@@ -22,8 +22,9 @@ use crate::client::not_a_future::not_a_future;
 use crate::client::reply::FullReply;
 use crate::client::state::ClientState;
 use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget, Threshold};
-use crate::cluster::{IntoSelector, NodeInfo, Nodes, Policy};
-use crate::service::info::Stragglers;
+use crate::cluster::{IntoSelector, NodeInfo, Nodes};
+use crate::contract::Stragglers;
+use crate::contract::policy::Policy;
 use crate::service::method::{Error, Idempotent, Method, Service, Value};
 use crate::service::streams::SentToMany;
 

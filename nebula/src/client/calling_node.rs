@@ -28,11 +28,11 @@ use crate::client::method::CalledMethod;
 use crate::client::observe::outcome_of_error;
 use crate::client::reply::NodeRef;
 use crate::client::strategy::retry::RetryBudget;
-use crate::cluster::Policy;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::LiveCluster;
 use crate::context::Caller;
-use crate::service::info::by_name::ContractRegistry;
+use crate::contract::by_name::ContractRegistry;
+use crate::contract::policy::Policy;
 use crate::service::served::{ServedService, ServiceSlots};
 use crate::service::topology_cell::{DeclaredTopology, TopologyCell};
 

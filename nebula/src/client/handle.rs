@@ -11,7 +11,7 @@ use crate::client::options::Options;
 use crate::client::state::{ClientHome, ClientState};
 use crate::cluster::BadVersion;
 use crate::context::Context;
-use crate::service::info::{BadServiceName, ServiceInfo};
+use crate::contract::{BadServiceName, ServiceInfo};
 use crate::service::method::{Method, Service};
 use crate::service::serve::{Dispatch, IntoService};
 use crate::service::served::ServedService;

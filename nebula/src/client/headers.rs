@@ -4,8 +4,7 @@
 
 use macula::rpc::{HeaderError, Headers};
 
-use crate::trace;
-use crate::trace::TraceContext;
+use crate::context::trace::{self, TraceContext};
 
 /// The headers that were set on a call or on a client.
 #[derive(Clone, Debug, Default)]

@@ -7,12 +7,13 @@ use macula::rpc::Headers;
 use crate::client::call::Call;
 use crate::client::options::Options;
 use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget};
-use crate::cluster::{NodeInfo, Nodes, StickyKey};
+use crate::cluster::{NodeInfo, Nodes};
+use crate::context::trace::{KEY_HEADER, TURNS_HEADER};
 use crate::context::with_current_call;
+use crate::contract::sticky_key::StickyKey;
 use crate::service::method::Method;
 use crate::service::plugin::Refusal;
 use crate::status::Status;
-use crate::trace::{KEY_HEADER, TURNS_HEADER};
 
 /// The length of a key in bytes, at most.
 pub const MAX_KEY_BYTES: usize = 256;

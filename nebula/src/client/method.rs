@@ -7,7 +7,7 @@ use nebula_util::fnv::method_id;
 
 use crate::client::error::attempt::Outcome;
 use crate::client::stored::StoredSignature;
-use crate::service::info::{MethodInfo, ServiceInfo};
+use crate::contract::{MethodInfo, ServiceInfo};
 use crate::service::served::{ServedService, ServedServiceRef, ServiceSlot};
 
 /// The method of a call, as far as the caller knows it.

@@ -14,9 +14,8 @@ use crate::client::error::attempt::Outcome;
 use crate::client::intercept::{InterceptedCall, Outgoing, any_interceptor};
 use crate::client::options::Options;
 use crate::client::state::ClientState;
+use crate::context::trace::{self, TraceContext, new_span, wanted};
 use crate::service::payload::CallPayload;
-use crate::trace;
-use crate::trace::{TraceContext, new_span, wanted};
 
 const TARGET: &str = "nebula::client";
 const NAME: &str = "nebula.call";

@@ -6,11 +6,13 @@ use macula::rpc::{Headers, MAX_EXTENSIONS};
 
 use crate::client::headers::CallHeaders;
 use crate::client::reply::ReplyMetadataSlot;
-use crate::cluster::{IntoSelector, Policy, Selector, StickyKey, VersionRequirement};
-use crate::context::limits::TIMEOUT_MAX;
-use crate::service::info::{ProviderWaitLimit, Stragglers};
+use crate::cluster::{IntoSelector, Selector, VersionRequirement};
+use crate::context::trace::{KEY_HEADER, TraceContext};
+use crate::contract::limits::TIMEOUT_MAX;
+use crate::contract::policy::Policy;
+use crate::contract::sticky_key::StickyKey;
+use crate::contract::{ProviderWaitLimit, Stragglers};
 use crate::service::plugin::Refusal;
-use crate::trace::{KEY_HEADER, TraceContext};
 
 /// The defaults of a client's calls: `users.with(|o| o.timeout(..).on(..))`.
 ///

@@ -6,10 +6,11 @@ use crate::client::calling_node::CallingNode;
 use crate::client::history::MethodHistory;
 use crate::client::method::{CalledMethod, MethodContract};
 use crate::client::options::Options;
-use crate::cluster::{Policy, Selector};
+use crate::cluster::Selector;
 use crate::context::Context;
-use crate::context::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
-use crate::service::info::{MethodInfo, ProviderWaitLimit, ServiceInfo};
+use crate::contract::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
+use crate::contract::policy::Policy;
+use crate::contract::{MethodInfo, ProviderWaitLimit, ServiceInfo};
 use crate::service::served::{ServedService, ServiceSlot};
 use crate::service::types::TypesKey;
 

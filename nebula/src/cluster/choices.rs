@@ -19,7 +19,8 @@ use tokio::time::Instant;
 
 use super::Selector;
 use super::logic::outlier::{OutlierTable, jitter};
-use super::logic::policy::{Candidate, StickyKey, mix};
+use crate::cluster::logic::order::Candidate;
+use crate::contract::sticky_key::{StickyKey, mix};
 
 /// The maximum number of separate counters.
 const MAX_COUNTERS: usize = 4096;

@@ -19,7 +19,7 @@ use super::{NodeFacts, NodeInfo, Nodes, Runtime, Selector};
 use crate::cluster::logic::conflict::ContractConflict;
 use crate::cluster::logic::snapshot::{Path, path_to};
 use crate::context::Caller;
-use crate::service::info::by_name::ContractRegistry;
+use crate::contract::by_name::ContractRegistry;
 
 /// The interval in which the node samples its machine and refreshes the snapshot.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! The known nodes of the cluster, and how a call chooses among them.
 //!
 //! A [`Topology`] contains the configured nodes, and a [`Nodes`] snapshot the live ones with their
-//! load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`] puts them in
+//! load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`](crate::Policy) puts them in
 //! order.
 
 pub(crate) mod choices;
@@ -17,7 +17,6 @@ pub use macula_selector::{
 pub(crate) use macula_selector::{closest, short_name};
 
 pub use logic::conflict::TopologyConflict;
-pub use logic::policy::{Policy, StickyKey, UnknownPolicy};
 pub use logic::runtime::Runtime;
 pub use logic::snapshot::{NodeFacts, NodeInfo, Nodes, NodesIter};
 pub use logic::topology::{IntoSelector, NodeName, Tag, Topology, TopologyHash};

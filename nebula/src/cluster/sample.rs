@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::time;
 
 use super::logic::runtime::Runtime;
-use crate::service::info::is_internal_service;
+use crate::contract::is_internal_service;
 
 /// Keeps the last measurement, with which the next one is compared.
 #[derive(Debug)]

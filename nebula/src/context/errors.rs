@@ -4,8 +4,6 @@
 
 use macula::rpc::{HeaderError, NotExtended};
 
-use crate::error::Error;
-
 /// [`Context::extend`](crate::Context::extend) has failed: the deadline is unchanged, and no
 /// extension was used up.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
@@ -34,12 +32,6 @@ pub enum ExtendError {
          and extend the call with the clone"
     )]
     Elsewhere,
-}
-
-impl From<ExtendError> for Error {
-    fn from(error: ExtendError) -> Self {
-        Self::of(&error)
-    }
 }
 
 impl From<NotExtended> for ExtendError {

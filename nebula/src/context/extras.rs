@@ -8,7 +8,7 @@ use macula::rpc::{CallControl, Headers};
 
 use super::{Context, with_ambient};
 use crate::context::errors::ReplyHeaderError;
-use crate::trace::TraceContext;
+use crate::context::trace::TraceContext;
 
 /// Allocated when the first of these values is set.
 #[derive(Clone, Default)]

@@ -35,7 +35,7 @@ pub use macula::{Incident, IncidentKind};
 
 pub use crate::client::calling_node::FailedCall;
 pub use crate::cluster::logic::conflict::ContractConflict;
-pub use crate::service::info::is_internal_service;
+pub use crate::contract::is_internal_service;
 pub use contract::{MethodReport, NodeReport, PublishedEvents, RefusedPeer, ServiceReport};
 pub use departures::Departure;
 #[cfg(feature = "json")]

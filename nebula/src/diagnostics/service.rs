@@ -17,7 +17,7 @@ use super::contract::{
     ServiceReport, TappedEvent, TimedEvent,
 };
 use super::{ClusterHistory, PastFigures, is_internal_service};
-use crate::bridging::BRIDGE_METHOD;
+use crate::contract::bridges::BRIDGE_METHOD;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ObjectList;
 use crate::lock::FencingToken;

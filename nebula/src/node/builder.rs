@@ -16,7 +16,8 @@ use macula::rpc::MAX_EXTENSIONS;
 use macula::{Io, Limits, MemoryNetwork, Reach, RelayLimits};
 
 use crate::client::intercept::Interceptor;
-use crate::cluster::{Policy, Topology};
+use crate::cluster::Topology;
+use crate::contract::policy::Policy;
 use crate::node::services::Servable;
 use crate::service::instance::Service;
 use crate::service::serve::{Dispatch, Serve};

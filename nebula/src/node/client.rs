@@ -13,9 +13,9 @@ use crate::client::method::CalledMethod;
 use crate::client::raw::RawCall;
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientState;
+use crate::contract::BadServiceName;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
-use crate::service::info::BadServiceName;
 use crate::service::method::Service;
 
 impl<S: Service> Handle<S> {

@@ -15,12 +15,12 @@ use crate::client::error::CallError;
 use crate::client::raw::RawCall;
 use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::logic::snapshot::NodeRef;
-use crate::context::limits::TIMEOUT_MAX;
+#[cfg(feature = "json")]
+use crate::contract::description::ServiceDescription;
+use crate::contract::limits::TIMEOUT_MAX;
 use crate::node::Node;
 #[cfg(feature = "json")]
 use crate::service::describe::describe;
-#[cfg(feature = "json")]
-use crate::service::info::description::ServiceDescription;
 use crate::service::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 
 /// The cluster as one node sees it: who serves what, who holds which lock, and what has happened.
@@ -173,7 +173,7 @@ impl ClusterHandle<'_> {
             drop(served);
             return Ok(described.await.description.clone());
         }
-        let bridged = self.instances(&crate::bridging::any_cluster(service));
+        let bridged = self.instances(&crate::contract::bridges::any_cluster(service));
         let instances = [self.instances(service), bridged].concat();
         let method = instances.iter().flat_map(|instance| &instance.methods).next();
         // Without a method, the call fails and says which services there are.

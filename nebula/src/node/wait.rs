@@ -9,7 +9,7 @@ use macula::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::calling_node::in_runtime;
-use crate::context::limits::TIMEOUT_MAX;
+use crate::contract::limits::TIMEOUT_MAX;
 use crate::error::{Error, Result};
 use crate::node::Node;
 use crate::service::instances::{DiscoveryChanges, MissingServices};

@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
 
 use super::common::{OUTCOMES, outcome};
+use crate::contract::MethodInfo;
 use crate::plugin::{Around, Finished, Host, Plugin, Refusal};
-use crate::service::info::MethodInfo;
 use crate::{Children, Result};
 
 /// Records the number of calls of a service and their durations through the facade of the crate

@@ -14,8 +14,6 @@ use super::describe::describe;
 use super::encoding::args::complete_args;
 use super::encoding::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
 use super::encoding::reply_samples::{self, SAMPLES};
-use super::info::description::DESCRIBE;
-use super::info::{MethodInfo, ServiceInfo};
 use super::payload::TypedPayload;
 use super::running::{RunningCall, ServerSpan, Unfinished, decode, poll_in_place};
 use super::served::{ServedService, ServedServiceRef, ServiceCore, ServiceSlot};
@@ -27,8 +25,9 @@ use super::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
 use crate::cluster::live::CallerDirectory;
 use crate::cluster::logic::conflict::add_module;
 use crate::context::Context;
-use crate::service::info::is_internal_service;
-use crate::trace::wanted;
+use crate::context::trace::wanted;
+use crate::contract::description::DESCRIBE;
+use crate::contract::{MethodInfo, ServiceInfo, is_internal_service};
 
 /// Handles the calls of other nodes to the service in a slot. The plugins of the service may change
 /// meanwhile.

@@ -23,9 +23,9 @@ use tokio::sync::watch;
 
 use crate::cluster::VersionRequirement;
 use crate::cluster::logic::conflict::MODULE_METADATA;
+use crate::contract::ServiceInfo;
+use crate::contract::method::SignatureKey;
 use crate::error::Error;
-use crate::service::info::ServiceInfo;
-use crate::service::info::method::SignatureKey;
 
 /// An instance of a service on one node, as announced by that node.
 #[derive(Clone, Debug, Eq, PartialEq)]

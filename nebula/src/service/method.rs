@@ -2,8 +2,8 @@
 
 use super::encoding::args::Args;
 use super::encoding::shape::ShapeOf;
-use super::info::{MethodInfo, ServiceInfo};
 use super::streams::input::MethodInput;
+use crate::contract::{MethodInfo, ServiceInfo};
 
 /// One method of a service. `#[service]` generates a unit struct for each method marked `#[api]`.
 pub trait Method: Sized + Send + Sync + 'static {

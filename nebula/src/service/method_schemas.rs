@@ -8,33 +8,13 @@ use nebula_schema::{
     Direction, ReadFn, Refusal, SampleReader, SchemaDefinitions, TEXT, any_of, find, pascal_case,
     takes_null, write_value,
 };
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use crate::contract::schemas::MethodSchemas;
 use crate::service::encoding::shape::ShapeOf as _;
 use crate::service::method::Method;
 use crate::status::Status;
 use crate::status::withheld::unlogged;
-
-/// The JSON schemas (draft 2020-12) of a method. They refer to the
-/// [definitions](crate::nodes::ServiceDescription::definitions) of its service. Needs the feature
-/// `json`.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[non_exhaustive]
-pub struct MethodSchemas {
-    /// The object that has the arguments by their names.
-    pub arguments: Value,
-    /// The result without its `Result`, or one item of the stream that it returns.
-    pub returns: Value,
-    /// Its own error, also that of an item, if it has one.
-    pub error: Option<Value>,
-    /// If a gateway sends the [status](crate::IntoStatus) of the error in its place: the HTTP status
-    /// codes and the codes that samples of the error had. Others are possible.
-    pub statuses: Option<BTreeSet<(u16, String)>>,
-    /// The parts whose form was not found, each with the reason. They accept more than the method does.
-    /// Those of an error that has `statuses` are not listed.
-    pub gaps: Vec<String>,
-}
 
 /// Reads an error like a [`ReadFn`], and returns its public status if it is also written.
 pub(crate) type ReadErrorFn =

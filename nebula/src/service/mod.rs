@@ -10,7 +10,6 @@ pub(crate) mod encoding;
 pub(crate) mod events;
 pub(crate) mod exported;
 pub(crate) mod failure;
-pub(crate) mod info;
 pub(crate) mod input;
 pub(crate) mod instance;
 pub(crate) mod instances;

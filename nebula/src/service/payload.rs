@@ -29,8 +29,6 @@ use super::encoding::codec::CallCodec;
 #[cfg(feature = "json")]
 use super::encoding::codec::STATUS_KEY;
 use super::encoding::shape::ShapeOf as _;
-#[cfg(feature = "json")]
-use super::info::is_internal_service;
 use super::method::{Method, Value};
 #[cfg(feature = "json")]
 use super::method_schemas::MethodTypes;
@@ -39,6 +37,8 @@ use super::streams::input::{InputSlot, MethodInput};
 use super::streams::item_errors::WriteStatus;
 use super::types::{TypesKey, types_of};
 use crate::context::Context;
+#[cfg(feature = "json")]
+use crate::contract::is_internal_service;
 #[cfg(feature = "json")]
 use crate::status::Status;
 #[cfg(feature = "json")]

@@ -19,9 +19,8 @@ use super::input::ErasedHandlerFuture;
 use super::payload::TypedPayload;
 use super::plugin::chain::{AfterHooksGuard, begin_with_plugins};
 use super::served::ServedService;
+use crate::context::trace::{self, new_span, wanted};
 use crate::context::{Context, HandlerScope};
-use crate::trace;
-use crate::trace::{new_span, wanted};
 
 /// The running part of a call. There is none before the call has started, or if a plugin has
 /// answered it.

@@ -9,11 +9,11 @@ use std::sync::{Arc, Weak};
 use macula::rpc::RpcError;
 
 use super::failure::Failure;
-use super::info::ServiceInfo;
 use super::input::{DispatchResult, ErasedHandlerFuture, Input, Started};
 use super::method::Service;
 use super::payload::TypedPayload;
 use crate::context::Context;
+use crate::contract::ServiceInfo;
 
 /// Wraps a service implementation, so that generated code can implement [`Provides`] for every `T`
 /// that implements a foreign trait.

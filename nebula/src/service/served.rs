@@ -17,9 +17,9 @@ use tokio::sync::Notify;
 
 #[cfg(feature = "json")]
 use super::describe::SharedDescription;
-use super::info::ServiceInfo;
 use super::plugin::chain::PluginChain;
 use super::serve::Dispatch;
+use crate::contract::ServiceInfo;
 
 /// The default limits of running and of queued calls.
 const DEFAULT_CONCURRENT: u32 = 1024;

@@ -9,10 +9,10 @@ use macula::Mesh;
 use macula::sync::Mutex;
 use tokio::sync::watch;
 
-use super::info::by_name::ContractRegistry;
 use super::instance::{ServiceError, ServiceHandle};
 use super::served::ServiceSlots;
 use crate::cluster::live::CallerDirectory;
+use crate::contract::by_name::ContractRegistry;
 use crate::service::events::ServiceEventBus;
 
 /// The state that all services of a node share. The node owns it. A service must not keep it, since

@@ -9,8 +9,8 @@ use macula::sync::Mutex;
 use tokio::runtime::Handle;
 
 use crate::cluster::logic::topology::{Topology, TopologyHash};
+use crate::contract::{ServiceInfo, parse_selector};
 use crate::error::{Error, Result};
-use crate::service::info::{ServiceInfo, parse_selector};
 
 /// A topology, and its hash.
 #[derive(Debug)]

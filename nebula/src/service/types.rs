@@ -14,9 +14,9 @@ use nebula_util::fnv::{fnv1a, fnv1a_text};
 
 use super::encoding::args::Args as _;
 use super::encoding::shape::ShapeOf as _;
-use super::info::MethodInfo;
 use super::method::Method;
 use super::streams::input::MethodInput as _;
+use crate::contract::MethodInfo;
 
 /// The key of a method's types, or the reason why there is none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

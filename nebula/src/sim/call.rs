@@ -5,8 +5,8 @@ use super::leases::ServerLease;
 use super::world::{MS, SECOND, Time};
 use crate::client::error::attempt::Executed;
 use crate::client::strategy::retry::FailoverMachine;
-use crate::cluster::Policy;
 use crate::cluster::choices::CallRandom;
+use crate::contract::policy::Policy;
 
 /// The kind of calls and their targets.
 #[derive(Clone, Copy, Debug)]

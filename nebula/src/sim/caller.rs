@@ -6,9 +6,9 @@ use tokio::time::Instant;
 use super::world::{SECOND, Time};
 use crate::client::strategy::retry::RetryBudget;
 use crate::client::strategy::timing::LatencyEstimate;
-use crate::cluster::StickyKey;
 use crate::cluster::choices::{CallRandomSource, OutlierDetector};
-use crate::cluster::logic::policy::Candidate;
+use crate::cluster::logic::order::Candidate;
+use crate::contract::sticky_key::StickyKey;
 
 /// The time for which a reported load is used, as in links.
 const LOAD_HOLDS: Time = 2 * SECOND;

@@ -14,8 +14,8 @@ use super::server::Health;
 use super::world::{MS, Time};
 use crate::client::attempt::request;
 use crate::client::error::attempt::Executed;
-use crate::cluster::Policy;
 use crate::cluster::choices::{AttemptVerdict, EndedAttempt};
+use crate::contract::policy::Policy;
 
 /// The time without messages after which a server counts as silent.
 const SILENT_AFTER: Time = 500 * MS;

@@ -7,7 +7,7 @@ use super::cluster::{Cluster, value};
 use super::leases::ServerLease;
 use super::server::{Health, Server};
 use crate::client::error::attempt::Executed;
-use crate::cluster::logic::policy::Candidate;
+use crate::cluster::logic::order::Candidate;
 
 /// Checked after every event.
 pub(super) fn hold(all: &Cluster) -> Result<(), String> {

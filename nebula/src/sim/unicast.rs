@@ -12,8 +12,8 @@ use crate::client::attempt::failed::tests::failed_on;
 use crate::client::error::attempt::{Attempt, Executed};
 use crate::client::reply::NodeRef;
 use crate::client::strategy::retry::{FailoverMachine, RetryDecision, RetryFacts};
-use crate::cluster::Policy;
 use crate::cluster::choices::RoundRobinKey;
+use crate::contract::policy::Policy;
 
 impl Cluster {
     /// The initial progress of a call.

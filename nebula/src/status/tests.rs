@@ -96,7 +96,7 @@ mod calls {
     /// Every failure of a call has a status. Names of nodes are only in the internal one.
     #[test]
     fn every_call_error_has_a_status_whose_public_part_names_no_node() {
-        let key = crate::service::info::method::SignatureKey::from_bytes([1; 8]);
+        let key = crate::contract::method::SignatureKey::from_bytes([1; 8]);
         let rows: [(CallError<Status>, &str, u16, bool, &str); 11] = [
             (
                 CallError::NoProvider(CandidateReport::new("Users", "find").node("db@h1", "down")),

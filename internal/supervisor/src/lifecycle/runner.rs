@@ -25,7 +25,9 @@ const STATUS_LIMIT: Duration = Duration::from_secs(5);
 pub struct HookRunner {
     /// The name of the service in the log.
     pub name: Arc<str>,
+    /// The status that the hooks change.
     pub cell: Arc<StatusCell>,
+    /// The service whose hooks run.
     pub managed: Arc<dyn ManagedService>,
     /// The grace period for calls and drain hooks before a stop.
     pub grace: Duration,

@@ -13,8 +13,8 @@ use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::client::strategy::retry::RetryFacts;
 use crate::cluster::logic::snapshot::Path;
+use crate::contract::method::SignatureKey;
 use crate::service::failure::Failure;
-use crate::service::info::method::SignatureKey;
 use crate::service::plugin::Refusal;
 use crate::status::Status;
 
@@ -234,7 +234,7 @@ pub(crate) mod tests {
     use crate::client::error::attempt::tests::attempt as made;
     use crate::client::method::ClientType;
     use crate::client::reply::tests::node;
-    use crate::service::info::{MethodInfo, ServiceInfo};
+    use crate::contract::{MethodInfo, ServiceInfo};
 
     /// An attempt on this node that has failed so.
     pub(crate) fn failed_on(node: NodeRef, failure: RpcError) -> Box<FailedAttempt> {

@@ -30,6 +30,7 @@ use crate::client::plan::{CallPlan, CallStart, StreamOptions};
 use crate::client::reply::{IN_PROCESS, NodeRef};
 use crate::client::streams::source::{OpenedStream, StreamOrigin};
 use crate::cluster::logic::snapshot::Path;
+use crate::context::trace::wanted;
 use crate::context::{Context, HandlerScope};
 use crate::service::encoding::codec::{CallCodec, STREAM_HEADER};
 use crate::service::failure::Failure;
@@ -38,7 +39,6 @@ use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, Unfinished, decode, poll_in_place};
 use crate::service::served::ServedService;
 use crate::service::streams::item_errors::ItemErrors;
-use crate::trace::wanted;
 
 /// The point from which an attempt goes on.
 pub(crate) enum LocalStart {

@@ -10,12 +10,12 @@ use macula::rpc::{
 use tokio::time::Instant;
 
 use super::encoding::{EncodedArgs, NegotiatedEncoding};
-use crate::bridging::{CallHints, HINTS_HEADER};
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::streams::upload;
 use crate::cluster::choices::AttemptVerdict;
+use crate::contract::bridges::{CallHints, HINTS_HEADER};
 use crate::service::encoding::codec::RUN_TIME_HEADER;
 use crate::service::payload::CallPayload;
 

@@ -11,12 +11,12 @@ use macula::directory::{NodeRecord, NodeStatus, Provider, ServiceRecord, View};
 
 use super::Candidates;
 use super::query::{ProviderQuery, wrong_shape};
-use crate::bridging::{
-    BRIDGE_METHOD, CLUSTERS_METADATA, bridged_method_id, is_bridged_name, method_id,
-};
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
+use crate::contract::bridges::{
+    BRIDGE_METHOD, CLUSTERS_METADATA, bridged_method_id, is_bridged_name, method_id,
+};
 
 const BRIDGE_METHOD_ID: u64 = method_id(BRIDGE_METHOD.0, BRIDGE_METHOD.1);
 

@@ -32,9 +32,10 @@ use crate::client::strategy::timing::CallBatcher;
 use crate::cluster::choices::{CallRandom, RoundRobinKey};
 use crate::cluster::live::info;
 use crate::cluster::logic::snapshot::Path;
-use crate::cluster::{NodeInfo, Nodes, Policy, Selector, Topology};
-use crate::service::info::ProviderWaitLimit;
-use crate::service::info::method::SignatureKey;
+use crate::cluster::{NodeInfo, Nodes, Selector, Topology};
+use crate::contract::ProviderWaitLimit;
+use crate::contract::method::SignatureKey;
+use crate::contract::policy::Policy;
 
 /// The nodes that serve a method and match the targets of the call, sorted by name.
 #[derive(Debug, Default)]

@@ -17,9 +17,10 @@ use crate::client::calling_node::CallingNode;
 use crate::client::key::EXCLUSIVE_METADATA;
 use crate::client::reply::NodeRef;
 use crate::cluster::choices::CallRandom;
-use crate::cluster::logic::policy::Candidate;
+use crate::cluster::logic::order::Candidate;
 use crate::cluster::logic::snapshot::{Path, path_to};
-use crate::cluster::{Policy, StickyKey};
+use crate::contract::policy::Policy;
+use crate::contract::sticky_key::StickyKey;
 use crate::service::served::ServedService;
 
 /// Up to this many nodes, all are compared.

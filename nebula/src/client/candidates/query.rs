@@ -17,8 +17,8 @@ use crate::client::error::candidate_report::CandidateReport;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::cluster::VersionRequirement;
-use crate::service::info::method::SignatureKey;
-use crate::service::info::{DIAGNOSTICS_SERVICE, ServiceInfo};
+use crate::contract::method::SignatureKey;
+use crate::contract::{DIAGNOSTICS_SERVICE, ServiceInfo};
 use crate::service::served::ServedService;
 
 /// Finds the nodes to which a call may be sent.

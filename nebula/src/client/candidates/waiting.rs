@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Candidates, NoCandidates, WaitUntil, cancelled};
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::{CallPlan, TargetFilter};
-use crate::service::info::ProviderWaitLimit;
+use crate::contract::ProviderWaitLimit;
 
 /// The time that a call waits for the records of living nodes, once this node has joined the
 /// cluster: such a node may turn out to be dead. Also the time that it waits for a provider after

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use self::attempt::{Attempt, AttemptLog, Executed, Outcome};
 use self::candidate_report::{CandidateReport, NoTarget};
-use crate::service::info::method::SignatureKey;
+use crate::contract::method::SignatureKey;
 use crate::service::plugin::Refusal;
 use crate::service::plugin::refusal::plugin_failure;
 use crate::status::Status;

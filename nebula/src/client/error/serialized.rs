@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::CallError;
 use super::attempt::{Attempt, AttemptLog, Executed, Outcome};
 use super::candidate_report::CandidateReport;
-use crate::service::info::method::SignatureKey;
+use crate::contract::method::SignatureKey;
 use crate::status::withheld::is_public_reply;
 use crate::status::{IntoStatus as _, Status};
 

@@ -36,7 +36,7 @@ use crate::client::observe::{span_of, within};
 use crate::client::reply::NodeRef;
 use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
 use crate::cluster::logic::snapshot::Path;
-use crate::service::info::Stragglers;
+use crate::contract::Stragglers;
 use crate::service::method::{Error, Method, Value};
 use crate::service::payload::{CallValues, TypedPayload};
 

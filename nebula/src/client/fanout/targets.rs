@@ -23,7 +23,7 @@ use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientHome;
 use crate::cluster::Selector;
-use crate::service::info::Stragglers;
+use crate::contract::Stragglers;
 use crate::service::payload::{CallPayload, TypedPayload};
 
 impl FanoutCall {

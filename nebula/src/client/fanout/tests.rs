@@ -8,9 +8,9 @@ use macula::rpc::DeadlineExtension;
 use super::targets::AttemptDeadline;
 use super::*;
 use crate::client::reply::tests::node;
+use crate::contract::{MethodInfo, ServiceInfo};
 use crate::service::encoding::codec::CallCodec;
 use crate::service::encoding::shape::Shape;
-use crate::service::info::{MethodInfo, ServiceInfo};
 use crate::service::method::Service;
 use crate::service::payload::CallPayload as _;
 

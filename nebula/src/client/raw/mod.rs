@@ -36,10 +36,10 @@ use crate::client::state::ClientState;
 use crate::client::streams::source::OpenedStream;
 use crate::client::streams::streaming::Streaming;
 use crate::cluster::IntoSelector;
+use crate::contract::description::{DESCRIBE, ServiceDescription};
 use crate::service::encoding::codec::{
     CallCodec, ERRORS_HEADER, HEADER, JSON, PUBLIC, STATUS_KEY, STREAM_HEADER,
 };
-use crate::service::info::description::{DESCRIBE, ServiceDescription};
 use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::types::TypesKey;
 use crate::status::Status;

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::topology::TopologyHash;
 use crate::cluster::logic::snapshot::NodeRef;
-use crate::service::info::{ServiceInfo, is_internal_service};
+use crate::contract::{ServiceInfo, is_internal_service};
 
 /// The maximum number of nodes whose reported conflicts are remembered.
 const REMEMBERED: usize = 16_384;
@@ -241,7 +241,7 @@ mod tests {
     use macula::directory::{MethodRecord, NodeRecord, NodeView};
 
     use super::*;
-    use crate::service::info::MethodInfo;
+    use crate::contract::MethodInfo;
 
     fn conflict(node: u8, ours: u8, theirs: u8) -> TopologyConflict {
         let id = NodeId::from_bytes([node; 32]);

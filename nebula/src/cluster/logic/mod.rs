@@ -3,9 +3,10 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod conflict;
+pub(crate) mod order;
 pub(super) mod outlier;
-pub(crate) mod policy;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;
 pub(crate) mod topology;
+pub(crate) mod two_choices;
 pub(super) mod version;

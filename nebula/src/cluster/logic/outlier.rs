@@ -21,7 +21,7 @@ use macula::identity::NodeId;
 use rand::{Rng, RngExt};
 use tokio::time::Instant;
 
-use super::policy::Candidate;
+use crate::cluster::logic::order::Candidate;
 
 /// The number of failures in a row that eject a node the first time.
 const FAILURES_TO_EJECT: u32 = 2;

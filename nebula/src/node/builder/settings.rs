@@ -14,9 +14,10 @@ use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits};
 use super::NodeBuilder;
 use crate::boot::{NodeStartDecision, Roles, boot};
 use crate::client::intercept::InterceptorChain;
+use crate::cluster::Topology;
 use crate::cluster::logic::topology::{name_fault, tag_fault};
-use crate::cluster::{Policy, Topology};
-use crate::context::limits::TIMEOUT_MAX;
+use crate::contract::limits::TIMEOUT_MAX;
+use crate::contract::policy::Policy;
 use crate::error::{Error, Result};
 
 /// The default grace period of a shutdown.

@@ -23,7 +23,7 @@ use serde::de::IgnoredAny;
 use super::codec::CallCodec;
 #[cfg(feature = "json")]
 use super::named_args::JsonArgs;
-use crate::service::info::MethodInfo;
+use crate::contract::MethodInfo;
 
 /// The arguments of a method: a tuple of up to eight [`Wire`] values.
 ///

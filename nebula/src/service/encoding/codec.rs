@@ -10,7 +10,7 @@
 //! - `samples`: the method does not run. The reply contains [samples](super::reply_samples) of
 //!   replies.
 //! - `describe`: the method does not run. The reply is the
-//!   [description](crate::service::info::description) of its service.
+//!   [description](crate::contract::description) of its service.
 //!
 //! A call in JSON whose caller reads a stream has the header `nebula-stream`. With the header `nebula-errors: public`, an
 //! own error that has a [status](crate::Status) is replaced by its public part: `{"Err": {"nebula.status": status}}`.

@@ -12,7 +12,7 @@ use nebula_config::{Patch, Schema};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::service::info::{BadServiceName, ServiceInfo};
+use crate::contract::{BadServiceName, ServiceInfo};
 use crate::service::plugin::erased::ErasedPlugin;
 use crate::service::plugin::{Host, Plugin};
 use crate::service::serve::{Dispatch, Serve};

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use toml::Table;
 
 use super::Instance;
+use crate::contract::BadServiceName;
 use crate::error::Error;
-use crate::service::info::BadServiceName;
 use crate::service::instances::ServiceInstance;
 use crate::service::plugin::host::Extensions;
 use crate::service::plugin::{OrderError, Plugin};

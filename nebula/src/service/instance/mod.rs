@@ -31,13 +31,13 @@ use nebula_supervisor::lifecycle::managed::{
 };
 use nebula_supervisor::lifecycle::{LifecycleHandle, ServiceStatus};
 
-use super::info::ServiceInfo;
 use super::plugin::chain::PluginChain;
 use super::plugin::erased::{ErasedPlugin, HostedPlugin};
 use super::plugin::host::Extensions;
 use super::plugin::{Hooks, Host, ServiceForPlugins};
 use super::served::{ServedService, ServiceSlot};
 use super::serving_node::ServingNode;
+use crate::contract::ServiceInfo;
 use crate::service::instances::ServiceInstance;
 pub use builder::Service;
 pub use handle::{ServiceError, ServiceHandle};

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::host::Host;
 use super::refusal::Refusal;
 use crate::context::{Caller, Context};
+use crate::contract::MethodInfo;
 use crate::service::encoding::codec::CallCodec;
-use crate::service::info::MethodInfo;
 use crate::service::payload::TypedPayload;
 use crate::service::streams::output::HandlerOutput;
 

@@ -13,8 +13,8 @@ use nebula_config::{AnyConfig, ConfigCell, SectionId, Watched};
 use nebula_supervisor::lifecycle::ServiceStatus;
 use nebula_supervisor::lifecycle::managed::log_panic;
 
+use crate::contract::{MethodInfo, ServiceInfo};
 use crate::registry::ErasedValue;
-use crate::service::info::{MethodInfo, ServiceInfo};
 
 /// The parts of a service on a node that its plugins can reach.
 pub(crate) trait ServiceForPlugins: Send + Sync {

@@ -5,7 +5,7 @@
 //! late that they reach their deadlines while they run. Calls that cannot finish in time are
 //! therefore refused instead of queued, and throughput is as high as with a short queue.
 
-use crate::cluster::Policy;
+use crate::contract::policy::Policy;
 use crate::sim::call::{CallMode, Plan};
 use crate::sim::cluster::Cluster;
 use crate::sim::seeds;

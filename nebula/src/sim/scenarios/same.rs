@@ -3,7 +3,7 @@
 use rand::RngExt;
 
 use super::votes::random_faults;
-use crate::cluster::Policy;
+use crate::contract::policy::Policy;
 use crate::sim::call::{CallMode, Plan};
 use crate::sim::cluster::Cluster;
 use crate::sim::seeds;

@@ -3,7 +3,7 @@
 use rand::RngExt;
 
 use crate::client::error::attempt::Executed;
-use crate::cluster::Policy;
+use crate::contract::policy::Policy;
 use crate::sim::call::{CallMode, CallState, Plan};
 use crate::sim::cluster::Cluster;
 use crate::sim::figures::at_most;

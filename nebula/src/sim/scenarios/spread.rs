@@ -1,6 +1,6 @@
 //! Equal servers under a constant load: the distribution of calls by each policy.
 
-use crate::cluster::Policy;
+use crate::contract::policy::Policy;
 use crate::sim::call::{CallMode, Plan};
 use crate::sim::cluster::Cluster;
 use crate::sim::figures::{at_most, permille};

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use crate::service::info::ServiceInfo;
+use crate::contract::ServiceInfo;
 
 /// The comment at the beginning of each file.
 const HEADER: &str = "\

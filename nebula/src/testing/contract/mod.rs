@@ -12,10 +12,10 @@ use nebula_codec::wire::Malformed;
 
 use self::file::{ContractFile, MethodFile, Samples};
 use self::tree::{CborTree, FieldPaths};
+use crate::contract::MethodInfo;
+use crate::contract::method::SignatureKey;
 use crate::service::encoding::args::complete_args;
 use crate::service::encoding::codec::CallCodec;
-use crate::service::info::MethodInfo;
-use crate::service::info::method::SignatureKey;
 use crate::service::input::{DispatchResult, Input};
 use crate::service::payload::TypedPayload;
 use crate::service::serve::{Dispatch, Serve};

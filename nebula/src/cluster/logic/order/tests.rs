@@ -3,6 +3,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::*;
+use crate::contract::policy::UnknownPolicy;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -135,16 +136,6 @@ proptest! {
         if let Ok(policy) = text.parse::<Policy>() {
             prop_assert_eq!(policy.to_string(), text);
         }
-    }
-}
-
-#[test]
-fn unknown_policy_error_lists_the_known_names() {
-    let error = "round-robin".parse::<Policy>().unwrap_err().to_string();
-    assert!(error.contains("`round-robin`"), "{error}");
-    for (name, policy) in NAMED {
-        assert!(error.contains(name), "{error}");
-        assert_eq!(policy.to_string(), name);
     }
 }
 

@@ -14,9 +14,9 @@ use nebula_schema::SchemaDefinitions;
 use serde::{Deserialize, Serialize};
 
 use super::{MethodInfo, ServiceInfo};
-use crate::context::limits::TIMEOUT_DEFAULT;
+use crate::contract::limits::TIMEOUT_DEFAULT;
 #[cfg(feature = "json")]
-use crate::service::method_schemas::MethodSchemas;
+use crate::contract::schemas::MethodSchemas;
 
 /// The header value that requests a description.
 pub(crate) const DESCRIBE: &str = "describe";

@@ -10,8 +10,7 @@ mod headers;
 use macula::rpc::Headers;
 use tracing::level_filters::LevelFilter;
 
-use crate::bridging::VIA_HEADER;
-
+use crate::contract::bridges::VIA_HEADER;
 pub use headers::{BadTraceContext, TraceContext};
 
 /// Whether a subscriber may record spans. This is one atomic load while there is none.

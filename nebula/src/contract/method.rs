@@ -6,7 +6,7 @@ use std::time::Duration;
 use nebula_util::fnv::{method_id, signature_key};
 
 use super::{ProviderWaitLimit, Stragglers, shared_attributes};
-use crate::cluster::Policy;
+use crate::contract::policy::Policy;
 
 /// A method as it is written in its trait.
 #[derive(Clone, Copy, Debug)]

@@ -12,7 +12,6 @@ use macula::text::{Safe, is_hidden};
 use nebula_util::fnv::method_id;
 
 use super::{MethodInfo, ServiceInfo};
-use crate::error::Error;
 
 /// Contracts by the wire name of the service. The contract of a service that the node serves takes
 /// precedence over the contract of the first client. The number of entries is bounded by the number
@@ -86,12 +85,6 @@ const MAX_QUOTED_NAME: usize = 64;
 pub struct BadServiceName {
     name: String,
     fault: BadServiceNameReason,
-}
-
-impl From<BadServiceName> for Error {
-    fn from(error: BadServiceName) -> Self {
-        Self::of(&error)
-    }
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

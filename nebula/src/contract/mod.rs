@@ -3,14 +3,21 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub(crate) mod bridges;
 pub(crate) mod by_name;
 pub(crate) mod description;
+pub(crate) mod limits;
 pub(crate) mod method;
+pub(crate) mod policy;
+#[cfg(feature = "json")]
+pub(crate) mod schemas;
+pub(crate) mod sticky_key;
 
 use std::time::Duration;
 
-use crate::cluster::{Policy, Selector};
+use crate::contract::policy::Policy;
 pub use by_name::BadServiceName;
+use macula_selector::Selector;
 pub use method::MethodInfo;
 
 /// The setters and getters of the attributes that both a service and a method can have. A default

@@ -1,0 +1,121 @@
+//! Chooses the order in which the candidates of a call to one node are tried.
+//!
+//! Promise: every candidate appears exactly once, suspect ones after all others. The same
+//! candidates, turn and random numbers give the same order.
+
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use rand::seq::SliceRandom;
+use rand::{Rng, RngExt};
+
+use super::two_choices::two_choices;
+use crate::contract::policy::Policy;
+
+/// One of this many calls with [`Policy::Closest`] goes to a node whose round-trip time is unknown.
+const EXPLORE: u32 = 16;
+
+impl Policy {
+    /// The order of attempts, as indexes of `candidates`, each exactly once. `turn` is the
+    /// round-robin counter of the call.
+    pub(crate) fn order<R: Rng>(
+        self,
+        candidates: &[Candidate],
+        turn: u64,
+        rng: &mut R,
+    ) -> Vec<usize> {
+        let (suspects, sound): (Vec<_>, Vec<_>) =
+            (0..candidates.len()).partition(|at| candidates[*at].suspect);
+        let mut order = self.arrange(candidates, sound, turn, rng);
+        if !suspects.is_empty() {
+            order.extend(self.arrange(candidates, suspects, turn, rng));
+        }
+        order
+    }
+
+    /// The order of the candidates in `part`.
+    fn arrange<R: Rng>(
+        self,
+        candidates: &[Candidate],
+        mut part: Vec<usize>,
+        turn: u64,
+        rng: &mut R,
+    ) -> Vec<usize> {
+        let load = |at: usize| candidates[at].load;
+        match self {
+            Self::LocalFirst => {
+                let itself = part.iter().position(|at| candidates[*at].itself);
+                let itself = itself.map(|at| part.remove(at));
+                itself.into_iter().chain(two_choices(part, load, rng)).collect()
+            }
+            Self::RoundRobin => {
+                if let Some(by) = turn.checked_rem(part.len() as u64) {
+                    part.rotate_left(by as usize);
+                }
+                part
+            }
+            Self::Random => {
+                part.shuffle(rng);
+                part
+            }
+            Self::LeastLoaded => two_choices(part, load, rng),
+            Self::Sticky(key) | Self::Keyed(key) => {
+                // The highest weight comes first, and the lower id if two are equal.
+                part.sort_by_cached_key(|at| {
+                    let node = candidates[*at].node;
+                    (std::cmp::Reverse(key.weight(&node)), node)
+                });
+                part
+            }
+            Self::Closest => closest(candidates, part, rng),
+        }
+    }
+}
+
+fn closest<R: Rng>(candidates: &[Candidate], part: Vec<usize>, rng: &mut R) -> Vec<usize> {
+    let load = |at: usize| candidates[at].load;
+    let mut order = Vec::with_capacity(part.len());
+    let mut unmeasured = Vec::new();
+    let mut measured = Vec::new();
+    for at in part {
+        match candidates[at].trip {
+            _ if candidates[at].itself => order.push(at),
+            Some(trip) => measured.push((trip, at)),
+            None => unmeasured.push(at),
+        }
+    }
+    measured.sort_unstable();
+    let mut unmeasured = two_choices(unmeasured, load, rng).into_iter();
+    // If this node serves the method, no call is used to measure others.
+    let explores = order.is_empty() && !measured.is_empty() && unmeasured.len() > 0;
+    if explores && rng.random_ratio(1, EXPLORE) {
+        order.extend(unmeasured.next());
+    }
+    while let Some(&(nearest, _)) = measured.first() {
+        let near = nearest + nearest / 10 + Duration::from_micros(500);
+        let ties = measured.partition_point(|(trip, _)| *trip <= near);
+        let ties = measured.drain(..ties).map(|(_, at)| at).collect();
+        order.extend(two_choices(ties, load, rng));
+    }
+    order.extend(unmeasured);
+    order
+}
+
+/// A node that a call may go to.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) struct Candidate {
+    /// Its id.
+    pub(crate) node: NodeId,
+    /// Whether it is the local node.
+    pub(crate) itself: bool,
+    /// The load that it last reported for other callers, plus the calls in flight from this node,
+    /// which are always current.
+    pub(crate) load: u32,
+    /// The smoothed round-trip time, if it is known.
+    pub(crate) trip: Option<Duration>,
+    /// Whether it does not respond or has failed recently. It is tried after all others.
+    pub(crate) suspect: bool,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,137 @@
+//! The load-balancing policy of a call.
+
+use std::fmt;
+use std::hash::Hash;
+use std::str::FromStr;
+
+use super::sticky_key::StickyKey;
+
+/// The order in which a call to one node tries the nodes that serve the method.
+///
+/// It can be set on a call, a client, an attribute of the method or its service, or the node, and
+/// the most specific one applies: `users.find(1).policy(Policy::RoundRobin)`, `users.with(|o|
+/// o.policy(..))`, `#[api(policy = "round_robin")]`, `#[service(policy = "round_robin")]`,
+/// `Node::builder("web").policy(..)`. It orders nodes and excludes none: with every policy, a node
+/// that does not respond or has recently failed two calls in a row comes last. Calls to several
+/// nodes (`all`, `first`, `quorum`) go to all of them, so it has no effect there.
+///
+/// With `LocalFirst` and `LeastLoaded`, up to 64 concurrent calls of a method that runs for at most
+/// 20 µs go to the same other node within a millisecond, because they share packets then.
+///
+/// Errors of the method and panics do not count as failures of the node. A node on which each call
+/// fails at once therefore looks idle: `LeastLoaded` and `LocalFirst` prefer it, and of two nodes
+/// it may get four of five calls. Shut such a node down, or use `RoundRobin` or `Random`, which
+/// give it no more than its share.
+///
+/// In attributes and text, the names are those of the variants in `snake_case`.
+#[derive(Clone, Copy, Debug, Default, Eq, Hash, PartialEq)]
+#[non_exhaustive]
+pub enum Policy {
+    /// This node if it serves the method, then the less loaded of two random nodes, and so on.
+    #[default]
+    LocalFirst,
+    /// Each node in turn, by name, including this one. All calls of a method from this node with
+    /// the same selector share a counter, as do those without a selector. Calls that can go to one
+    /// node only do not advance it. There are counters for 4096 pairs of method and selector;
+    /// further selectors share the counter of the method.
+    RoundRobin,
+    /// A random order of all nodes, including this one.
+    Random,
+    /// The less loaded of two random nodes, and so on, including this node.
+    LeastLoaded,
+    /// The node to which a key is assigned: see [`Policy::sticky`].
+    Sticky(StickyKey),
+    /// This node if it serves the method, then by smoothed round-trip time. Nodes within 10 % plus
+    /// half a millisecond of the closest one are ordered like by `LeastLoaded`. Nodes with an
+    /// unknown time come last, but one call in 16 tries one of them first, to measure it.
+    Closest,
+    /// The node that has the object of a key. Calls get it with their key.
+    #[doc(hidden)]
+    Keyed(StickyKey),
+}
+
+impl Policy {
+    /// Whether this node comes first if it serves the method.
+    pub(crate) fn prefers_local(self) -> bool {
+        matches!(self, Self::LocalFirst | Self::Closest)
+    }
+
+    pub(crate) fn is_keyed(self) -> bool {
+        matches!(self, Self::Keyed(_))
+    }
+
+    /// Calls with the same key go to the same node, from all callers that know the same nodes.
+    /// While that node is gone or fails, they go to the next one, which is also the same for all
+    /// callers. Adding a node to n others moves about one key in n + 1, all of them to the new
+    /// node.
+    ///
+    /// The hash of a key is the same on every machine and in every release: integers are hashed in
+    /// little-endian order, and `usize` as `u64`. It depends on the `Hash` implementation of the
+    /// key, so use strings, integers and tuples of them. Slices of integers wider than a byte are
+    /// hashed as they are in memory, which differs between machines of different byte order.
+    ///
+    /// ```
+    /// use nebula::Policy;
+    /// assert_eq!(Policy::sticky(("cart", 42_u64)), Policy::sticky(("cart", 42_u64)));
+    /// ```
+    pub fn sticky(key: impl Hash) -> Self {
+        Self::Sticky(StickyKey::of(&key))
+    }
+}
+
+const NAMED: [(&str, Policy); 5] = [
+    ("local_first", Policy::LocalFirst),
+    ("round_robin", Policy::RoundRobin),
+    ("random", Policy::Random),
+    ("least_loaded", Policy::LeastLoaded),
+    ("closest", Policy::Closest),
+];
+
+impl fmt::Display for Policy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let named = NAMED.iter().find(|(_, policy)| policy == self);
+        f.pad(named.map_or("sticky", |(name, _)| name))
+    }
+}
+
+impl FromStr for Policy {
+    type Err = UnknownPolicy;
+
+    fn from_str(text: &str) -> Result<Self, UnknownPolicy> {
+        match NAMED.iter().find(|(name, _)| *name == text) {
+            Some((_, policy)) => Ok(*policy),
+            None if text == "sticky" => Err(UnknownPolicy::LacksKey),
+            None => Err(UnknownPolicy::Name(text.chars().take(64).collect())),
+        }
+    }
+}
+
+/// The text is not a [`Policy`].
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum UnknownPolicy {
+    /// There is no policy with this name.
+    #[error(
+        "there is no policy `{0}`; known are local_first, round_robin, random, least_loaded, \
+         closest and, in code, `Policy::sticky(key)`"
+    )]
+    Name(Box<str>),
+    /// `sticky` needs a key, which text cannot contain.
+    #[error("`sticky` needs a key, which a text cannot give: use `Policy::sticky(key)`")]
+    LacksKey,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_policy_error_lists_the_known_names() {
+        let error = "round-robin".parse::<Policy>().unwrap_err().to_string();
+        assert!(error.contains("`round-robin`"), "{error}");
+        for (name, policy) in NAMED {
+            assert!(error.contains(name), "{error}");
+            assert_eq!(policy.to_string(), name);
+        }
+    }
+}
