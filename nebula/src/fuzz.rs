@@ -11,8 +11,8 @@ use crate::cluster::logic::runtime::Runtime;
 use crate::cluster::{Selector, Topology};
 use crate::keyed::exchange;
 use crate::keyed::logic::claims::Answer;
-use crate::service::encoding::args::Args;
-use crate::service::encoding::shape::{Shape, ShapeOf};
+use crate::payload::args::Args;
+use crate::payload::shape::{Shape, ShapeOf};
 
 /// The arguments of a method with one parameter of each kind.
 type FuzzedArgs = (u64, String, Vec<Option<Vec<String>>>, BTreeMap<String, u32>, Selector);

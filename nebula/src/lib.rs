@@ -116,6 +116,7 @@ pub mod keyed;
 pub mod lock;
 mod node;
 pub mod nodes;
+mod payload;
 pub mod plugins;
 pub mod prelude;
 pub mod pubsub;
@@ -177,15 +178,15 @@ pub use nodes::{
     BadVersion, MissingServices, NodeInfo, Nodes, Policy, Selector, ServiceInstance, Topology,
     VersionRequirement,
 };
+pub use payload::method::Idempotent;
+pub use payload::streams::incoming::Incoming;
 pub use registry::Registry;
 pub use remote_error::RemoteError;
 pub use service::events::{Events, NodeEvent, ServiceEvent};
 pub use service::instance::{Service, ServiceError, ServiceHandle};
-pub use service::method::Idempotent;
 pub use service::plugin;
 pub use service::plugin::host::Extensions;
 pub use service::serve::{InArc, Serve};
-pub use service::streams::incoming::Incoming;
 pub use status::{IntoStatus, Status};
 pub use stream::Stream;
 
@@ -222,15 +223,15 @@ pub mod __private {
     pub use crate::contract::{MethodInfo, ServiceInfo, parse_selector};
     pub use crate::keyed::objects::Turn;
     pub use crate::node::keyed::ProvidesKeyed;
-    pub use crate::service::encoding::args::Args;
-    pub use crate::service::encoding::shape::{Shape, ShapeOf};
+    pub use crate::payload::args::Args;
+    pub use crate::payload::method::{Error, Method, Service, Value};
+    pub use crate::payload::shape::{Shape, ShapeOf};
+    pub use crate::payload::streams::SentToMany;
+    pub use crate::payload::streams::incoming::Incoming;
+    pub use crate::payload::streams::input::MethodInput;
+    pub use crate::payload::values::CallValues;
     pub use crate::service::input::{Input, Started};
-    pub use crate::service::method::{Error, Method, Service, Value};
-    pub use crate::service::payload::CallValues;
     pub use crate::service::serve::{Described, Dispatch, IntoService, Provider, Provides, Serve};
-    pub use crate::service::streams::SentToMany;
-    pub use crate::service::streams::incoming::Incoming;
-    pub use crate::service::streams::input::MethodInput;
     pub use crate::status::Status;
     pub use crate::status::into::worded;
 }

@@ -17,6 +17,9 @@
 #[cfg(feature = "json")]
 pub use nebula_schema::SchemaDefinitions;
 
+pub use crate::cluster::instances::{
+    DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
+};
 pub use crate::cluster::{
     BadVersion, Coloured, IntoSelector, NodeFacts, NodeInfo, NodeName, NodeState, Nodes, NodesIter,
     Route, RouteCell, RouteMethod, RouteNode, RouteOrder, Routes, RoutesWatch, Runtime, Selector,
@@ -30,9 +33,6 @@ pub use crate::contract::policy::{Policy, UnknownPolicy};
 #[cfg(feature = "json")]
 pub use crate::contract::schemas::MethodSchemas;
 pub use crate::contract::sticky_key::StickyKey;
-pub use crate::service::instances::{
-    DiscoveryWatch, InstanceMethod, MissingServices, ServiceInstance,
-};
 
 /// The former name of [`RouteOrder`].
 #[deprecated(note = "write `RouteOrder`")]

@@ -14,6 +14,6 @@ pub use crate::cluster::{Selector, Topology, node, tag};
 pub use crate::context::Context;
 pub use crate::contract::policy::Policy;
 pub use crate::node::Node;
-pub use crate::service::streams::incoming::Incoming;
+pub use crate::payload::streams::incoming::Incoming;
 pub use crate::status::{IntoStatus, Status};
 pub use crate::stream::Stream;

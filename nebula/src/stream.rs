@@ -34,7 +34,7 @@ use tokio::io::AsyncSeekExt as _;
 use tokio_util::io::ReaderStream;
 
 pub use crate::client::streams::streaming::Streaming;
-pub use crate::service::streams::incoming::{Incoming, InputItem, InputStream};
+pub use crate::payload::streams::incoming::{Incoming, InputItem, InputStream};
 
 /// The length of the pieces of a file, in bytes.
 const FILE_PIECE: usize = 64 << 10;

@@ -25,8 +25,8 @@ use crate::client::strategy::threshold::{AnyTarget, Configured, PickedTarget, Th
 use crate::cluster::{IntoSelector, NodeInfo, Nodes};
 use crate::contract::Stragglers;
 use crate::contract::policy::Policy;
-use crate::service::method::{Error, Idempotent, Method, Service, Value};
-use crate::service::streams::SentToMany;
+use crate::payload::method::{Error, Idempotent, Method, Service, Value};
+use crate::payload::streams::SentToMany;
 
 /// A call of the method `M` that has not been made yet.
 ///

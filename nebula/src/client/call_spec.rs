@@ -13,9 +13,9 @@ use crate::client::state::{ClientState, MethodDefaults};
 use crate::cluster::{NodeInfo, Nodes, Selector};
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ServiceInfo, Stragglers};
-use crate::service::method::Method;
-use crate::service::payload::CallPayload;
-use crate::service::types::TypesKey;
+use crate::payload::method::Method;
+use crate::payload::types::TypesKey;
+use crate::payload::values::CallPayload;
 
 /// A call with its arguments, which has not been made yet.
 pub(crate) struct UnsentCall<'a, M: Method> {

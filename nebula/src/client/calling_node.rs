@@ -30,11 +30,11 @@ use crate::client::reply::NodeRef;
 use crate::client::strategy::retry::RetryBudget;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::LiveCluster;
+use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
 use crate::context::Caller;
 use crate::contract::by_name::ContractRegistry;
 use crate::contract::policy::Policy;
 use crate::service::served::{ServedService, ServiceSlots};
-use crate::service::topology_cell::{DeclaredTopology, TopologyCell};
 
 /// The state of a node that its calls share: the mesh, the known nodes, and the limits.
 pub(crate) struct CallingNode {

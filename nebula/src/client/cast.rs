@@ -24,8 +24,8 @@ use crate::client::method::CalledMethod;
 use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{outcome, span_of, within};
 use crate::client::plan::{CallPlan, CallStart};
-use crate::service::method::Method;
-use crate::service::payload::{CallPayload, CallValues};
+use crate::payload::method::Method;
+use crate::payload::values::{CallPayload, CallValues};
 
 /// A one-way call of the method `M`: see [`Call::cast`](crate::Call::cast).
 #[must_use = "a call does nothing until it is awaited"]

@@ -31,7 +31,7 @@ use crate::client::observe;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::strategy::retry::{FailoverMachine, RetryDecision, RetryFacts};
 use crate::cluster::choices::CallRandom;
-use crate::service::payload::CallPayload;
+use crate::payload::values::CallPayload;
 use crate::service::served::ServedService;
 
 /// A call between its first poll and its end.

@@ -19,11 +19,11 @@ use crate::client::observe::{CallObservers, is_observed};
 use crate::client::plan::{CallPlan, CallStart};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientHome;
-use crate::service::encoding::shape::ShapeOf as _;
-use crate::service::method::{Error, Method, Value};
-use crate::service::payload::{CallPayload, CallValues};
+use crate::cluster::topology_cell::DeclaredTopology;
+use crate::payload::method::{Error, Method, Value};
+use crate::payload::shape::ShapeOf as _;
+use crate::payload::values::{CallPayload, CallValues};
 use crate::service::served::{ServedService, ServedServiceRef};
-use crate::service::topology_cell::DeclaredTopology;
 
 /// The future of a [`Call`](crate::Call). Nothing happens before its first poll; dropping it cancels the call.
 /// It panics if it is polled after its end.

@@ -12,7 +12,7 @@ use crate::client::state::{ClientHome, ClientState};
 use crate::cluster::BadVersion;
 use crate::context::Context;
 use crate::contract::{BadServiceName, ServiceInfo};
-use crate::service::method::{Method, Service};
+use crate::payload::method::{Method, Service};
 use crate::service::serve::{Dispatch, IntoService};
 use crate::service::served::ServedService;
 

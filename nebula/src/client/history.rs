@@ -15,7 +15,7 @@ use macula::sync::Mutex;
 use crate::client::attempt::encoding::NegotiatedEncoding;
 use crate::client::reply::NodeRef;
 use crate::client::strategy::timing::{CallBatcher, LatencyEstimate};
-use crate::service::types::{NO_KEY, TypesKey};
+use crate::payload::types::{NO_KEY, TypesKey};
 
 /// The histories of all methods for which a node has clients, by wire id. A client keeps those of
 /// its own methods.

@@ -9,8 +9,8 @@ use crate::client::plan::{CallPlan, CallStart, TargetFilter};
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientHome;
 use crate::cluster::{Selector, Topology};
-use crate::service::method::Method;
-use crate::service::types::TypesKey;
+use crate::payload::method::Method;
+use crate::payload::types::TypesKey;
 
 impl<M: Method, Targets> Call<'_, M, Targets> {
     /// Explains which known nodes can be asked, and what excludes each of the others, as far as

@@ -11,7 +11,7 @@ use crate::cluster::{NodeInfo, Nodes};
 use crate::context::trace::{KEY_HEADER, TURNS_HEADER};
 use crate::context::with_current_call;
 use crate::contract::sticky_key::StickyKey;
-use crate::service::method::Method;
+use crate::payload::method::Method;
 use crate::service::plugin::Refusal;
 use crate::status::Status;
 

@@ -15,7 +15,7 @@ use crate::client::intercept::{InterceptedCall, Outgoing, any_interceptor};
 use crate::client::options::Options;
 use crate::client::state::ClientState;
 use crate::context::trace::{self, TraceContext, new_span, wanted};
-use crate::service::payload::CallPayload;
+use crate::payload::values::CallPayload;
 
 const TARGET: &str = "nebula::client";
 const NAME: &str = "nebula.call";

@@ -18,16 +18,16 @@ use crate::client::history::MethodHistory;
 use crate::client::key::pass_turns;
 use crate::client::method::CalledMethod;
 use crate::client::reply::{NodeRef, ReplyMetadataSlot};
+use crate::cluster::topology_cell::DeclaredTopology;
 use crate::cluster::{Selector, VersionRequirement};
 use crate::context::{Context, OuterCall};
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit};
+use crate::payload::types::TypesKey;
 use crate::service::served::ServedService;
-use crate::service::topology_cell::DeclaredTopology;
-use crate::service::types::TypesKey;
 
 /// A call whose options are merged and whose deadline is fixed. Its values are in its
-/// [`CallValues`](crate::service::payload::CallValues).
+/// [`CallValues`](crate::payload::values::CallValues).
 pub(crate) struct CallPlan {
     pub(crate) method: CalledMethod,
     /// The key that the method must have; `None` asks each node with the node's own key.

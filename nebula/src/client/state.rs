@@ -11,8 +11,8 @@ use crate::context::Context;
 use crate::contract::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAULT};
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit, ServiceInfo};
+use crate::payload::types::TypesKey;
 use crate::service::served::{ServedService, ServiceSlot};
-use crate::service::types::TypesKey;
 
 /// The data that all calls of a handle share.
 #[derive(Clone, Debug)]

@@ -35,12 +35,12 @@ use crate::contract::MethodInfo;
 use crate::contract::bridges::VIA_HEADER;
 use crate::error::Error;
 use crate::node::Node;
-use crate::service::encoding::args::{complete_args, leave_out};
-use crate::service::encoding::codec::CallCodec;
-use crate::service::method::{self, Idempotent};
-use crate::service::payload::{CallPayload, CallValues, TypedPayload};
-use crate::service::streams::SentToMany;
-use crate::service::types::TypesKey;
+use crate::payload::args::{complete_args, leave_out};
+use crate::payload::codec::CallCodec;
+use crate::payload::method::{self, Idempotent};
+use crate::payload::streams::SentToMany;
+use crate::payload::types::TypesKey;
+use crate::payload::values::{CallPayload, CallValues, TypedPayload};
 use crate::status::Status;
 
 /// A call as a value that can be stored, and made later by any node. The crate `nebula-jobs` keeps

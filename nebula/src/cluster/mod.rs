@@ -5,10 +5,12 @@
 //! order.
 
 pub(crate) mod choices;
+pub(crate) mod instances;
 pub(crate) mod live;
 pub(crate) mod logic;
 pub(crate) mod routes;
 pub(crate) mod sample;
+pub(crate) mod topology_cell;
 
 pub use macula_selector::topology::TopologyError;
 pub use macula_selector::{

@@ -16,7 +16,7 @@ use crate::client::state::ClientState;
 use crate::contract::BadServiceName;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
-use crate::service::method::Service;
+use crate::payload::method::Service;
 
 impl<S: Service> Handle<S> {
     /// A client that makes its calls through `node`.

@@ -13,6 +13,7 @@ use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
 #[cfg(feature = "json")]
 use crate::client::raw::RawCall;
+use crate::cluster::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 use crate::cluster::logic::conflict::{TopologyConflict, conflicts};
 use crate::cluster::logic::snapshot::NodeRef;
 #[cfg(feature = "json")]
@@ -21,7 +22,6 @@ use crate::contract::limits::TIMEOUT_MAX;
 use crate::node::Node;
 #[cfg(feature = "json")]
 use crate::service::describe::describe;
-use crate::service::instances::{DiscoveryChanges, DiscoveryWatch, ServiceInstance};
 
 /// The cluster as one node sees it: who serves what, who holds which lock, and what has happened.
 /// [`Node::cluster`] returns it.

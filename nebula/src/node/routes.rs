@@ -8,12 +8,12 @@ use futures_util::stream::{self, Stream};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::cluster::routes::build::{self, KnownMethod, LiveNode, LiveRoutesInput};
+use crate::cluster::topology_cell::{DeclaredTopology, UncountedVotesWarning, check};
 use crate::cluster::{RouteMethod, Routes, RoutesWatch, Topology};
 use crate::contract::{DIAGNOSTICS_SERVICE, MethodInfo, ServiceInfo};
 use crate::error::Result;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
-use crate::service::topology_cell::{DeclaredTopology, UncountedVotesWarning, check};
 
 /// The interval in which a watched map is updated without a change of the cluster: a node that stops
 /// responding is not reported as one.

@@ -9,10 +9,10 @@ use macula::text::Safe;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::calling_node::in_runtime;
+use crate::cluster::instances::{DiscoveryChanges, MissingServices};
 use crate::contract::limits::TIMEOUT_MAX;
 use crate::error::{Error, Result};
 use crate::node::Node;
-use crate::service::instances::{DiscoveryChanges, MissingServices};
 
 impl Node {
     /// Waits until each of these services has an instance that can be called, at most 24 hours

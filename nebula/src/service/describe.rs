@@ -8,12 +8,12 @@ use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use nebula_codec::Format;
 use nebula_codec::wire::{Unencodable, encode};
 
-#[cfg(feature = "json")]
-use super::method_schemas::MethodTypes;
 use super::served::ServedService;
 use crate::contract::description::ServiceDescription;
 #[cfg(feature = "json")]
 use crate::contract::schemas::MethodSchemas;
+#[cfg(feature = "json")]
+use crate::payload::schemas::MethodTypes;
 
 /// The longest description with schemas, in bytes. A longer one has none.
 #[cfg(feature = "json")]

@@ -11,23 +11,23 @@ use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming
 use tokio::time::Instant;
 
 use super::describe::describe;
-use super::encoding::args::complete_args;
-use super::encoding::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
-use super::encoding::reply_samples::{self, SAMPLES};
-use super::payload::TypedPayload;
 use super::running::{RunningCall, ServerSpan, Unfinished, decode, poll_in_place};
 use super::served::{ServedService, ServedServiceRef, ServiceCore, ServiceSlot};
-use super::streams::item_errors::ItemErrors;
-use super::streams::output::HandlerOutput;
-use super::streams::serve::StreamingCall;
-use super::streams::stop::StopRule;
-use super::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
+use super::stream_handler::StreamingCall;
+use super::stream_stop::StopRule;
 use crate::cluster::live::CallerDirectory;
 use crate::cluster::logic::conflict::add_module;
 use crate::context::Context;
 use crate::context::trace::wanted;
 use crate::contract::description::DESCRIBE;
 use crate::contract::{MethodInfo, ServiceInfo, is_internal_service};
+use crate::payload::args::complete_args;
+use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER, STREAM_HEADER};
+use crate::payload::reply_samples::{self, SAMPLES};
+use crate::payload::streams::item_errors::ItemErrors;
+use crate::payload::streams::output::HandlerOutput;
+use crate::payload::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
+use crate::payload::values::TypedPayload;
 
 /// Handles the calls of other nodes to the service in a slot. The plugins of the service may change
 /// meanwhile.

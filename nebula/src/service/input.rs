@@ -13,9 +13,9 @@ use std::task::{Context as Task, Poll, ready};
 use pin_project_lite::pin_project;
 
 use super::failure::Failure;
-use super::method::Method;
-use super::payload::{CallValues, TypedPayload};
 use crate::context::Context;
+use crate::payload::method::Method;
+use crate::payload::values::{CallValues, TypedPayload};
 
 /// A request to a dispatcher: to start a handler, or to create a container for the values of a
 /// call.

@@ -13,14 +13,14 @@ use macula::rpc::{CallControl, Headers, RpcError};
 use tracing::field::{Empty, display};
 use tracing::{Level, Span, debug_span, span_enabled};
 
-use super::encoding::codec::CallCodec;
 use super::failure::Failure;
 use super::input::ErasedHandlerFuture;
-use super::payload::TypedPayload;
 use super::plugin::chain::{AfterHooksGuard, begin_with_plugins};
 use super::served::ServedService;
 use crate::context::trace::{self, new_span, wanted};
 use crate::context::{Context, HandlerScope};
+use crate::payload::codec::CallCodec;
+use crate::payload::values::TypedPayload;
 
 /// The running part of a call. There is none before the call has started, or if a plugin has
 /// answered it.

@@ -10,10 +10,10 @@ use macula::rpc::RpcError;
 
 use super::failure::Failure;
 use super::input::{DispatchResult, ErasedHandlerFuture, Input, Started};
-use super::method::Service;
-use super::payload::TypedPayload;
 use crate::context::Context;
 use crate::contract::ServiceInfo;
+use crate::payload::method::Service;
+use crate::payload::values::TypedPayload;
 
 /// Wraps a service implementation, so that generated code can implement [`Provides`] for every `T`
 /// that implements a foreign trait.

@@ -16,13 +16,13 @@ use macula::rpc::{Headers, RpcError};
 use nebula_util::panics::catch_panic;
 
 use crate::client::calling_node::CallingNode;
-use crate::service::encoding::args::leave_out;
-use crate::service::encoding::codec::{CBOR, CallCodec, HEADER};
-use crate::service::encoding::reply_samples::{self, SAMPLES};
+use crate::payload::args::leave_out;
+use crate::payload::codec::{CBOR, CallCodec, HEADER};
+use crate::payload::reply_samples::{self, SAMPLES};
+use crate::payload::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
+use crate::payload::values::{CallPayload, TypedPayload};
 use crate::service::failure::Failure;
-use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::served::ServedService;
-use crate::service::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
 
 /// The encoding and the key with which a node takes calls of a method.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -326,7 +326,7 @@ pub(super) fn round_trip_reply(values: &mut dyn TypedPayload) -> Result<(), Box<
 mod tests {
     use super::*;
     use crate::client::fanout::tests::Next;
-    use crate::service::payload::CallValues;
+    use crate::payload::values::CallValues;
 
     const METHOD: [u8; 8] = [1; 8];
     const OWN: [u8; 8] = [2; 8];

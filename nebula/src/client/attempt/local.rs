@@ -32,13 +32,13 @@ use crate::client::streams::source::{OpenedStream, StreamOrigin};
 use crate::cluster::logic::snapshot::Path;
 use crate::context::trace::wanted;
 use crate::context::{Context, HandlerScope};
-use crate::service::encoding::codec::{CallCodec, STREAM_HEADER};
+use crate::payload::codec::{CallCodec, STREAM_HEADER};
+use crate::payload::streams::item_errors::ItemErrors;
+use crate::payload::values::{CallPayload, TypedPayload};
 use crate::service::failure::Failure;
-use crate::service::payload::{CallPayload, TypedPayload};
 use crate::service::plugin::Refusal;
 use crate::service::running::{RunningCall, Unfinished, decode, poll_in_place};
 use crate::service::served::ServedService;
-use crate::service::streams::item_errors::ItemErrors;
 
 /// The point from which an attempt goes on.
 pub(crate) enum LocalStart {

@@ -23,14 +23,14 @@ use crate::client::candidates::cancelled;
 use crate::client::plan::StreamOptions;
 use crate::client::streams::source::OpenedItems;
 use crate::context::Context as CallContext;
+use crate::payload::streams::input::InputSlot;
+use crate::payload::streams::item_errors::ItemErrors;
+use crate::payload::streams::output::{EncodeItems, HandlerOutput};
+use crate::payload::values::TypedPayload;
 use crate::service::failure::Failure;
-use crate::service::payload::TypedPayload;
 use crate::service::running::RunningCall;
 use crate::service::served::ServedService;
-use crate::service::streams::input::InputSlot;
-use crate::service::streams::item_errors::ItemErrors;
-use crate::service::streams::output::{EncodeItems, HandlerOutput};
-use crate::service::streams::stop::{IdleTimer, StopRule};
+use crate::service::stream_stop::{IdleTimer, StopRule};
 
 /// Shorter calls do not watch whether their node stops: all of them would contend for one lock.
 const NODE_WATCH_DELAY: Duration = Duration::from_millis(100);

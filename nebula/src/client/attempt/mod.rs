@@ -23,7 +23,7 @@ use crate::client::error::attempt::{Attempt, Executed, Outcome, Phase};
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
-use crate::service::payload::CallPayload;
+use crate::payload::values::CallPayload;
 
 /// An attempt that is under way. Dropping it cancels it.
 #[expect(

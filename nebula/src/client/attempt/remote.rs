@@ -19,17 +19,16 @@ use super::request::{RemoteRequest, verdict};
 use crate::client::calling_node::{CallingNode, enter};
 use crate::client::error::attempt::Executed;
 use crate::client::history::MethodHistory;
-use crate::client::observe;
-use crate::client::observe::record_attempt;
+use crate::client::observe::{self, record_attempt};
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
 use crate::cluster::choices::{AttemptVerdict, EndedAttempt};
 use crate::cluster::logic::snapshot::{Path, path_to};
-use crate::service::encoding::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
+use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
+use crate::payload::types::NO_KEY;
+use crate::payload::values::CallPayload;
 use crate::service::failure::Failure;
-use crate::service::payload::CallPayload;
-use crate::service::types::NO_KEY;
 
 pub(crate) struct RemoteAttempt {
     pub(super) request: RemoteRequest,

@@ -16,8 +16,8 @@ use crate::client::reply::NodeRef;
 use crate::client::streams::upload;
 use crate::cluster::choices::AttemptVerdict;
 use crate::contract::bridges::{CallHints, HINTS_HEADER};
-use crate::service::encoding::codec::RUN_TIME_HEADER;
-use crate::service::payload::CallPayload;
+use crate::payload::codec::RUN_TIME_HEADER;
+use crate::payload::values::CallPayload;
 
 /// What a node is asked, besides the arguments and the options of the call.
 pub(super) struct RemoteRequest {

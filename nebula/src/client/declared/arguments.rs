@@ -3,7 +3,7 @@
 use futures_util::stream::{self, Stream, StreamExt as _};
 
 use crate::context::Context;
-use crate::service::streams::incoming::Incoming;
+use crate::payload::streams::incoming::Incoming;
 
 /// Checks that a parameter which is spelled `&Context` is nebula's.
 #[diagnostic::on_unimplemented(

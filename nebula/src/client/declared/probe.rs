@@ -14,10 +14,8 @@ use std::ops::Deref;
 use futures_util::Stream;
 use nebula_codec::wire::Wire;
 
+use crate::payload::error_codec::{ErrorCodec, NoError, PlainError, RebuiltError, StatusError};
 use crate::remote_error::{AsError, Boxed, RemoteError};
-use crate::service::encoding::error_codec::{
-    ErrorCodec, NoError, PlainError, RebuiltError, StatusError,
-};
 use crate::status::IntoStatus;
 
 /// The code of a type that is not a `Result`. Lower codes say how the error of a `Result` is sent.

@@ -6,9 +6,9 @@ use futures_util::{Stream, StreamExt as _};
 use super::probe::{Code, IsErrorCode, IsItemCode, NO_STREAM, SendsError, VALUE};
 use crate::client::streams::streaming::{StreamShape, Streaming, send_items};
 use crate::context::Context;
-use crate::service::encoding::shape::{Shape, ShapeOf};
+use crate::payload::method::Method;
+use crate::payload::shape::{Shape, ShapeOf};
 use crate::service::input::{Converts, Started, Starts, Unchanged};
-use crate::service::method::Method;
 
 /// The form of a return type: the code of the type, and the code of its items.
 ///

@@ -12,8 +12,8 @@ use crate::client::not_a_future::not_a_future;
 use crate::client::observe::{CallObservers, span_of, within};
 use crate::client::reply::{Entry, Replies};
 use crate::client::strategy::fanout::FanoutMachine;
-use crate::service::method::{Error, Method, Value};
-use crate::service::payload::CallValues;
+use crate::payload::method::{Error, Method, Value};
+use crate::payload::values::CallValues;
 
 /// A call to every target, which has not been made yet.
 ///

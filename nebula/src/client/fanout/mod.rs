@@ -37,8 +37,8 @@ use crate::client::reply::NodeRef;
 use crate::client::strategy::fanout::{FanoutMachine, TargetResult};
 use crate::cluster::logic::snapshot::Path;
 use crate::contract::Stragglers;
-use crate::service::method::{Error, Method, Value};
-use crate::service::payload::{CallValues, TypedPayload};
+use crate::payload::method::{Error, Method, Value};
+use crate::payload::values::{CallValues, TypedPayload};
 
 /// Returns whether a value counts as a success.
 pub(crate) type SuccessPredicate<'a, M> = Box<dyn Fn(&Value<M>) -> bool + Send + 'a>;

@@ -12,7 +12,7 @@ use crate::client::observe::success;
 use crate::client::reply::{Reply, Votes};
 use crate::client::strategy::fanout::FanoutMachine;
 use crate::client::strategy::threshold::sealed::Required;
-use crate::service::method::{Error, Method, Value};
+use crate::payload::method::{Error, Method, Value};
 
 /// A call to every target that needs enough successes, which has not been made yet.
 #[must_use = "a call does nothing until it is awaited"]

@@ -24,7 +24,7 @@ use crate::client::reply::NodeRef;
 use crate::client::state::ClientHome;
 use crate::cluster::Selector;
 use crate::contract::Stragglers;
-use crate::service::payload::{CallPayload, TypedPayload};
+use crate::payload::values::{CallPayload, TypedPayload};
 
 impl FanoutCall {
     /// Finds the targets of a call; for a `vote`, only those that count in it. Nothing is sent

@@ -9,10 +9,10 @@ use super::targets::AttemptDeadline;
 use super::*;
 use crate::client::reply::tests::node;
 use crate::contract::{MethodInfo, ServiceInfo};
-use crate::service::encoding::codec::CallCodec;
-use crate::service::encoding::shape::Shape;
-use crate::service::method::Service;
-use crate::service::payload::CallPayload as _;
+use crate::payload::codec::CallCodec;
+use crate::payload::method::Service;
+use crate::payload::shape::Shape;
+use crate::payload::values::CallPayload as _;
 
 pub(crate) struct Api;
 pub(crate) struct Next;

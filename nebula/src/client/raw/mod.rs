@@ -37,11 +37,11 @@ use crate::client::streams::source::OpenedStream;
 use crate::client::streams::streaming::Streaming;
 use crate::cluster::IntoSelector;
 use crate::contract::description::{DESCRIBE, ServiceDescription};
-use crate::service::encoding::codec::{
+use crate::payload::codec::{
     CallCodec, ERRORS_HEADER, HEADER, JSON, PUBLIC, STATUS_KEY, STREAM_HEADER,
 };
-use crate::service::payload::{CallPayload, TypedPayload};
-use crate::service::types::TypesKey;
+use crate::payload::types::TypesKey;
+use crate::payload::values::{CallPayload, TypedPayload};
 use crate::status::Status;
 
 /// A call by name that has not been made yet: see [`Node::call_raw`](crate::Node::call_raw), and

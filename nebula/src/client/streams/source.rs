@@ -24,11 +24,11 @@ use crate::client::error::attempt::{AttemptLog, Executed};
 use crate::client::method::CalledMethod;
 use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
-use crate::service::encoding::codec::CallCodec;
-use crate::service::encoding::shape::ShapeOf;
+use crate::payload::codec::CallCodec;
+use crate::payload::shape::ShapeOf;
+use crate::payload::streams::output::{EncodeItems, HandlerItems, read_item};
 use crate::service::failure::Failure;
-use crate::service::streams::output::{EncodeItems, HandlerItems, read_item};
-use crate::service::streams::stop::IdleTimer;
+use crate::service::stream_stop::IdleTimer;
 
 /// A stream that a call has opened. The type of its items is known where it is read.
 pub(crate) struct OpenedStream {
@@ -249,7 +249,7 @@ impl<V: Wire> ItemFormat for JsonItems<V> {
     }
 
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
-        use crate::service::streams::output::split;
+        use crate::payload::streams::output::split;
 
         let (_, value) = split(item, codec).map_err(|error| error.to_string())?;
         serde_json::from_slice(&value).map_err(|error| error.to_string())

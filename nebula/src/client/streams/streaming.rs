@@ -22,13 +22,13 @@ use super::source::JsonItems;
 use super::source::{OpenedStream, ReplyStream, TypedItems};
 use crate::client::error::CallError;
 use crate::context::Context;
-use crate::service::encoding::error_codec::{ErrorCodec, PlainError};
-use crate::service::encoding::shape::ShapeOf;
+use crate::payload::error_codec::{ErrorCodec, PlainError};
 #[cfg(feature = "json")]
-use crate::service::method::Method;
+use crate::payload::method::Method;
 #[cfg(feature = "json")]
-use crate::service::method_schemas::{ReplyTypes, read_error};
-use crate::service::streams::output::send_all;
+use crate::payload::schemas::{ReplyTypes, read_error};
+use crate::payload::shape::ShapeOf;
+use crate::payload::streams::output::send_all;
 use crate::status::Status;
 
 /// The items that a method returns, as its caller reads them.

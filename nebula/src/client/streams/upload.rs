@@ -11,10 +11,10 @@ use tokio::runtime::Handle;
 use tokio::task::coop::poll_proceed;
 
 use crate::client::plan::StreamOptions;
-use crate::service::encoding::codec::CallCodec;
-use crate::service::streams::input::InputSlot;
-use crate::service::streams::output::EncodeItems;
-use crate::service::streams::stop::IdleTimer;
+use crate::payload::codec::CallCodec;
+use crate::payload::streams::input::InputSlot;
+use crate::payload::streams::output::EncodeItems;
+use crate::service::stream_stop::IdleTimer;
 
 /// Returns what starts the upload once the request is sent. A task sends the items, so that they
 /// flow whatever the caller waits for.

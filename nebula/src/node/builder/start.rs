@@ -20,6 +20,7 @@ use crate::client::history::{MethodHistories, ProviderCache};
 use crate::client::strategy::retry::RetryBudget;
 use crate::cluster::choices::CallRandomSource;
 use crate::cluster::live::{CallerDirectory, LiveCluster, follow};
+use crate::cluster::topology_cell::{self, TopologyCell, UncountedVotesWarning};
 use crate::context::Caller;
 use crate::contract::ServiceInfo;
 use crate::contract::by_name::ContractRegistry;
@@ -35,7 +36,6 @@ use crate::service::plugin::host::Extensions;
 use crate::service::serve::{Dispatch, Serve as _};
 use crate::service::served::{ServedService, ServiceSlot, ServiceSlots};
 use crate::service::serving_node::{LocalServiceRegistry, ServingNode};
-use crate::service::topology_cell::{self, TopologyCell, UncountedVotesWarning};
 
 /// The retry budget: retries per thousand calls, and the burst that an outage may need at once.
 const RETRY_PERMILLE: u32 = 200;

@@ -4,11 +4,11 @@ use std::time::Duration;
 use nebula_codec::Format;
 
 use super::*;
-use crate::service::encoding::args::Args;
-use crate::service::encoding::shape::{Shape, ShapeOf};
+use crate::payload::args::Args;
+use crate::payload::method::{Method, Service};
+use crate::payload::shape::{Shape, ShapeOf};
+use crate::payload::values::CallValues;
 use crate::service::input::{DispatchResult, Input, Started};
-use crate::service::method::{Method, Service};
-use crate::service::payload::CallValues;
 use crate::service::serve::Dispatch;
 
 const INFO: &ServiceInfo = &ServiceInfo::new("Numbers", &[Double::INFO, Half::INFO]);

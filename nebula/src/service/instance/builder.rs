@@ -103,7 +103,7 @@ impl Service {
 
     /// Creates a service whose implementation is built at the start. `make` receives the [`Host`],
     /// which gives access to the configuration, the extensions and the node.
-    pub fn build<S: crate::service::method::Service, T: Serve<S>>(
+    pub fn build<S: crate::payload::method::Service, T: Serve<S>>(
         make: impl FnOnce(&Host) -> T + Send + 'static,
     ) -> Self {
         let make: ImplementationFactory = Box::new(|host| make(host).erase());

@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use toml::Table;
 
 use super::Instance;
+use crate::cluster::instances::ServiceInstance;
 use crate::contract::BadServiceName;
 use crate::error::Error;
-use crate::service::instances::ServiceInstance;
 use crate::service::plugin::host::Extensions;
 use crate::service::plugin::{OrderError, Plugin};
 

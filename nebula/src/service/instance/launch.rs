@@ -19,9 +19,9 @@ use tokio::runtime::Handle;
 
 use super::builder::{ImplementationSource, Service};
 use super::{Instance, PluginSet, ServiceError, ServiceHandle};
+use crate::cluster::instances::ServiceInstance;
 use crate::cluster::is_version;
 use crate::service::exported::{ExportOptions, export};
-use crate::service::instances::ServiceInstance;
 use crate::service::plugin::order::resolve;
 use crate::service::served::ServedService;
 use crate::service::serving_node::ServingNode;

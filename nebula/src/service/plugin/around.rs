@@ -16,9 +16,9 @@ use super::chain::AfterHooksGuard;
 use super::erased::HostedPlugin;
 use super::refusal::Refusal;
 use crate::context::ReplyHeadersGuard;
+use crate::payload::values::TypedPayload;
 use crate::service::failure::Failure;
 use crate::service::input::ErasedHandlerFuture;
-use crate::service::payload::TypedPayload;
 use crate::service::served::ServedService;
 
 /// A call inside an `around` hook: an [`Inbound`] that can continue with [`next`](Self::next).

@@ -10,9 +10,9 @@ use super::host::Host;
 use super::refusal::Refusal;
 use crate::context::{Caller, Context};
 use crate::contract::MethodInfo;
-use crate::service::encoding::codec::CallCodec;
-use crate::service::payload::TypedPayload;
-use crate::service::streams::output::HandlerOutput;
+use crate::payload::codec::CallCodec;
+use crate::payload::streams::output::HandlerOutput;
+use crate::payload::values::TypedPayload;
 
 /// A call on its way to the method. Plugins can inspect and change it.
 ///

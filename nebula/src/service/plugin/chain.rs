@@ -18,9 +18,9 @@ use super::hooks::Hooks;
 use super::refusal::Refusal;
 use crate::context::Context;
 use crate::contract::MethodInfo;
+use crate::payload::values::TypedPayload;
 use crate::service::failure::Failure;
 use crate::service::input::ErasedHandlerFuture;
-use crate::service::payload::TypedPayload;
 use crate::service::running::HandlerExecution;
 use crate::service::served::ServedService;
 

@@ -14,10 +14,10 @@ use self::file::{ContractFile, MethodFile, Samples};
 use self::tree::{CborTree, FieldPaths};
 use crate::contract::MethodInfo;
 use crate::contract::method::SignatureKey;
-use crate::service::encoding::args::complete_args;
-use crate::service::encoding::codec::CallCodec;
+use crate::payload::args::complete_args;
+use crate::payload::codec::CallCodec;
+use crate::payload::values::TypedPayload;
 use crate::service::input::{DispatchResult, Input};
-use crate::service::payload::TypedPayload;
 use crate::service::serve::{Dispatch, Serve};
 
 /// Checks that a service is compatible with the clients and servers of the last release, whose

@@ -1,5 +1,7 @@
 //! What the caller and the gateway get for the error in a reply.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
 use std::any::TypeId;
 use std::convert::Infallible;
 use std::marker::PhantomData;

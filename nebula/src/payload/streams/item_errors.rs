@@ -4,8 +4,8 @@ use std::any::Any;
 
 use macula::rpc::ItemBuffer;
 
-use crate::service::encoding::codec::CallCodec;
-use crate::service::payload::TypedPayload;
+use crate::payload::codec::CallCodec;
+use crate::payload::values::TypedPayload;
 use crate::status::withheld::for_service;
 
 /// Appends the public status of an item as JSON. Returns whether the item is an error that has one.

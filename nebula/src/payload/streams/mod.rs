@@ -1,16 +1,14 @@
 //! Streams as the input and as the result of methods.
 //!
 //! A handler runs until its last item is sent, so plugins, limits and spans cover all of it. Its
-//! items go to another node, encoded (`serve.rs`), or one by one to a caller in this process.
+//! items go to another node, encoded (`service/stream_handler.rs`), or one by one to a caller in this process.
 
 pub(crate) mod incoming;
 pub(crate) mod input;
 pub(crate) mod item_errors;
 pub(crate) mod output;
-pub(crate) mod serve;
-pub(crate) mod stop;
 
-use super::encoding::shape::Shape;
+use crate::payload::shape::Shape;
 
 /// The input or the reply of a method whose calls can go to several nodes: neither is a stream.
 #[diagnostic::on_unimplemented(

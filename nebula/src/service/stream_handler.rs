@@ -8,9 +8,9 @@ use std::time::Duration;
 use macula::rpc::{CallControl, HandlerError, Headers, ItemWriter, ItemsError, StopReason};
 use macula::sync::Mutex;
 
-use super::output::EncodedItems;
-use super::stop::{IdleTimer, StopRule};
-use crate::service::payload::TypedPayload;
+use super::stream_stop::{IdleTimer, StopRule};
+use crate::payload::streams::output::EncodedItems;
+use crate::payload::values::TypedPayload;
 use crate::service::running::RunningCall;
 
 /// After so many full buffers, other tasks of the thread have their turn.

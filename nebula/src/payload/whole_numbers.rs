@@ -1,5 +1,6 @@
 //! Writes numbers such as `27.0` and `1e3` as integers, which they are in JSON Schema.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 /// The number of digits of the largest integer of Rust.

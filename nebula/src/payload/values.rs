@@ -22,23 +22,23 @@ use nebula_codec::wire::{Malformed, Unencodable};
 #[cfg(feature = "json")]
 use nebula_util::panics::catch_panic;
 
-use super::encoding::args::Args as _;
-#[cfg(feature = "testing")]
-use super::encoding::args::join_samples;
-use super::encoding::codec::CallCodec;
-#[cfg(feature = "json")]
-use super::encoding::codec::STATUS_KEY;
-use super::encoding::shape::ShapeOf as _;
 use super::method::{Method, Value};
 #[cfg(feature = "json")]
-use super::method_schemas::MethodTypes;
-use super::streams::input::{InputSlot, MethodInput};
-#[cfg(feature = "json")]
-use super::streams::item_errors::WriteStatus;
+use super::schemas::MethodTypes;
 use super::types::{TypesKey, types_of};
 use crate::context::Context;
 #[cfg(feature = "json")]
 use crate::contract::is_internal_service;
+use crate::payload::args::Args as _;
+#[cfg(feature = "testing")]
+use crate::payload::args::join_samples;
+use crate::payload::codec::CallCodec;
+#[cfg(feature = "json")]
+use crate::payload::codec::STATUS_KEY;
+use crate::payload::shape::ShapeOf as _;
+use crate::payload::streams::input::{InputSlot, MethodInput};
+#[cfg(feature = "json")]
+use crate::payload::streams::item_errors::WriteStatus;
 #[cfg(feature = "json")]
 use crate::status::Status;
 #[cfg(feature = "json")]
@@ -124,23 +124,23 @@ impl<M: Method> CallValues<M> {
         Self { args: Some(args), input, reply: None, is_deep: Cell::new(false) }
     }
 
-    pub(super) fn boxed() -> Box<dyn TypedPayload> {
+    pub(crate) fn boxed() -> Box<dyn TypedPayload> {
         let (args, input, reply) = (None, Default::default(), None);
         Box::new(Self { args, input, reply, is_deep: Cell::new(false) })
     }
 
     #[inline]
-    pub(super) fn take_args(&mut self) -> Option<M::Args> {
+    pub(crate) fn take_args(&mut self) -> Option<M::Args> {
         self.args.take()
     }
 
     /// Takes the stream for the handler with this context.
-    pub(super) fn take_input(&self, cx: &Context) -> Option<M::Input> {
+    pub(crate) fn take_input(&self, cx: &Context) -> Option<M::Input> {
         M::Input::take(&self.input, cx)
     }
 
     #[inline]
-    pub(super) fn set_reply(&mut self, reply: M::Reply) {
+    pub(crate) fn set_reply(&mut self, reply: M::Reply) {
         self.reply = Some(reply);
     }
 

@@ -23,8 +23,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::item_errors::ItemErrors;
 use crate::context::Context;
-use crate::service::encoding::codec::CallCodec;
-use crate::service::encoding::shape::ShapeOf;
+use crate::payload::codec::CallCodec;
+use crate::payload::shape::ShapeOf;
 
 /// The number of items that a handler may be ahead of a reader in this process.
 const READ_AHEAD: usize = 1;
@@ -78,11 +78,11 @@ enum OutputReader {
 #[derive(Default)]
 pub(crate) struct EncodedItems {
     codec: CallCodec,
-    pub(super) items: ItemBuffer,
+    pub(crate) items: ItemBuffer,
     /// The handler has begun to send.
-    pub(super) has_begun: bool,
+    pub(crate) has_begun: bool,
     /// The reason why an item cannot be encoded.
-    pub(super) failure: Option<String>,
+    pub(crate) failure: Option<String>,
 }
 
 impl HandlerOutput {
@@ -267,7 +267,7 @@ mod tests {
     use macula::rpc::ItemBuffer;
 
     use super::*;
-    use crate::service::encoding::shape::Shape;
+    use crate::payload::shape::Shape;
 
     #[test]
     fn long_bytes_are_encoded_like_short_ones() {

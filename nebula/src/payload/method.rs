@@ -1,9 +1,9 @@
 //! The marker traits that generated code implements: one type per method, and one per service.
 
-use super::encoding::args::Args;
-use super::encoding::shape::ShapeOf;
-use super::streams::input::MethodInput;
 use crate::contract::{MethodInfo, ServiceInfo};
+use crate::payload::args::Args;
+use crate::payload::shape::ShapeOf;
+use crate::payload::streams::input::MethodInput;
 
 /// One method of a service. `#[service]` generates a unit struct for each method marked `#[api]`.
 pub trait Method: Sized + Send + Sync + 'static {

@@ -23,8 +23,8 @@ use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, sleep};
 
 use super::output::{EncodeItems, read_item, write_item};
-use crate::service::encoding::codec::CallCodec;
-use crate::service::encoding::shape::Shape;
+use crate::payload::codec::CallCodec;
+use crate::payload::shape::Shape;
 
 /// A handler that reads is dropped at once when its call is over. Who still reads after this time is a task or a
 /// thread of its own.

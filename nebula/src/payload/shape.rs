@@ -1,5 +1,6 @@
 //! Distinguishes methods that return a plain value from methods that return a `Result`.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::Any;
@@ -15,9 +16,9 @@ use nebula_util::fnv::fnv1a;
 
 use super::error_codec::{ErrorCodec, PlainError};
 #[cfg(feature = "json")]
-use crate::service::method::Method;
+use crate::payload::method::Method;
 #[cfg(feature = "json")]
-use crate::service::method_schemas::{ReplyTypes, read_error};
+use crate::payload::schemas::{ReplyTypes, read_error};
 use crate::status::Status;
 
 /// The shape of a reply that is a `Result` (`true`) or a plain value (`false`). `C` is the

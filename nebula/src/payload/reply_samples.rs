@@ -3,6 +3,7 @@
 //! Protocol: a call with the header `nebula-codec: samples` does not run the method. Its reply is a
 //! CBOR list of byte strings. Each of them is a reply of the method, encoded with names.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeSet;

@@ -4,6 +4,7 @@
 //! method can be called with the key of its full signature, and with the keys of the shorter
 //! signatures. The arguments that a shorter signature lacks are `None`.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use bytes::Bytes;

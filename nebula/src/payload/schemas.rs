@@ -11,8 +11,8 @@ use nebula_schema::{
 use serde_json::{Map, Value, json};
 
 use crate::contract::schemas::MethodSchemas;
-use crate::service::encoding::shape::ShapeOf as _;
-use crate::service::method::Method;
+use crate::payload::method::Method;
+use crate::payload::shape::ShapeOf as _;
 use crate::status::Status;
 use crate::status::withheld::unlogged;
 

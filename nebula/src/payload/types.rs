@@ -12,11 +12,11 @@ use macula::sync::RwLock;
 use nebula_codec::shape::ShapeError;
 use nebula_util::fnv::{fnv1a, fnv1a_text};
 
-use super::encoding::args::Args as _;
-use super::encoding::shape::ShapeOf as _;
 use super::method::Method;
-use super::streams::input::MethodInput as _;
 use crate::contract::MethodInfo;
+use crate::payload::args::Args as _;
+use crate::payload::shape::ShapeOf as _;
+use crate::payload::streams::input::MethodInput as _;
 
 /// The key of a method's types, or the reason why there is none.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

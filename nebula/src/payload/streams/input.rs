@@ -17,8 +17,8 @@ use nebula_codec::wire::Wire;
 use super::incoming::{Incoming, InputProgress};
 use super::output::EncodeItems;
 use crate::context::Context;
-use crate::service::encoding::codec::CallCodec;
-use crate::service::encoding::shape::{Shape, ShapeOf};
+use crate::payload::codec::CallCodec;
+use crate::payload::shape::{Shape, ShapeOf};
 
 /// The stream that a method takes: [`Incoming`], or `()` for none.
 pub trait MethodInput: Sized + Send + 'static {

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use macula::rpc::StopReason;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::input::InputSlot;
+use crate::payload::streams::input::InputSlot;
 use crate::service::served::ServedService;
 
 /// A stream that has sent nothing for this time ends when its service closes.

@@ -17,6 +17,7 @@
 //!
 //! A reply has the encoding of its call, unless its own header names another one.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::cell::Cell;
@@ -28,8 +29,8 @@ use nebula_codec::wire::{Unencodable, encode_to_bytes};
 use nebula_codec::{Format, shared_body};
 use nebula_util::panics::catch_panic;
 
-use crate::service::payload::{CallPayload, TypedPayload};
-use crate::service::types::TypesKey;
+use crate::payload::types::TypesKey;
+use crate::payload::values::{CallPayload, TypedPayload};
 
 /// The header that names the encoding.
 pub(crate) const HEADER: &str = "nebula-codec";

@@ -4,6 +4,7 @@
 //! that, the text is read up to the position of the error. A deserializer that tracks the path
 //! would be compiled once more for each type of each method.
 
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::fmt;
@@ -173,7 +174,7 @@ fn path_at_end(read: &str) -> String {
 mod named_args_tests {
     use std::net::IpAddr;
 
-    use crate::service::encoding::args::Args;
+    use crate::payload::args::Args;
 
     fn read(json: &str) -> Result<(u128, Option<String>), String> {
         Args::decode_json(json.as_bytes(), &["id", "name"])

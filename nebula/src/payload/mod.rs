@@ -1,0 +1,17 @@
+//! The typed arguments, reply and streams of a call, and their encoding.
+
+pub(crate) mod args;
+pub(crate) mod codec;
+pub(crate) mod error_codec;
+pub(crate) mod method;
+#[cfg(feature = "json")]
+mod named_args;
+pub(crate) mod reply_samples;
+#[cfg(feature = "json")]
+pub(crate) mod schemas;
+pub(crate) mod shape;
+pub(crate) mod streams;
+pub(crate) mod types;
+pub(crate) mod values;
+#[cfg(feature = "json")]
+mod whole_numbers;
