@@ -100,7 +100,7 @@ extern crate self as nebula;
 #[doc(hidden)]
 #[path = "fuzz.rs"]
 pub mod __fuzz;
-mod boot;
+mod bootstrap;
 pub mod bridging;
 mod builtin;
 pub mod call;
@@ -135,7 +135,7 @@ pub use macula::identity::NodeId;
 pub use macula::rpc::{HeaderError, Headers};
 pub use macula::{Io, Limits, Reach, RelayLimits};
 
-pub use boot::Roles;
+pub use bootstrap::roles::Roles;
 pub use call::{
     Call, CallError, Entry, Executed, FirstError, FullReply, NoTarget, NodeRef, Options,
     QuorumError, Replies, Reply, Votes,
@@ -167,13 +167,13 @@ pub use nebula_supervisor::lifecycle::{
     DesiredState, Failure, LifecycleError, NotReady, ServiceState, ServiceStatus, UnknownStatus,
 };
 
+pub use bootstrap::builder::NodeBuilder;
+pub use bootstrap::serve::Servable;
 pub use context::trace::{BadTraceContext, TraceContext};
 pub use contract::{BadServiceName, Stragglers};
 pub use node::Node;
-pub use node::builder::NodeBuilder;
 pub use node::cluster::ClusterHandle;
 pub use node::keyed::ServeKeyed;
-pub use node::services::Servable;
 pub use nodes::{
     BadVersion, MissingServices, NodeInfo, Nodes, Policy, Selector, ServiceInstance, Topology,
     VersionRequirement,

@@ -1,19 +1,14 @@
 //! The handle of a running node: [`Node`].
 
-pub(crate) mod builder;
 mod builtin;
 mod client;
 pub(crate) mod cluster;
-mod deprecated;
 mod diagnostics;
 pub(crate) mod drain_guard;
-#[cfg(feature = "metrics")]
-mod gauges;
+pub(crate) mod history;
 pub(crate) mod keyed;
-mod monitor;
 mod routes;
-pub(crate) mod services;
-mod shutdown;
+pub(crate) mod signals;
 mod wait;
 
 use std::collections::BTreeSet;
@@ -21,18 +16,18 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
+use futures_util::future::BoxFuture;
 use macula::Mesh;
 use macula::identity::NodeId;
 use tokio::sync::watch;
 
-use self::builder::NodeBuilder;
 use self::cluster::ClusterHandle;
 use crate::client::background::CastCounts;
-use crate::client::calling_node::CallingNode;
+use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::cluster::Nodes;
 use crate::cluster::live::LiveCluster;
 use crate::contract::by_name::ContractRegistry;
-use crate::diagnostics::NodeHistory;
+use crate::node::history::NodeHistory;
 use crate::registry::Registry;
 use crate::service::events::Events;
 use crate::service::plugin::host::Extensions;
@@ -45,7 +40,7 @@ use crate::service::serving_node::ServingNode;
 /// and its services run until [`shutdown`](Self::shutdown).
 #[derive(Clone)]
 pub struct Node {
-    shared: Arc<SharedNodeState>,
+    pub(crate) shared: Arc<SharedNodeState>,
 }
 
 /// The state that all handles of a node share.
@@ -57,19 +52,11 @@ pub(crate) struct SharedNodeState {
     pub(crate) generic: bool,
     pub(crate) registry: Registry,
     pub(crate) extensions: Extensions,
-    history: Arc<NodeHistory>,
-    signals: shutdown::ReceivedSignals,
+    pub(crate) history: Arc<NodeHistory>,
+    pub(crate) signals: signals::ReceivedSignals,
 }
 
 impl Node {
-    /// Prepares a node called `name`, such as `db` or `db-1@host`. A name has 1 to 255 bytes with
-    /// at most one `@`, and no white space, quotes, hidden characters or any of `&|!()`, so that it
-    /// can be written in a selector and a topology. [`start`](NodeBuilder::start) refuses other
-    /// names.
-    pub fn builder(name: impl Into<String>) -> NodeBuilder {
-        NodeBuilder::new(name.into())
-    }
-
     /// The state that the calls of this node share.
     pub(crate) fn calls(&self) -> &Arc<CallingNode> {
         &self.shared.calls
@@ -128,7 +115,7 @@ impl Node {
     }
 
     /// Whether it serves nothing because its build leaves out the roles of the node. See
-    /// [`NodeBuilder::generic_on_mismatch`].
+    /// [`NodeBuilder::generic_on_mismatch`](crate::NodeBuilder::generic_on_mismatch).
     pub fn is_generic(&self) -> bool {
         self.shared.generic
     }
@@ -195,6 +182,30 @@ impl Node {
     /// this node so far.
     pub fn cast_counts(&self) -> CastCounts {
         self.shared.calls.background.counts().read()
+    }
+
+    /// Whether this node is [drained](ClusterHandle::drain). The probes of a gateway then say that it is not ready.
+    pub fn is_drained(&self) -> bool {
+        self.history().is_drained()
+    }
+
+    /// Gives work the timers of this node, wherever it is awaited.
+    fn on_own_runtime<'n, T: 'n>(
+        &self,
+        work: BoxFuture<'n, T>,
+    ) -> impl Future<Output = T> + use<'n, T> {
+        in_runtime(Some(Arc::clone(self.calls())), work)
+    }
+
+    /// What this node remembers for operators.
+    pub(crate) fn history(&self) -> &NodeHistory {
+        &self.shared.history
+    }
+
+    /// Returns a function that returns this node as long as it exists.
+    pub(crate) fn weak(&self) -> Box<dyn Fn() -> Option<Self> + Send + Sync> {
+        let shared = Arc::downgrade(&self.shared);
+        Box::new(move || shared.upgrade().map(|shared| Self { shared }))
     }
 }
 

@@ -9,6 +9,7 @@ use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 
 use crate::client::call::Call;
 use crate::client::call_spec::{CallSpec, CallTarget};
+use crate::client::calling_node::CallingNode;
 use crate::client::error::CallError;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::future::UnicastState;
@@ -34,7 +36,6 @@ use crate::context::OuterCall;
 use crate::contract::MethodInfo;
 use crate::contract::bridges::VIA_HEADER;
 use crate::error::Error;
-use crate::node::Node;
 use crate::payload::args::{complete_args, leave_out};
 use crate::payload::codec::CallCodec;
 use crate::payload::method::{self, Idempotent};
@@ -181,26 +182,16 @@ impl StoredCall {
         text_of(&self.args)
     }
 
-    /// Makes the call on one node, and drops the value that it returns. It does not wait for a
-    /// provider. It asks another node only if the method has certainly not run, so one `make`
-    /// never runs it twice.
-    ///
-    /// # Errors
-    ///
-    /// Those of any call. The method's own error is [`CallError::App`], as text of at most 1 KiB.
-    pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
-        self.make_boxed(node, timeout).await
-    }
-
-    fn make_boxed<'a>(
+    /// Boxed, so that callers do not compile the call again.
+    pub(crate) fn make_through<'a>(
         &'a self,
-        node: &'a Node,
+        node: &'a Arc<CallingNode>,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<(), CallError<String>>> {
         Box::pin(async move {
             let options = self.options()?.timeout(timeout);
             let method = CalledMethod::stored(&self.service, &self.method, self.signature.clone());
-            let shared = ClientState::by_name(node.calls(), &method);
+            let shared = ClientState::by_name(node, &method);
             let mut call =
                 UnicastState::New(CallSpec { options, ..CallSpec::new(&shared, method) });
             let mut payload =

@@ -21,13 +21,10 @@
 
 pub(crate) mod ask;
 mod contract;
-mod departures;
 #[cfg(feature = "json")]
 mod event_schema;
 #[cfg(feature = "json")]
 mod event_watch;
-mod figures;
-mod history;
 mod recorder;
 mod service;
 
@@ -36,14 +33,13 @@ pub use macula::{Incident, IncidentKind};
 pub use crate::client::calling_node::FailedCall;
 pub use crate::cluster::logic::conflict::ContractConflict;
 pub use crate::contract::is_internal_service;
+pub use crate::node::history::ClusterHistory;
+pub use crate::node::history::departures::Departure;
+pub use crate::node::history::figures::PastFigures;
 pub use contract::{MethodReport, NodeReport, PublishedEvents, RefusedPeer, ServiceReport};
-pub use departures::Departure;
 #[cfg(feature = "json")]
 pub(crate) use event_schema::describe_event;
 #[cfg(feature = "json")]
 pub use event_watch::{EventWatch, WatchedEvent};
-pub use figures::PastFigures;
-pub use history::ClusterHistory;
-pub(crate) use history::NodeHistory;
 pub(crate) use recorder::HistoryRecorder;
 pub(crate) use service::{DiagnosticsService, NodeCell};

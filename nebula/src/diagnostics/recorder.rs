@@ -16,11 +16,11 @@ use tokio::time::sleep;
 
 use super::NodeCell;
 use super::contract::NodeDiagnosticsClient;
-use super::departures::Departure;
-use super::history::NodeHistory;
 use crate::cluster::{NodeInfo, Nodes, Runtime};
 use crate::codec::{self, Format};
 use crate::node::Node;
+use crate::node::history::NodeHistory;
+use crate::node::history::departures::Departure;
 use crate::shared::storage_error;
 
 /// The last record of a node that has shut down may come this much later than the news that it is gone.

@@ -21,6 +21,7 @@ use crate::contract::bridges::BRIDGE_METHOD;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ObjectList;
 use crate::lock::FencingToken;
+use crate::node::history::DrainedService;
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::shared::storage_error;
 
@@ -231,13 +232,6 @@ pub(super) fn report_objects(
 
 const DRAINED: &str = "an operator has drained the node";
 const RESUMED: &str = "an operator has resumed the node";
-
-/// A service that takes no calls because its node is drained.
-#[derive(Clone, Debug)]
-pub(super) struct DrainedService {
-    name: String,
-    is_singleton: bool,
-}
 
 /// Withdraws the services, and waits for their calls. Returns those that still have work after this time.
 pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {

@@ -1,11 +1,14 @@
 //! Makes clients that call through a node, calls by name, and says where such a call could go.
 
+use std::time::Duration;
+
 #[cfg(feature = "json")]
 use serde_json::Value;
 #[cfg(feature = "json")]
 use serde_json::value::RawValue;
 
 use crate::client::call_spec::CallSpec;
+use crate::client::error::CallError;
 use crate::client::error::candidate_report::CandidateReport;
 use crate::client::handle::Handle;
 use crate::client::method::CalledMethod;
@@ -13,6 +16,7 @@ use crate::client::method::CalledMethod;
 use crate::client::raw::RawCall;
 use crate::client::reply::NodeRef;
 use crate::client::state::ClientState;
+use crate::client::stored::StoredCall;
 use crate::contract::BadServiceName;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
@@ -129,6 +133,19 @@ impl Node {
 }
 
 /// These consider what [`Node::why`] considers.
+impl StoredCall {
+    /// Makes the call on one node, and drops the value that it returns. It does not wait for a
+    /// provider. It asks another node only if the method has certainly not run, so one `make`
+    /// never runs it twice.
+    ///
+    /// # Errors
+    ///
+    /// Those of any call. The method's own error is [`CallError::App`], as text of at most 1 KiB.
+    pub async fn make(&self, node: &Node, timeout: Duration) -> Result<(), CallError<String>> {
+        self.make_through(node.calls(), timeout).await
+    }
+}
+
 impl ClusterHandle<'_> {
     /// The nodes that the method with these wire names can be called on now, sorted by name. Empty
     /// if no node serves it.

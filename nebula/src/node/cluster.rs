@@ -40,7 +40,7 @@ use crate::service::describe::describe;
 /// # }
 /// ```
 #[derive(Clone, Copy, Debug)]
-pub struct ClusterHandle<'n>(pub(super) &'n Node);
+pub struct ClusterHandle<'n>(pub(crate) &'n Node);
 
 impl ClusterHandle<'_> {
     /// The instances of the service that can be called now: first the one on this node, if it
@@ -182,7 +182,7 @@ impl ClusterHandle<'_> {
     }
 
     /// The changes that may affect service discovery.
-    pub(super) fn changes(self) -> DiscoveryChanges {
+    pub(crate) fn changes(self) -> DiscoveryChanges {
         DiscoveryChanges { cluster: self.0.mesh().watch_view(), here: self.0.watch_services_here() }
     }
 

@@ -9,38 +9,13 @@ use macula::identity::NodeId;
 
 use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
-use crate::diagnostics::{ClusterHistory, NodeHistory, NodeReport, PastFigures, ask};
+use crate::diagnostics::{ClusterHistory, NodeReport, PastFigures, ask};
 #[cfg(feature = "json")]
 use crate::diagnostics::{EventWatch, describe_event};
 use crate::keyed::ObjectsReport;
 use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
-
-impl Node {
-    /// Whether this node is [drained](ClusterHandle::drain). The probes of a gateway then say that it is not ready.
-    pub fn is_drained(&self) -> bool {
-        self.history().is_drained()
-    }
-
-    /// Gives work the timers of this node, wherever it is awaited.
-    fn on_own_runtime<'n, T: 'n>(
-        &self,
-        work: BoxFuture<'n, T>,
-    ) -> impl Future<Output = T> + use<'n, T> {
-        in_runtime(Some(Arc::clone(self.calls())), work)
-    }
-
-    /// What this node remembers for operators.
-    pub(crate) fn history(&self) -> &NodeHistory {
-        &self.shared.history
-    }
-
-    /// Returns a function that returns this node as long as it exists.
-    pub(crate) fn weak(&self) -> Box<dyn Fn() -> Option<Self> + Send + Sync> {
-        let shared = Arc::downgrade(&self.shared);
-        Box::new(move || shared.upgrade().map(|shared| Self { shared }))
-    }
-}
+use crate::node::history::NodeHistory;
 
 impl ClusterHandle<'_> {
     /// Asks a node what it has done lately: the calls that it has served, those of its own that failed, the events that it

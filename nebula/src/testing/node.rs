@@ -12,10 +12,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::SimulatedCluster;
+use crate::bootstrap::builder::NodeBuilder;
+use crate::bootstrap::serve::Servable;
 use crate::error::{Error, Result};
 use crate::node::Node;
-use crate::node::builder::NodeBuilder;
-use crate::node::services::Servable;
 use crate::service::serve::Serve;
 
 /// The handle of a node in a [`Cluster`](super::Cluster): a [`Node`], and the machine on which it

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use crate::bootstrap::builder::NodeBuilder;
 use crate::lock::singleton::{self, Election};
 use crate::node::Node;
-use crate::node::builder::NodeBuilder;
 use crate::service::instance::{Service, ServiceError, ServiceHandle};
 use crate::service::plugin::Host;
 use crate::service::serve::Serve;

@@ -1,5 +1,8 @@
 //! The departures, figures and failed calls that a node keeps, and the history of the cluster from those of several nodes.
 
+pub(crate) mod departures;
+pub(crate) mod figures;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,9 +12,8 @@ use macula::{Incident, Mesh};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::departures::{Departure, DepartureTable, KEPT_FOR};
-use super::figures::FigureLog;
-use super::service::DrainedService;
+use super::history::departures::{Departure, DepartureTable, KEPT_FOR};
+use super::history::figures::FigureLog;
 use crate::cluster::Nodes;
 
 /// The number of incidents that are taken from one node.
@@ -36,14 +38,21 @@ pub struct ClusterHistory {
 /// The departures, past figures and drain of one node.
 #[derive(Debug)]
 pub(crate) struct NodeHistory {
-    pub(super) began: Instant,
-    pub(super) table: Mutex<DepartureTable>,
-    pub(super) figures: Mutex<FigureLog>,
-    pub(super) is_drained: AtomicBool,
+    pub(crate) began: Instant,
+    pub(crate) table: Mutex<DepartureTable>,
+    pub(crate) figures: Mutex<FigureLog>,
+    pub(crate) is_drained: AtomicBool,
     /// The services that take no calls because of that.
-    pub(super) drained: Mutex<Vec<DrainedService>>,
+    pub(crate) drained: Mutex<Vec<DrainedService>>,
     /// Each [`DrainGuard`](crate::bridging::DrainGuard) has a clone.
     pub(crate) drain_guards: Arc<()>,
+}
+
+/// A service that takes no calls because its node is drained.
+#[derive(Clone, Debug)]
+pub(crate) struct DrainedService {
+    pub(crate) name: String,
+    pub(crate) is_singleton: bool,
 }
 
 impl NodeHistory {
@@ -63,16 +72,16 @@ impl NodeHistory {
     }
 
     /// The time for the [`table`](Self::table).
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         KEPT_FOR + self.began.elapsed()
     }
 
-    pub(super) fn departures(&self) -> Vec<Departure> {
+    pub(crate) fn departures(&self) -> Vec<Departure> {
         self.table.lock().read(self.now())
     }
 
     /// What this node knows by itself.
-    pub(super) fn of_cluster(&self, mesh: &Mesh) -> ClusterHistory {
+    pub(crate) fn of_cluster(&self, mesh: &Mesh) -> ClusterHistory {
         let mut incidents = mesh.incidents();
         incidents.retain(|incident| incident.kind.is_about_members());
         ClusterHistory { departures: self.departures(), incidents, witnesses: 0 }
@@ -80,7 +89,7 @@ impl NodeHistory {
 }
 
 /// Puts together what this node and others know. `living` are the nodes that are there now.
-pub(super) fn merge(histories: Vec<ClusterHistory>, living: &Nodes) -> ClusterHistory {
+pub(crate) fn merge(histories: Vec<ClusterHistory>, living: &Nodes) -> ClusterHistory {
     let (mut table, mut incidents) = (DepartureTable::default(), Vec::<Incident>::new());
     let witnesses = histories.len().saturating_sub(1);
     for history in histories {

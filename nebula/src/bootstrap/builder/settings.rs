@@ -12,7 +12,7 @@ use macula::text::Safe;
 use macula::{Io, Limits, MemoryNetwork, Mesh, MeshBuilder, Reach, RelayLimits};
 
 use super::NodeBuilder;
-use crate::boot::{NodeStartDecision, Roles, boot};
+use crate::bootstrap::roles::{NodeStartDecision, Roles, boot};
 use crate::client::intercept::InterceptorChain;
 use crate::cluster::Topology;
 use crate::cluster::logic::topology::{name_fault, tag_fault};

@@ -36,7 +36,7 @@ impl PastFigures {
 
 /// The last steps, the oldest first.
 #[derive(Debug, Default)]
-pub(super) struct FigureLog {
+pub(crate) struct FigureLog {
     steps: VecDeque<PastFigures>,
     /// The number of the last step since the start of the node, and of the samples in it.
     step: u64,
@@ -45,7 +45,7 @@ pub(super) struct FigureLog {
 
 impl FigureLog {
     /// Adds a sample. `now` is the time since the start of the node.
-    pub(super) fn add(&mut self, sample: &Runtime, nodes: usize, now: Duration) {
+    pub(crate) fn add(&mut self, sample: &Runtime, nodes: usize, now: Duration) {
         let step = now.as_secs() / PastFigures::STEP.as_secs();
         let begun = step.saturating_sub(self.step).max(self.steps.is_empty().into());
         for _ in 0..begun.min(KEPT) {
@@ -68,7 +68,7 @@ impl FigureLog {
     }
 
     /// The step that has begun last, and those of this time before it.
-    pub(super) fn last(&self, span: Duration) -> Vec<PastFigures> {
+    pub(crate) fn last(&self, span: Duration) -> Vec<PastFigures> {
         let wanted = (span.as_secs() / PastFigures::STEP.as_secs()).min(KEPT) as usize + 1;
         self.steps.iter().skip(self.steps.len().saturating_sub(wanted)).copied().collect()
     }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::is_internal_service;
 use crate::cluster::NodeInfo;
+use crate::contract::is_internal_service;
 
 /// How long a departure is kept.
-pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 /// The number of departures that are kept, and the bytes of their texts.
 const MAX_COUNT: usize = 1024;
 const MAX_BYTES: usize = 1 << 20;
@@ -64,7 +64,7 @@ pub struct Departure {
 
 impl Departure {
     /// A node that has gone just now.
-    pub(super) fn new(node: &NodeInfo, has_left: bool) -> Self {
+    pub(crate) fn new(node: &NodeInfo, has_left: bool) -> Self {
         Self {
             name: node.name().to_owned(),
             id: node.id(),
@@ -116,14 +116,14 @@ fn own_services(node: &NodeInfo) -> impl Iterator<Item = &str> {
 
 /// The last departure of each name. `now` is the time since some moment that is at least a day ago.
 #[derive(Clone, Debug, Default)]
-pub(super) struct DepartureTable {
+pub(crate) struct DepartureTable {
     /// Each with its time.
     by_name: BTreeMap<String, (Departure, Duration)>,
 }
 
 impl DepartureTable {
     /// Adds what this node has seen, or another one has told.
-    pub(super) fn merge(&mut self, departures: Vec<Departure>, now: Duration) {
+    pub(crate) fn merge(&mut self, departures: Vec<Departure>, now: Duration) {
         for new in departures.into_iter().take(MAX_COUNT) {
             if new.ago >= KEPT_FOR || new.bytes() > MAX_BYTES_OF_ONE {
                 continue;
@@ -154,31 +154,31 @@ impl DepartureTable {
     }
 
     /// Removes those that are a day old, and those whose name a living node has.
-    pub(super) fn prune<'n>(&mut self, living: impl Iterator<Item = &'n str>, now: Duration) {
+    pub(crate) fn prune<'n>(&mut self, living: impl Iterator<Item = &'n str>, now: Duration) {
         self.by_name.retain(|_, (_, at)| now.saturating_sub(*at) < KEPT_FOR);
         if !self.by_name.is_empty() {
             living.for_each(|name| drop(self.by_name.remove(name)));
         }
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.by_name.contains_key(name)
     }
 
     /// Notes that the last record of a node has come after its departure, and says that it has shut down.
-    pub(super) fn set_left(&mut self, name: &str, id: NodeId) {
+    pub(crate) fn set_left(&mut self, name: &str, id: NodeId) {
         if let Some((known, _)) = self.by_name.get_mut(name) {
             known.has_left |= known.id == id;
         }
     }
 
     /// Returns whether there is a departure of this name.
-    pub(super) fn forget(&mut self, name: &str) -> bool {
+    pub(crate) fn forget(&mut self, name: &str) -> bool {
         self.by_name.get_mut(name).map(|(known, _)| known.is_forgotten = true).is_some()
     }
 
     /// Lets a node that came at this time take the place of one that was lost before, if there is one like it.
-    pub(super) fn replace_by(&mut self, node: &NodeInfo, came: Duration) -> bool {
+    pub(crate) fn replace_by(&mut self, node: &NodeInfo, came: Duration) -> bool {
         let fits = |(known, at): &&mut (Departure, Duration)| {
             // Nodes that have started together do not replace each other.
             let unnoticed = if known.uptime >= SHORT_RUN { NOTICE_TIME } else { Duration::ZERO };
@@ -190,12 +190,12 @@ impl DepartureTable {
 
     /// The number of those that are [missed](Departure::is_missed).
     #[cfg(any(test, feature = "metrics"))]
-    pub(super) fn missed(&self) -> usize {
+    pub(crate) fn missed(&self) -> usize {
         self.by_name.values().filter(|(known, _)| known.is_missed()).count()
     }
 
     /// All of them, by name.
-    pub(super) fn read(&self, now: Duration) -> Vec<Departure> {
+    pub(crate) fn read(&self, now: Duration) -> Vec<Departure> {
         let aged = |(known, at): &(Departure, Duration)| Departure {
             ago: now.saturating_sub(*at),
             ..known.clone()
@@ -204,7 +204,7 @@ impl DepartureTable {
     }
 
     /// A number that tables with the same departures have in common. 0 if there are none.
-    pub(super) fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         let of_one = |(known, _): &(Departure, Duration)| {
             let id = known.id.as_bytes().first_chunk().map_or(0, |id| u64::from_le_bytes(*id));
             let flags = [known.has_left, known.is_forgotten, known.replaced_by.is_some()];

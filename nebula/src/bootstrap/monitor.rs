@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use macula::Mesh;
 
+#[cfg(feature = "metrics")]
+use crate::bootstrap::gauges::PeriodicNodeMetrics;
 use crate::cluster::live::ClusterObserver;
 use crate::cluster::{Nodes, Runtime};
 use crate::diagnostics::HistoryRecorder;
-#[cfg(feature = "metrics")]
-use crate::node::gauges::PeriodicNodeMetrics;
 use crate::service::served::ServiceSlots;
 
 /// Watches one node as long as it runs.

@@ -12,10 +12,11 @@ use tokio::select;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Node, SharedNodeState};
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::error::{Error, Result};
 #[cfg(feature = "testing")]
+use crate::node::signals::nth;
+use crate::node::{Node, SharedNodeState};
 use crate::service::instance::ServiceHandle;
 use crate::service::serving_node::ServingNode;
 
@@ -188,107 +189,5 @@ impl Node {
     async fn stopped(&self) {
         let mut changes = self.watch_services_here();
         while !self.has_stopped() && changes.changed().await.is_ok() {}
-    }
-}
-
-/// The name of a signal, and the exit status for it.
-type Signal = (&'static str, i32);
-
-/// The first two signals that have come since a node began to watch for them.
-#[derive(Default)]
-pub(crate) struct ReceivedSignals(Mutex<Option<watch::Receiver<Vec<Signal>>>>);
-
-impl ReceivedSignals {
-    /// Watches at once if this is the first process of a container, for which the system discards
-    /// signals that have no handler (`pid_namespaces(7)`).
-    pub(crate) fn watch_if_first_process(&self) -> Result<()> {
-        if std::process::id() == 1 {
-            self.watch()?;
-        }
-        Ok(())
-    }
-
-    /// Begins to watch, unless a task does.
-    fn watch(&self) -> Result<watch::Receiver<Vec<Signal>>> {
-        let mut watched = self.0.lock();
-        // The task may have ended with its runtime.
-        if let Some(received) = watched.as_ref().filter(|known| known.has_changed().is_ok()) {
-            return Ok(received.clone());
-        }
-        let mut signals = TerminationSignals::new()
-            .map_err(|error| Error::msg(format!("signals cannot be received: {error}")))?;
-        let (sender, received) = watch::channel(Vec::new());
-        let receive = async move {
-            for _ in 0..2 {
-                select! {
-                    signal = signals.next() => sender.send_modify(|all| all.push(signal)),
-                    () = sender.closed() => return,
-                }
-            }
-            sender.closed().await;
-        };
-        tokio::spawn(receive.boxed());
-        Ok(watched.insert(received).clone())
-    }
-}
-
-/// Waits for the signal with this index.
-async fn nth(signals: &mut watch::Receiver<Vec<Signal>>, index: usize) -> Option<Signal> {
-    signals.wait_for(|all| all.len() > index).await.ok()?.get(index).copied()
-}
-
-/// The signals that terminate a process.
-#[cfg(unix)]
-struct TerminationSignals {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-}
-
-#[cfg(unix)]
-impl TerminationSignals {
-    fn new() -> io::Result<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
-    }
-
-    async fn next(&mut self) -> Signal {
-        select! {
-            _ = self.interrupt.recv() => ("ctrl-c", 130),
-            _ = self.terminate.recv() => ("SIGTERM", 143),
-        }
-    }
-}
-
-#[cfg(windows)]
-struct TerminationSignals {
-    ctrl_c: tokio::signal::windows::CtrlC,
-    ctrl_break: tokio::signal::windows::CtrlBreak,
-    close: tokio::signal::windows::CtrlClose,
-    shutdown: tokio::signal::windows::CtrlShutdown,
-}
-
-#[cfg(windows)]
-impl TerminationSignals {
-    // Not the logoff: a service gets that whenever any user logs off.
-    fn new() -> io::Result<Self> {
-        use tokio::signal::windows::{ctrl_break, ctrl_c, ctrl_close, ctrl_shutdown};
-        Ok(Self {
-            ctrl_c: ctrl_c()?,
-            ctrl_break: ctrl_break()?,
-            close: ctrl_close()?,
-            shutdown: ctrl_shutdown()?,
-        })
-    }
-
-    async fn next(&mut self) -> Signal {
-        select! {
-            _ = self.ctrl_c.recv() => ("ctrl-c", 130),
-            _ = self.ctrl_break.recv() => ("ctrl-break", 130),
-            _ = self.close.recv() => ("close of the console", 143),
-            _ = self.shutdown.recv() => ("shutdown of the system", 143),
-        }
     }
 }

@@ -15,10 +15,11 @@ use std::time::Duration;
 use macula::rpc::MAX_EXTENSIONS;
 use macula::{Io, Limits, MemoryNetwork, Reach, RelayLimits};
 
+use crate::bootstrap::serve::Servable;
 use crate::client::intercept::Interceptor;
 use crate::cluster::Topology;
 use crate::contract::policy::Policy;
-use crate::node::services::Servable;
+use crate::node::Node;
 use crate::service::instance::Service;
 use crate::service::serve::{Dispatch, Serve};
 use settings::{NodeSettings, Secret};
@@ -31,6 +32,16 @@ pub struct NodeBuilder {
     services: Vec<Arc<dyn Dispatch>>,
     /// Services with plugins or a lifecycle, which are started after the node.
     managed: Vec<Service>,
+}
+
+impl Node {
+    /// Prepares a node called `name`, such as `db` or `db-1@host`. A name has 1 to 255 bytes with
+    /// at most one `@`, and no white space, quotes, hidden characters or any of `&|!()`, so that it
+    /// can be written in a selector and a topology. [`start`](NodeBuilder::start) refuses other
+    /// names.
+    pub fn builder(name: impl Into<String>) -> NodeBuilder {
+        NodeBuilder::new(name.into())
+    }
 }
 
 impl NodeBuilder {
