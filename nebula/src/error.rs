@@ -192,13 +192,14 @@ mod tests {
 
     #[test]
     fn error_keeps_the_text_of_topology_and_selector_errors() {
-        let topology = crate::Topology::new().node("", ["db"]).unwrap_err();
+        let topology = crate::cluster::Topology::new().node("", ["db"]).unwrap_err();
         let text = topology.to_string();
         assert_eq!(Error::from(topology).to_string(), text);
         let selector = crate::cluster::parse("&").unwrap_err();
         let text = selector.to_string();
         assert_eq!(Error::from(selector).to_string(), text);
-        let unknown = crate::Topology::new().check(&crate::cluster::tag("db")).unwrap_err();
+        let unknown =
+            crate::cluster::Topology::new().check(&crate::cluster::tag("db")).unwrap_err();
         let text = unknown.to_string();
         assert_eq!(Error::from(unknown).to_string(), text);
     }

@@ -37,7 +37,7 @@ fn keys(bytes: &[u8]) {
     if let Some(again) = exchange::read(bytes).and_then(|read| postcard::to_stdvec(&read).ok()) {
         assert!(exchange::read(&again).is_some(), "it reads back");
     }
-    let _ = postcard::from_bytes::<Answer<crate::NodeId>>(bytes);
+    let _ = postcard::from_bytes::<Answer<macula::identity::NodeId>>(bytes);
 }
 
 /// A claim, a notice of strays, and an answer that names a node.
@@ -103,10 +103,10 @@ fn reply(bytes: &[u8]) {
             assert!(written.is_ok());
             assert_eq!(read(&again), Ok(reply), "it reads back");
         }
-        if let Ok(error) = crate::codec::decode::<crate::RemoteError>(bytes, format) {
+        if let Ok(error) = crate::codec::decode::<crate::remote_error::RemoteError>(bytes, format) {
             assert!(crate::codec::encode_checked(&error, format).is_ok(), "{error:#}");
         }
-        if let Ok(error) = crate::codec::decode::<crate::CallError>(bytes, format) {
+        if let Ok(error) = crate::codec::decode::<crate::client::error::CallError>(bytes, format) {
             assert!(crate::codec::encode_checked(&error, format).is_ok(), "{error:#}");
         }
     }

@@ -171,9 +171,9 @@ pub use bootstrap::builder::NodeBuilder;
 pub use bootstrap::serve::Servable;
 pub use context::trace::{BadTraceContext, TraceContext};
 pub use contract::{BadServiceName, Stragglers};
+pub use keyed::node::ServeKeyed;
 pub use node::Node;
 pub use node::cluster::ClusterHandle;
-pub use node::keyed::ServeKeyed;
 pub use nodes::{
     BadVersion, MissingServices, NodeInfo, Nodes, Policy, Selector, ServiceInstance, Topology,
     VersionRequirement,
@@ -221,8 +221,8 @@ pub mod __private {
     pub use crate::cluster::logic::topology::topology;
     pub use crate::contract::policy::Policy;
     pub use crate::contract::{MethodInfo, ServiceInfo, parse_selector};
+    pub use crate::keyed::node::ProvidesKeyed;
     pub use crate::keyed::objects::Turn;
-    pub use crate::node::keyed::ProvidesKeyed;
     pub use crate::payload::args::Args;
     pub use crate::payload::method::{Error, Method, Service, Value};
     pub use crate::payload::shape::{Shape, ShapeOf};

@@ -1,12 +1,9 @@
 //! The handle of a running node: [`Node`].
 
-mod builtin;
 mod client;
 pub(crate) mod cluster;
-mod diagnostics;
 pub(crate) mod drain_guard;
 pub(crate) mod history;
-pub(crate) mod keyed;
 mod routes;
 pub(crate) mod signals;
 mod wait;
@@ -190,7 +187,7 @@ impl Node {
     }
 
     /// Gives work the timers of this node, wherever it is awaited.
-    fn on_own_runtime<'n, T: 'n>(
+    pub(crate) fn on_own_runtime<'n, T: 'n>(
         &self,
         work: BoxFuture<'n, T>,
     ) -> impl Future<Output = T> + use<'n, T> {

@@ -2,16 +2,19 @@
 
 use macula::identity::NodeId;
 
+use crate::bootstrap::builder::NodeBuilder;
 use crate::builtin::watch_providers;
+use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
+use crate::cluster::instances::{DiscoveryWatch, ServiceInstance};
 use crate::cluster::live::info;
+use crate::cluster::{NodeInfo, Routes, RoutesWatch, TopologyConflict};
 use crate::diagnostics::NodeReport;
 use crate::lock::{HeldLock, Leader, LeaderWatch, LockError};
-use crate::nodes::{DiscoveryWatch, Routes, RoutesWatch, TopologyConflict};
+use crate::node::Node;
 use crate::pubsub::Event;
-use crate::{
-    CallError, Node, NodeBuilder, NodeInfo, NodeRef, Registry, Service, ServiceError,
-    ServiceHandle, ServiceInstance,
-};
+use crate::registry::Registry;
+use crate::service::instance::{Service, ServiceError, ServiceHandle};
 
 #[doc(hidden)]
 impl Node {
@@ -65,7 +68,7 @@ impl Node {
     pub async fn describe(
         &self,
         service: &str,
-    ) -> Result<crate::nodes::ServiceDescription, CallError> {
+    ) -> Result<crate::contract::description::ServiceDescription, CallError> {
         self.cluster().describe(service).await
     }
 

@@ -1,15 +1,12 @@
 //! Shuts a node down, when it is asked to or when the process receives a signal to terminate.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::sync::Mutex;
 use tokio::select;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::client::calling_node::{CallingNode, in_runtime};

@@ -1,4 +1,6 @@
-//! What events, shared state and locks have in common. Like them, it uses only the public APIs of nebula and macula.
+//! What events, shared state and locks have in common.
+
+pub(crate) mod key;
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -7,14 +9,17 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
-use nebula::call::NodeRef;
-use nebula::diagnostics::is_internal_service;
-use nebula::nodes::DiscoveryWatch;
-use nebula::plugin::{Host, Plugin};
-use nebula::{Node, ServiceError, ServiceInstance, plugin};
+use macula_macros::plugin;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
+
+use crate::client::reply::NodeRef;
+use crate::cluster::instances::{DiscoveryWatch, ServiceInstance};
+use crate::contract::is_internal_service;
+use crate::node::Node;
+use crate::service::instance::ServiceError;
+use crate::service::plugin::{Host, Plugin};
 
 /// How long a node waits for the present records of the others, to know who takes part.
 pub(crate) const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -104,13 +109,13 @@ impl<T, F> StopHook<T, F> {
 #[plugin]
 impl<T: Send + Sync + 'static, F> Plugin for StopHook<T, F>
 where
-    F: Future<Output = nebula::Result<()>> + Send + 'static,
+    F: Future<Output = crate::error::Result<()>> + Send + 'static,
 {
     fn name(&self) -> Cow<'static, str> {
         self.name.into()
     }
 
-    async fn stop(&self, host: &Host) -> nebula::Result<()> {
+    async fn stop(&self, host: &Host) -> crate::error::Result<()> {
         (self.stop)(Arc::clone(&self.state), host.node()).await
     }
 }
@@ -118,13 +123,13 @@ where
 /// Lets `?` turn an error that has a status into a [`Status`](nebula::Status) or an [`Error`](nebula::Error).
 macro_rules! impl_into_status_and_error {
     ($error:ty) => {
-        impl From<$error> for nebula::Status {
+        impl From<$error> for crate::status::Status {
             fn from(error: $error) -> Self {
-                nebula::IntoStatus::status(&error)
+                crate::status::IntoStatus::status(&error)
             }
         }
 
-        impl From<$error> for nebula::Error {
+        impl From<$error> for crate::error::Error {
             fn from(error: $error) -> Self {
                 Self::msg(error.to_string())
             }
@@ -136,10 +141,10 @@ pub(crate) use impl_into_status_and_error;
 /// Lets `?` turn a [`ServiceError`] into an error with the variants `NodeStopped` and `Service`.
 macro_rules! impl_from_service_error {
     ($error:ty) => {
-        impl From<nebula::ServiceError> for $error {
-            fn from(error: nebula::ServiceError) -> Self {
+        impl From<crate::service::instance::ServiceError> for $error {
+            fn from(error: crate::service::instance::ServiceError) -> Self {
                 match error {
-                    nebula::ServiceError::NodeStopped => Self::NodeStopped,
+                    crate::service::instance::ServiceError::NodeStopped => Self::NodeStopped,
                     error => Self::Service(error.to_string().into()),
                 }
             }

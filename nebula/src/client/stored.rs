@@ -307,7 +307,7 @@ fn error_text(error: &[u8]) -> String {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::{api, service};
+    use crate::{Node, api, service};
 
     #[service(global)]
     trait Mail {

@@ -425,7 +425,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn snapshot_is_refreshed_every_second() {
         // NOD-05
-        let builder = crate::Node::builder("a").cookie("of this test");
+        let builder = crate::node::Node::builder("a").cookie("of this test");
         let network = macula::MemoryNetwork::new(1);
         let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
         for _ in 0..2 {
@@ -439,12 +439,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn snapshot_is_not_refreshed_for_each_of_many_services() {
-        let builder = crate::Node::builder("a").cookie("of this test");
+        let builder = crate::node::Node::builder("a").cookie("of this test");
         let network = macula::MemoryNetwork::new(1);
         let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
         let (mut refreshed, mut refreshes) = (node.live().refreshed.subscribe(), 0);
         for number in 0..200 {
-            let service = crate::Service::new(Nothing).name(format!("s{number}"));
+            let service =
+                crate::service::instance::Service::new(Nothing).name(format!("s{number}"));
             node.serve(service).await.unwrap();
             tokio::task::yield_now().await;
             refreshes += usize::from(refreshed.has_changed().unwrap());
@@ -495,7 +496,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn callers_missing_in_the_table_are_found_by_record() {
-        let builder = crate::Node::builder("a").tag("web").cookie("of this test");
+        let builder = crate::node::Node::builder("a").tag("web").cookie("of this test");
         let network = macula::MemoryNetwork::new(1);
         let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
         let callers = &node.server().callers;

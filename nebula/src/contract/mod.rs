@@ -364,6 +364,9 @@ pub const fn is_internal_service(name: &str) -> bool {
 /// The name of the service. Nodes of 0.1.0-alpha, the first release, do not serve it.
 pub(crate) const DIAGNOSTICS_SERVICE: &str = "nebula.node";
 
+/// The name of the service that voters serve.
+pub(crate) const LOCK_SERVICE: &str = "nebula.locks";
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

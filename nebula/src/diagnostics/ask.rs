@@ -9,11 +9,12 @@ use macula::identity::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::contract::{NodeDiagnosticsClient, NodeReport};
-use super::{PastFigures, service};
+use super::service;
 use crate::client::error::CallError;
 use crate::cluster::NodeInfo;
 use crate::keyed::ObjectsReport;
 use crate::node::Node;
+use crate::node::history::figures::PastFigures;
 use crate::node::history::{ClusterHistory, merge};
 
 /// The number of nodes that are asked which nodes came and went.

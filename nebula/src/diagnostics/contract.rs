@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use futures_util::stream::Stream;
 use macula::Incident;
 use macula::identity::NodeId;
-use nebula::{Stream, api, service};
+use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterHistory, PastFigures};
 use crate::client::calling_node::FailedCall;
 use crate::cluster::logic::conflict::ContractConflict;
 use crate::keyed::ObjectsReport;
+use crate::node::history::ClusterHistory;
+use crate::node::history::figures::PastFigures;
 
 /// Served by each node, unless it is hidden.
 #[service(global, name = "nebula.node", max_concurrent = 112)]

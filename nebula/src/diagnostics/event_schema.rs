@@ -3,11 +3,11 @@
 use std::future::ready;
 
 use futures_util::{StreamExt as _, stream};
-use nebula::Node;
 use serde_json::Value;
 
 use super::contract::NodeDiagnosticsClient;
 use crate::builtin::others_serving;
+use crate::node::Node;
 use crate::pubsub::{PUBLISHER, event_schema};
 
 /// The number of nodes that are asked at the same time.

@@ -5,9 +5,8 @@ use std::fmt;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{FutureExt as _, StreamExt as _};
-use nebula::call::{CallError, NodeRef};
-use nebula::codec::{self, Format};
-use nebula::{Node, NodeId};
+use macula::identity::NodeId;
+use nebula_codec::Format;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
 use serde_json::Value;
@@ -17,6 +16,10 @@ use tokio::time::sleep;
 
 use super::contract::{NodeDiagnosticsClient, TimedEvent};
 use super::service;
+use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
+use crate::codec;
+use crate::node::Node;
 use crate::pubsub::{PUBLISHER, WantedEvents, has_key};
 
 /// The number of events that wait for a slow reader. Then the publishers drop its copies.
@@ -287,7 +290,7 @@ mod tests {
 
     use super::*;
 
-    fn json_of<T: nebula::codec::Wire>(value: T) -> String {
+    fn json_of<T: nebula_codec::wire::Wire>(value: T) -> String {
         to_json(&codec::encode(&value, Format::Cbor).unwrap()).unwrap()
     }
 

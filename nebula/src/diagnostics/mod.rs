@@ -25,6 +25,7 @@ mod contract;
 mod event_schema;
 #[cfg(feature = "json")]
 mod event_watch;
+mod node;
 mod recorder;
 mod service;
 

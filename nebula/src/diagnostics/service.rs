@@ -6,23 +6,27 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use futures_util::{FutureExt, StreamExt as _, stream};
+use futures_util::stream::{self, Stream};
+use futures_util::{FutureExt, StreamExt as _};
 use macula::IncidentKind;
 use macula::identity::NodeId;
-use nebula::{DesiredState, Node, ServiceHandle, ServiceState, Stream};
+use nebula_supervisor::lifecycle::{DesiredState, ServiceState};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::contract::{
     MethodReport, NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
     ServiceReport, TappedEvent, TimedEvent,
 };
-use super::{ClusterHistory, PastFigures, is_internal_service};
 use crate::contract::bridges::BRIDGE_METHOD;
+use crate::contract::is_internal_service;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ObjectList;
 use crate::lock::FencingToken;
-use crate::node::history::DrainedService;
+use crate::node::Node;
+use crate::node::history::figures::PastFigures;
+use crate::node::history::{ClusterHistory, DrainedService};
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
+use crate::service::instance::ServiceHandle;
 use crate::shared::storage_error;
 
 /// The interval at which a stream of events looks for new types and whether the node stops, and a drain for its guards.

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use macula::identity::NodeId;
 use macula::rpc::admission::Gate;
 use macula::rpc::{self, DeadlineBudget, HandlerError, HandlerFuture, Headers, Incoming, RpcError};
-use nebula::NodeId;
-use nebula::nodes::StickyKey;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -20,6 +19,7 @@ use tokio::time::Instant;
 use super::logic::claims::{MAX_STRAYS, Question};
 use super::objects::{Objects, place};
 use super::upkeep::Site;
+use crate::contract::sticky_key::StickyKey;
 
 pub(super) const PREFIX: &str = "nebula.keys.";
 /// The version of the messages. It is sent where other calls have the hash of their signature.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use nebula::lock::FencingToken;
+use crate::lock::FencingToken;
 
 /// The key of an object, with what else the object may need. The function of
 /// [`Service::keyed`](nebula::Service::keyed) takes this or a `String`. Clones belong to the same object.

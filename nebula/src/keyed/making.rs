@@ -7,11 +7,8 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use macula::identity::NodeId;
 use macula::rpc::RpcError;
-use nebula::NodeId;
-use nebula::lock::{Lock, LockError};
-use nebula::nodes::StickyKey;
-use nebula::plugin::Refusal;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Key;
@@ -20,6 +17,9 @@ use super::logic::claims::{ASK_AGAIN_AFTER, Answer, Claim, Question, Verdict};
 use super::logic::peers::PeerLiveness;
 use super::objects::{Living, Objects, Turn, elsewhere};
 use super::upkeep::Site;
+use crate::contract::sticky_key::StickyKey;
+use crate::lock::{Lock, LockError};
+use crate::service::plugin::Refusal;
 
 /// How often a claim that waits looks at the table and at the connections.
 const LOOK_EVERY: Duration = Duration::from_millis(20);

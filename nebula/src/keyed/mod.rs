@@ -33,13 +33,14 @@
 //! # }
 //! ```
 
-// This folder uses only the public APIs of nebula and macula. Nearly all of it is generic over the type of the objects, so
-// that no machine code is made for it in programs without keyed services.
+// Nearly all of this folder is generic over the type of the objects, so that
+// no machine code is made for it in programs without keyed services.
 
 pub(crate) mod exchange;
 mod key;
 pub(crate) mod logic;
 mod making;
+pub(crate) mod node;
 pub(crate) mod objects;
 pub(crate) mod report;
 pub(crate) mod upkeep;

@@ -7,12 +7,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::identity::NodeId;
 use macula::sync::Mutex;
-use nebula::call::{KEY_HEADER, check_key};
-use nebula::lock::Lock;
-use nebula::nodes::StickyKey;
-use nebula::plugin::Refusal;
-use nebula::{Context, NodeId};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout_at};
 
@@ -20,6 +16,12 @@ use super::logic::peers::Member;
 use super::logic::table::{Arrival, Settings, Table, Waiter};
 use super::upkeep::Site;
 use super::{Key, LeaveReason};
+use crate::client::key::check_key;
+use crate::context::Context;
+use crate::context::trace::KEY_HEADER;
+use crate::contract::sticky_key::StickyKey;
+use crate::lock::Lock;
+use crate::service::plugin::Refusal;
 
 /// The time after which an overloaded object may be called again.
 const RETRY_AFTER: Duration = Duration::from_millis(50);

@@ -9,13 +9,11 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use macula::Mesh;
 use macula::directory::{NodeRecord, NodeStatus};
+use macula::identity::NodeId;
 use macula::sync::Mutex;
 use macula::text::Safe;
-use nebula::call::EXCLUSIVE_METADATA;
-use nebula::lock::Lock;
-use nebula::nodes::StickyKey;
-use nebula::plugin::{Host, Plugin};
-use nebula::{Children, Error, NodeId, Restart, plugin};
+use macula_macros::plugin;
+use nebula_supervisor::children::{Children, Restart};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
@@ -25,6 +23,11 @@ use super::logic::peers::Listing;
 use super::logic::table::{Settings, TICK};
 use super::objects::{Objects, Turn};
 use super::report::ObjectList;
+use crate::client::key::EXCLUSIVE_METADATA;
+use crate::contract::sticky_key::StickyKey;
+use crate::error::Error;
+use crate::lock::Lock;
+use crate::service::plugin::{Host, Plugin};
 
 /// The time that `on_leave` has.
 const LEAVE_TIME: Duration = Duration::from_secs(5);
@@ -71,7 +74,7 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
         "keyed".into()
     }
 
-    async fn start(&self, host: &Host) -> nebula::Result<Children> {
+    async fn start(&self, host: &Host) -> crate::error::Result<Children> {
         let site = Arc::new(self.site(host)?);
         let life = site.mesh.record(&site.mesh.id()).map_or(0, |record| record.incarnation);
         self.objects.with_table(|table| {
@@ -98,7 +101,7 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
         }))
     }
 
-    async fn stop(&self, _: &Host) -> nebula::Result<()> {
+    async fn stop(&self, _: &Host) -> crate::error::Result<()> {
         self.objects.with_table(|table| table.set_serves(false));
         while self.objects.with_table(|table| table.len()) > 0 {
             sleep(STOP_PERIOD).await;
@@ -108,7 +111,7 @@ impl<T: Send + 'static> Plugin for KeyedPlugin<T> {
 }
 
 impl<T: Send + 'static> KeyedPlugin<T> {
-    fn site(&self, host: &Host) -> nebula::Result<Site> {
+    fn site(&self, host: &Host) -> crate::error::Result<Site> {
         let node = host.node().ok_or_else(|| Error::msg("the node has stopped"))?;
         let (name, settings) = (host.service(), *self.settings.lock());
         if name.len() > MAX_NAME_BYTES {

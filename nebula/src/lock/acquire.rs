@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use nebula::Node;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -18,6 +17,7 @@ use super::session::{LocalClaim, LockHub, LockPurpose, SessionState, VoterSessio
 use super::standby::Turn;
 use super::{Lock, LockError};
 use crate::builtin::spawn;
+use crate::node::Node;
 
 /// How long a request waits for voters that cannot decide, if it has no timeout.
 const MAX_UNAVAILABLE: Duration = Duration::from_secs(10);

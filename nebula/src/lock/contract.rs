@@ -4,14 +4,15 @@
 use std::fmt;
 use std::time::{Duration, SystemTime};
 
-use nebula::{Context, api, service};
+use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::builtin::since_epoch;
+use crate::context::Context;
 
 /// The name of the service, which the directory lists for each voter.
-pub const SERVICE: &str = "nebula.locks";
+pub const SERVICE: &str = crate::contract::LOCK_SERVICE;
 /// The header of [`LockVoters::open`] in which a hidden node tells its name, which no directory has.
 pub const NAME_HEADER: &str = "nebula-hidden-name";
 /// The maximum length of the name of a lock, in bytes.

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use macula::text::Safe;
-use nebula::{IntoStatus, Status};
 
 use super::contract::MAX_NAME_BYTES;
 use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
+use crate::status::{IntoStatus, Status};
 
 /// A lock was not taken.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

@@ -7,7 +7,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use macula::text::Safe;
-use nebula::Node;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -17,6 +16,7 @@ use super::contract::{Claim, LockHolder, SERVICE};
 use super::session::LockHub;
 use super::{LockError, LockLost};
 use crate::builtin::{run_in_task, spawn};
+use crate::node::Node;
 
 /// The number of a grant of a lock. It is greater than the numbers of all locks that were granted before it, in the
 /// whole cluster.

@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use nebula::shared::{Key, Map};
-use nebula::{Node, Outcome};
+use nebula_supervisor::children::Outcome;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,6 +16,8 @@ use super::contract::{JobRun, LEASE_DURATION, time_of_day};
 use super::session::{LockHub, LockPurpose};
 use super::{Acquire, FencingToken, Lock, LockError};
 use crate::builtin::spawn;
+use crate::node::Node;
+use crate::shared::{Key, Map};
 
 /// The pause after the voters did not answer.
 const PAUSE: Duration = Duration::from_secs(1);

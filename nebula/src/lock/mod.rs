@@ -6,8 +6,6 @@
 //! Some nodes of the cluster must be voters, by the crate `nebula-voter`. [Locks and jobs](crate::guide::locks) says
 //! what is promised and what is not.
 
-// This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
-
 mod acquire;
 mod clock;
 #[doc(hidden)]
@@ -18,17 +16,18 @@ mod jobs;
 #[doc(hidden)]
 pub mod lease;
 mod limits;
+mod node;
 mod session;
-#[doc(hidden)]
-pub mod singleton;
+pub(crate) mod singleton;
 mod standby;
 mod voters;
 
 use std::future::Future;
 use std::time::Duration;
 
-use nebula::{Node, Outcome};
+use nebula_supervisor::children::Outcome;
 
+use crate::node::Node;
 pub use acquire::Acquire;
 pub use error::{LockError, LockLost};
 pub use holder::{FencingToken, HeldLock, Leader, LeaderWatch, Lock};
@@ -37,7 +36,7 @@ pub use jobs::RecurringJob;
 #[deprecated(note = "write `node.lock(..)`")]
 #[doc(hidden)]
 pub fn lock(node: &Node, name: impl Into<String>) -> Acquire<'_> {
-    Acquire::new(node, name.into())
+    node.lock(name)
 }
 
 #[deprecated(note = "write `node.every(..)`")]
@@ -47,23 +46,23 @@ where
     F: Fn(FencingToken) -> R + Send + Sync + 'static,
     R: Future<Output: Outcome> + Send + 'static,
 {
-    jobs::every(node, name.into(), period, job)
+    node.every(name, period, job)
 }
 
 #[deprecated(note = "write `node.cluster().leader(..)`")]
 #[doc(hidden)]
 pub async fn leader(node: &Node, name: impl Into<String>) -> Result<Option<Leader>, LockError> {
-    holder::leader(node, name.into()).await
+    node.cluster().leader(name).await
 }
 
 #[deprecated(note = "write `node.cluster().held_locks(..)`")]
 #[doc(hidden)]
 pub async fn held_locks(node: &Node) -> Result<Vec<HeldLock>, LockError> {
-    holder::held_locks(node).await
+    node.cluster().held_locks().await
 }
 
 #[deprecated(note = "write `node.cluster().watch_leader(..)`")]
 #[doc(hidden)]
 pub fn watch_leader(node: &Node, name: impl Into<String>) -> LeaderWatch {
-    LeaderWatch::new(node, name.into())
+    node.cluster().watch_leader(name)
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use macula::sync::Mutex;
-use nebula::{Node, Service, ServiceError, api, service};
+use macula_macros::{api, service};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,8 @@ use super::limits::{LockLimit, RefusalLog};
 use super::standby::Standby;
 use super::voters::VoterClient;
 use crate::builtin::{StopHook, other_services_stopped, spawn};
+use crate::node::Node;
+use crate::service::instance::{Service, ServiceError};
 
 /// The session is renewed this often.
 const RENEW_PERIOD: Duration = Duration::from_secs(1);
@@ -416,7 +418,7 @@ pub(super) async fn end_with_node(hub: Arc<LockHub>, node: Node) {
     hub.set_closed(LockError::NodeStopped);
 }
 
-async fn close_session(hub: Arc<LockHub>, node: Option<Node>) -> nebula::Result<()> {
+async fn close_session(hub: Arc<LockHub>, node: Option<Node>) -> crate::error::Result<()> {
     if let Some(node) = node {
         // They may still need their locks.
         other_services_stopped(&node).await;

@@ -3,15 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::diagnostics::IncidentKind;
-use nebula::plugin::{Around, Host, Plugin, Refusal};
-use nebula::{Children, DesiredState, Error, Node, Service, ServiceHandle, ServiceStatus, plugin};
+use macula::IncidentKind;
+use macula_macros::plugin;
+use nebula_supervisor::children::Children;
+use nebula_supervisor::lifecycle::{DesiredState, ServiceStatus};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::session::LockPurpose;
 use super::{Acquire, Lock, LockError};
 use crate::builtin::spawn;
+use crate::error::Error;
+use crate::node::Node;
+use crate::service::instance::{Service, ServiceHandle};
+use crate::service::plugin::{Around, Host, Plugin, Refusal};
 
 /// The reasons that the status shows.
 const STANDBY: &str = "another node may run this singleton";
@@ -159,7 +164,7 @@ struct Singleton(SingletonLock);
 
 #[plugin]
 impl Plugin for Singleton {
-    async fn start(&self, host: &Host) -> nebula::Result<Children> {
+    async fn start(&self, host: &Host) -> crate::error::Result<Children> {
         let token = self.0.borrow().as_ref().map(|lock| lock.token());
         match (token, host.extensions()) {
             // The other plugins start after this one, and find it there.

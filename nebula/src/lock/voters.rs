@@ -5,13 +5,15 @@ use std::future::IntoFuture;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use macula::identity::NodeId;
 use macula::text::Safe;
-use nebula::{CallError, Node, NodeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::LockError;
 use super::contract::{LockVotersClient, NotLeading, SERVICE};
+use crate::client::error::CallError;
+use crate::node::Node;
 
 /// The pause after all voters were asked in vain.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -2,14 +2,17 @@
 
 use std::borrow::Cow;
 
+use macula::identity::NodeId;
+use nebula_config::{Invalid, Schema};
+use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};
 pub use super::logic::rule::{MalformedRule, Rule, Verdict, Who};
-use crate::config::{Invalid, Schema};
 use crate::context::Caller;
-use crate::plugin::{Host, Inbound, Plugin, Refusal, Updated};
-use crate::{Children, NodeId, Result, Status};
+use crate::error::Result;
+use crate::service::plugin::{Host, Inbound, Plugin, Refusal, Updated};
+use crate::status::Status;
 
 /// The maximum number of rules.
 const MAX_RULES: usize = 256;
@@ -172,7 +175,7 @@ impl Default for Authorize {
     }
 }
 
-#[crate::plugin(crate = "crate")]
+#[macula_macros::plugin]
 impl Plugin for Authorize {
     fn name(&self) -> Cow<'static, str> {
         // A key that contains `auth` is treated as a secret, and its rules would be hidden in

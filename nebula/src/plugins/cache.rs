@@ -9,14 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use macula::rpc::Headers;
 use macula::sync::Mutex;
+use nebula_config::{Invalid, Schema};
+use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use super::common::{ElapsedClock, PluginSettings, require_methods};
 use super::logic::lru::{ExpiringLruCache, LruSizeLimits};
-use crate::config::{Invalid, Schema};
-use crate::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
-use crate::{Children, Error, Result};
+use crate::error::{Error, Result};
+use crate::service::plugin::{Around, Host, Inbound, Plugin, Refusal, Updated};
 
 /// The default and the maximum number of replies.
 const ENTRIES: u32 = 1024;
@@ -282,7 +283,7 @@ fn key(call: &Inbound<'_>, config: &CacheConfig) -> Option<ReplyCacheKey> {
     Some(key.into())
 }
 
-#[crate::plugin(crate = "crate")]
+#[macula_macros::plugin]
 impl Plugin for Cache {
     fn name(&self) -> Cow<'static, str> {
         "cache".into()

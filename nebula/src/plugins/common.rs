@@ -4,13 +4,13 @@
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
+use nebula_config::{Invalid, Schema};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::config::{Invalid, Schema};
-use crate::plugin::{Ended, Host, Refusal, Updated};
-use crate::{Error, Result};
+use crate::error::{Error, Result};
+use crate::service::plugin::{Ended, Host, Refusal, Updated};
 
 /// The settings of a plugin: those set in code until it starts, then those in force.
 #[derive(Debug)]

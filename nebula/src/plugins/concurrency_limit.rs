@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use macula::sync::Mutex;
+use nebula_config::{Invalid, Schema};
+use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};
-use crate::config::{Invalid, Schema};
-use crate::plugin::{Around, Host, Plugin, Refusal, Updated};
-use crate::{Children, Result};
+use crate::error::Result;
+use crate::service::plugin::{Around, Host, Plugin, Refusal, Updated};
 
 /// The default time after which callers should retry, since the duration of calls is unknown.
 const RETRY_AFTER_MS: u32 = 10;
@@ -117,7 +118,7 @@ impl ConcurrencyLimit {
     }
 }
 
-#[crate::plugin(crate = "crate")]
+#[macula_macros::plugin]
 impl Plugin for ConcurrencyLimit {
     fn name(&self) -> Cow<'static, str> {
         "concurrency_limit".into()

@@ -16,13 +16,13 @@ use std::task::{self, Poll};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use macula::identity::NodeId;
 use macula::sync::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tower_layer::Layer;
 use tower_service::Service;
 
-use crate::NodeId;
-use crate::plugin::{Around, Plugin, Refusal};
+use crate::service::plugin::{Around, Plugin, Refusal};
 
 /// The error type that services of `tower` convert into.
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -173,7 +173,7 @@ fn into_refusal(error: BoxError) -> Refusal {
     }
 }
 
-#[crate::plugin(crate = "crate")]
+#[macula_macros::plugin]
 impl<S> Plugin for TowerPlugin<S>
 where
     S: Service<TowerCall, Response = TowerReply> + Clone + Send + 'static,

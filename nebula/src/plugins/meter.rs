@@ -4,11 +4,12 @@ use std::borrow::Cow;
 use std::sync::OnceLock;
 
 use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
+use nebula_supervisor::children::Children;
 
 use super::common::{OUTCOMES, outcome};
 use crate::contract::MethodInfo;
-use crate::plugin::{Around, Finished, Host, Plugin, Refusal};
-use crate::{Children, Result};
+use crate::error::Result;
+use crate::service::plugin::{Around, Finished, Host, Plugin, Refusal};
 
 /// Records the number of calls of a service and their durations through the facade of the crate
 /// `metrics`, for any recorder that is installed there. Needs the feature `metrics`.
@@ -91,7 +92,7 @@ impl Drop for InFlightGuard<'_> {
     }
 }
 
-#[crate::plugin(crate = "crate")]
+#[macula_macros::plugin]
 impl Plugin for Metrics {
     fn name(&self) -> Cow<'static, str> {
         "metrics".into()

@@ -3,14 +3,16 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use macula::identity::NodeId;
 use macula::sync::Mutex;
+use nebula_config::{Invalid, Schema};
+use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 
 use super::common::{ElapsedClock, PluginSettings};
 use super::logic::buckets::{KeyedTokenBuckets, TokenBucketConfig};
-use crate::config::{Invalid, Schema};
-use crate::plugin::{Host, Inbound, Plugin, Refusal, Updated};
-use crate::{Children, NodeId, Result};
+use crate::error::Result;
+use crate::service::plugin::{Host, Inbound, Plugin, Refusal, Updated};
 
 /// Lets a number of calls per second through, and refuses the others as
 /// [`Overloaded`](crate::CallError::Overloaded). Refused calls have not been executed, and their
@@ -104,7 +106,7 @@ impl RateLimit {
     }
 }
 
-#[crate::plugin(crate = "crate")]
+#[macula_macros::plugin]
 impl Plugin for RateLimit {
     fn name(&self) -> Cow<'static, str> {
         self.name.clone()

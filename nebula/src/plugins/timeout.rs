@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
+use nebula_config::{Invalid, Schema};
+use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 
 use super::common::{PluginSettings, require_methods};
-use crate::config::{Invalid, Schema};
-use crate::plugin::{Around, Host, Plugin, Refusal, Updated};
-use crate::{Children, Result};
+use crate::error::Result;
+use crate::service::plugin::{Around, Host, Plugin, Refusal, Updated};
 
 /// The longest limit, in milliseconds: what a call may take at most.
 const LONGEST_MS: u64 = 24 * 60 * 60 * 1000;
@@ -96,7 +97,7 @@ fn millis(limit: Duration) -> u64 {
     u64::try_from(limit.as_millis()).unwrap_or(u64::MAX)
 }
 
-#[crate::plugin(crate = "crate")]
+#[macula_macros::plugin]
 impl Plugin for Timeout {
     fn name(&self) -> Cow<'static, str> {
         "timeout".into()

@@ -2,15 +2,16 @@
 
 use std::borrow::Cow;
 
+use nebula_config::Schema;
+use nebula_supervisor::children::Children;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tracing::field::{Empty, debug, display};
 use tracing::{Instrument as _, Span};
 
 use super::common::{PluginSettings, outcome, reason};
-use crate::config::Schema;
-use crate::plugin::{Around, Ended, Finished, Host, Inbound, Plugin, Refusal, Updated};
-use crate::{Children, Result};
+use crate::error::Result;
+use crate::service::plugin::{Around, Ended, Finished, Host, Inbound, Plugin, Refusal, Updated};
 
 /// Runs each call in a span of the crate `tracing`, called `call`, with the target `nebula::call`.
 /// Everything that the method logs is inside it, on any thread.
@@ -172,7 +173,7 @@ impl Drop for SpanEndGuard {
     }
 }
 
-#[crate::plugin(crate = "crate")]
+#[macula_macros::plugin]
 impl Plugin for Tracing {
     fn name(&self) -> Cow<'static, str> {
         "tracing".into()

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use nebula::call::{CallError, NodeRef};
-use nebula::{Node, NodeId, ServiceHandle};
+use macula::identity::NodeId;
 use tokio::time::timeout;
 
 use super::contract::EventSourceClient;
@@ -17,6 +16,10 @@ use super::subscribe::ANNOUNCE_TIMEOUT;
 use super::topic::Topic;
 use super::transfer::{AnnouncedInterests, started};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving, spawn, watch_providers};
+use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
+use crate::node::Node;
+use crate::service::instance::ServiceHandle;
 
 /// The name of the service of all nodes that publish events.
 pub(crate) const PUBLISHER: &str = "nebula.publisher";

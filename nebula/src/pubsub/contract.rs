@@ -1,11 +1,12 @@
 //! The services through which nodes exchange events. They are ordinary services of nebula.
 
 use bytes::Bytes;
-use nebula::{Context, api, service};
+use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
 use super::logic::interest::{FilterUpdate, Interest};
 use super::logic::peer_queue::BatchHeader;
+use crate::context::Context;
 
 /// Served by each node with subscribers, under the name of the event.
 #[service(global, name = "nebula.subscriber")]

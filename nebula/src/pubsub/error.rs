@@ -3,15 +3,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use nebula::call::NodeRef;
-use nebula::codec::CodecError;
-use nebula::{IntoStatus, Status};
-
 use super::hub::SameName;
 use super::logic::keys::BadPattern;
 use super::logic::outbox::EventDestination;
 use super::logic::receipt::DeliveryOutcome;
 use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
+use crate::client::reply::NodeRef;
+use crate::codec::CodecError;
+use crate::status::{IntoStatus, Status};
 
 /// An event was not published, or some receivers did not get it.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use nebula::codec::Wire;
+use nebula_codec::wire::Wire;
 
 /// A type whose values can be published: see [the module](super). Implement it with
 /// [`#[event]`](macro@nebula::event).
@@ -89,44 +89,3 @@ pub trait TextKey: Wire {}
 impl TextKey for String {}
 impl TextKey for Box<str> {}
 impl TextKey for Cow<'static, str> {}
-
-/// A value that can be written where a key of the type `K` is expected: a `K`, a `&K`, or a `&str`
-/// for a text key.
-#[diagnostic::on_unimplemented(
-    message = "`{Self}` is no key of the type `{K}`",
-    label = "the key has the type `{K}`"
-)]
-pub trait IntoKey<K> {
-    /// Calls `read` with the key.
-    fn with_key<R>(self, read: impl FnOnce(&K) -> R) -> R;
-}
-
-impl<K> IntoKey<K> for K {
-    fn with_key<R>(self, read: impl FnOnce(&K) -> R) -> R {
-        read(&self)
-    }
-}
-
-impl<K> IntoKey<K> for &K {
-    fn with_key<R>(self, read: impl FnOnce(&K) -> R) -> R {
-        read(self)
-    }
-}
-
-impl IntoKey<String> for &str {
-    fn with_key<R>(self, read: impl FnOnce(&String) -> R) -> R {
-        read(&self.to_owned())
-    }
-}
-
-impl IntoKey<Box<str>> for &str {
-    fn with_key<R>(self, read: impl FnOnce(&Box<str>) -> R) -> R {
-        read(&self.into())
-    }
-}
-
-impl IntoKey<Cow<'static, str>> for &str {
-    fn with_key<R>(self, read: impl FnOnce(&Cow<'static, str>) -> R) -> R {
-        read(&Cow::Owned(self.to_owned()))
-    }
-}

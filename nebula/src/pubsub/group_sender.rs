@@ -7,8 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use nebula::call::{CallError, Executed};
-use nebula::{Node, ServiceInstance};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -19,6 +17,10 @@ use super::logic::outbox::WorkerGroup;
 use super::logic::subscribing_nodes::group_service;
 use super::topic::Topic;
 use super::transfer::is_unsendable;
+use crate::client::error::CallError;
+use crate::client::error::attempt::Executed;
+use crate::cluster::instances::ServiceInstance;
+use crate::node::Node;
 
 /// The pause before a worker that could not be reached is asked again.
 const PAUSE: Duration = Duration::from_millis(20);

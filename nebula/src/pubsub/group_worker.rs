@@ -11,10 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use macula::identity::NodeId;
 use macula::sync::Mutex;
-use nebula::call::NodeRef;
-use nebula::codec::{self, Format};
-use nebula::{Context, Node, NodeId, Service, ServiceError, ServiceHandle, TraceContext};
+use nebula_codec::Format;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -26,6 +25,12 @@ use super::event::Event;
 use super::logic::subscribing_nodes::group_service;
 use super::subscription::Received;
 use crate::builtin::{StopHook, in_runtime};
+use crate::client::reply::NodeRef;
+use crate::codec;
+use crate::context::Context;
+use crate::context::trace::TraceContext;
+use crate::node::Node;
+use crate::service::instance::{Service, ServiceError, ServiceHandle};
 
 /// The key in the metadata of a worker for the number of events that it handles at once. Workers of the release
 /// 0.1.0-beta have none, and do not say at once that they are busy.

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use macula::identity::NodeId;
 use macula::sync::RwLock;
-use nebula::call::NodeRef;
-use nebula::{Context, Node, NodeId, Service, ServiceError};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +22,10 @@ use super::logic::subscribing_nodes::{SubscribingNodes, group_of, read_subscribi
 use super::topic::Topic;
 use super::transfer::send_events;
 use crate::builtin::{DIRECTORY_TIMEOUT, StopHook, other_services_stopped, spawn};
+use crate::client::reply::NodeRef;
+use crate::context::Context;
+use crate::node::Node;
+use crate::service::instance::{Service, ServiceError};
 
 /// How long the shutdown of a node waits until its events are sent.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -311,7 +314,7 @@ impl Topic {
 }
 
 /// Sends the rest of the events before a node stops.
-async fn send_rest(hub: Arc<EventHub>, node: Option<Node>) -> nebula::Result<()> {
+async fn send_rest(hub: Arc<EventHub>, node: Option<Node>) -> crate::error::Result<()> {
     let Some(node) = node else { return Ok(()) };
     // Running handlers may still publish.
     other_services_stopped(&node).await;

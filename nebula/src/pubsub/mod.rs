@@ -38,8 +38,6 @@
 //!
 //! The page [Events](crate::guide::events) has the rest.
 
-// This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
-
 mod announce;
 mod contract;
 mod error;
@@ -48,6 +46,7 @@ mod group_sender;
 mod group_worker;
 mod hub;
 mod logic;
+mod node;
 mod opaque;
 mod publish;
 #[cfg(feature = "json")]
@@ -64,16 +63,14 @@ mod telemetry;
 mod topic;
 mod transfer;
 
-use nebula::Node;
-use nebula::call::NodeRef;
-use nebula::nodes::DiscoveryWatch;
-
-// For the folder `diagnostics`.
-use crate::builtin::node_of;
+pub use crate::builtin::key::IntoKey;
+use crate::client::reply::NodeRef;
+use crate::cluster::instances::DiscoveryWatch;
+use crate::node::Node;
 #[cfg(feature = "json")]
 pub(crate) use announce::PUBLISHER;
 pub use error::{NotReceived, PublishError, SubscribeError};
-pub use event::{Event, EventInfo, IntoKey, KeyedEvent, NoKey, TextKey};
+pub use event::{Event, EventInfo, KeyedEvent, NoKey, TextKey};
 pub use group_worker::{JoinGroup, StartWorker, WorkerResult};
 pub use hub::SameName;
 pub use logic::buffer::{Missed, MissedReason};
@@ -94,19 +91,19 @@ pub(crate) use tap::{EventCopy, EventTap, WantedEvents, published_events};
 #[deprecated(note = "write `node.publish(..)`")]
 #[doc(hidden)]
 pub fn publish<E: Event>(node: &Node, event: E) -> Publish<'_, E> {
-    Publish::new(node, event)
+    node.publish(event)
 }
 
 #[deprecated(note = "write `node.subscribe(..)`")]
 #[doc(hidden)]
 pub fn subscribe<E: Event>(node: &Node) -> Subscribe<'_, E> {
-    Subscribe::new(node)
+    node.subscribe()
 }
 
 #[deprecated(note = "write `node.cluster().subscribers::<E>()`")]
 #[doc(hidden)]
 pub fn subscribers<E: Event>(node: &Node) -> Vec<NodeRef> {
-    node.cluster().instances(&E::INFO.service()).into_iter().map(node_of).collect()
+    node.cluster().subscribers::<E>()
 }
 
 #[deprecated(note = "write `node.cluster().watch(|cluster| cluster.subscribers::<E>())`")]

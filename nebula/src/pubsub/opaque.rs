@@ -4,8 +4,7 @@ use std::any::TypeId;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nebula::codec::Format;
-use nebula::{Node, TraceContext};
+use nebula_codec::Format;
 use serde::{Deserialize, Serialize};
 
 use super::error::{PublishError, SubscribeError};
@@ -21,6 +20,8 @@ use super::subscription::Subscription;
 use super::telemetry::TopicMetrics;
 use super::topic::Topic;
 use crate::builtin::in_runtime;
+use crate::context::trace::TraceContext;
+use crate::node::Node;
 
 /// An event as its publisher has encoded it, with the names of its fields: see [`OpaqueEvents`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -9,8 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use nebula::codec::{self, Format};
-use nebula::{Node, TraceContext};
+use nebula_codec::Format;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
@@ -25,6 +24,9 @@ use super::subscribers::SharedEvent;
 use super::telemetry::{are_spans_shown, begin_span, end_span};
 use super::topic::{NotPublished, Topic};
 use crate::builtin::{in_runtime, run_in_task};
+use crate::codec;
+use crate::context::trace::TraceContext;
+use crate::node::Node;
 
 /// The maximum length of an encoded event, in bytes.
 pub(super) const MAX_EVENT: usize = 1 << 20;

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use nebula::NodeId;
-use nebula::call::NodeRef;
-use nebula::codec::Format;
+use macula::identity::NodeId;
+use nebula_codec::Format;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Notify;
@@ -24,6 +23,7 @@ use super::logic::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
 use super::logic::receipt::{DeliveryOutcome, Receipt};
 use super::logic::sequence::{BatchSequencer, UnknownSession};
 use super::logic::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
+use crate::client::reply::NodeRef;
 
 const GROUP: &str = "work";
 const TYPES: EventTypeKeys = EventTypeKeys { event: Some(1), key: Some(2) };

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use macula::sync::Mutex;
-use nebula::{Node, codec};
 use serde_json::Value;
 
 use super::event::{Event, EventInfo};
+use crate::codec;
+use crate::node::Node;
 
 type LazySchema = Arc<LazyLock<Value>>;
 

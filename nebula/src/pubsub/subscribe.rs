@@ -10,15 +10,13 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use nebula::Node;
-use nebula::call::NodeRef;
-use nebula::codec::{self, Format};
+use nebula_codec::Format;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::announce::{PUBLISHER, announce, announce_to};
 use super::contract::{EventSourceClient, KeptEvents};
 use super::error::SubscribeError;
-use super::event::{Event, IntoKey, KeyedEvent, TextKey};
+use super::event::{Event, KeyedEvent, TextKey};
 use super::group_worker::JoinGroup;
 use super::hub::EventHub;
 use super::logic::buffer::{BufferedEvent, Missed, MissedReason};
@@ -30,7 +28,11 @@ use super::subscribers::LocalSubscription;
 use super::subscription::Subscription;
 use super::topic::Topic;
 use super::transfer::start_receiver;
+use crate::builtin::key::IntoKey;
 use crate::builtin::{DIRECTORY_TIMEOUT, in_runtime, others_serving, run_in_task, spawn};
+use crate::client::reply::NodeRef;
+use crate::codec;
+use crate::node::Node;
 
 /// The number of events that wait for a subscription by default.
 const BUFFER: usize = 1024;

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
+use macula::identity::NodeId;
 use macula::sync::Mutex;
-use nebula::call::NodeRef;
-use nebula::{NodeId, TraceContext};
 
 use super::logic::buffer::{BufferedEvent, Missed, SubscriptionBuffer};
 use super::logic::interest::{Interest, KeySelection, NodeInterests, text_of};
 use super::logic::keys::Pattern;
+use crate::client::reply::NodeRef;
+use crate::context::trace::TraceContext;
 
 /// An event that several subscriptions share.
 pub(super) type SharedEvent = Arc<dyn Any + Send + Sync>;

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::Stream;
-use nebula::TraceContext;
-use nebula::call::NodeRef;
 
 use super::event::Event;
 use super::logic::buffer::{BufferedEvent, Missed};
 use super::subscribe::SubscriptionGuard;
 use super::subscribers::BufferEntry;
+use crate::client::reply::NodeRef;
+use crate::context::trace::TraceContext;
 
 /// The events of a subscription, in order. Dropping it ends the subscription.
 ///

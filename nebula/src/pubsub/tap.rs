@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use nebula::Node;
-use nebula::codec::{self, Format};
+use nebula_codec::Format;
 use tokio::sync::mpsc;
 
 use super::hub::EventHub;
 use super::logic::frames::EncodedEvent;
 use super::logic::keys::Pattern;
 use super::topic::Topic;
+use crate::codec;
+use crate::node::Node;
 
 /// The number of events that wait for a slow tap.
 const BUFFER: usize = 256;

@@ -1,13 +1,13 @@
 //! The counters of one type of events, which are no-ops without the feature `metrics`, and the span of publishing. The
 //! guide has the tables of their names and fields: `docs/guide/observability.md`.
 
-use nebula::TraceContext;
 use tracing::field::{Empty, display};
 use tracing::{Level, Span, debug_span, span_enabled};
 
 use super::error::PublishError;
 use super::logic::buffer::MissedReason;
 use super::publish::Published;
+use crate::context::trace::TraceContext;
 
 /// The counters of a type on one node.
 #[cfg(feature = "metrics")]

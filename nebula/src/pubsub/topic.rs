@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use macula::identity::NodeId;
 use macula::sync::{Mutex, RwLock};
-use nebula::call::NodeRef;
-use nebula::codec::{self, CodecError, Format};
-use nebula::{Node, NodeId, ServiceHandle, TraceContext};
+use nebula_codec::Format;
+use nebula_util::fnv::fnv1a;
 use tokio::sync::Notify;
 
 use super::event::{Event, EventInfo};
@@ -22,6 +22,11 @@ use super::logic::subscribing_nodes::EventTypeKeys;
 use super::subscribers::{AfterUnlock, DeliveredEvent, LocalSubscriptions, SharedEvent};
 use super::telemetry::TopicMetrics;
 use super::transfer::PublisherLink;
+use crate::client::reply::NodeRef;
+use crate::codec::{self, CodecError};
+use crate::context::trace::TraceContext;
+use crate::node::Node;
+use crate::service::instance::ServiceHandle;
 
 /// The state of one type of events.
 pub(super) struct Topic {
@@ -64,12 +69,9 @@ pub(super) struct Topic {
     pub(super) endings: AtomicU64,
 }
 
-/// What identifies the keys of events: the key of their type, and the field that has them. It is a step of FNV-1a for
-/// each byte of its name.
+/// What identifies the keys of events: the key of their type, and the field that has them.
 fn key_type(type_key: u64, field: &str) -> u64 {
-    field
-        .bytes()
-        .fold(type_key, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    fnv1a(type_key, field.as_bytes())
 }
 
 /// Why an event was not published yet.

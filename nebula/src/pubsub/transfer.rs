@@ -8,8 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use nebula::call::{CallError, NodeRef};
-use nebula::{Context, Node, NodeId, Service, ServiceError, ServiceHandle};
+use macula::identity::NodeId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -25,6 +24,11 @@ use super::opaque::OpaqueEvent;
 use super::subscribers::{AfterUnlock, DeliveredEvent, SharedEvent};
 use super::topic::Topic;
 use crate::builtin::{StopHook, since_epoch, spawn};
+use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
+use crate::context::Context;
+use crate::node::Node;
+use crate::service::instance::{Service, ServiceError, ServiceHandle};
 
 /// What a subscribing node knows of a publishing one.
 #[derive(Debug, Default)]
@@ -83,7 +87,7 @@ impl EventReceiver for EventReceiverService {
 
 impl Topic {
     /// The state of a publishing node.
-    pub(super) fn link(&self, publisher: nebula::NodeId) -> Arc<PublisherLink> {
+    pub(super) fn link(&self, publisher: macula::identity::NodeId) -> Arc<PublisherLink> {
         Arc::clone(self.publishers.lock().entry(publisher).or_default())
     }
 
@@ -272,7 +276,7 @@ impl Topic {
 }
 
 /// Ends the subscriptions when the node stops.
-async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> nebula::Result<()> {
+async fn close_subscriptions(topic: Arc<Topic>, node: Option<Node>) -> crate::error::Result<()> {
     if node.is_none_or(|node| node.mesh().is_draining()) {
         // The events that this node has published are still sent.
         topic.close_subscriptions();
@@ -381,8 +385,8 @@ mod tests {
     use std::time::Duration;
 
     use futures_util::FutureExt as _;
-    use nebula::codec::Format;
-    use nebula::event;
+    use macula_macros::event;
+    use nebula_codec::Format;
     use serde::{Deserialize, Deserializer, Serialize};
 
     use super::*;
@@ -409,7 +413,7 @@ mod tests {
 
     #[test]
     fn batch_waits_without_its_thread_when_an_earlier_one_is_being_decoded() {
-        let topic = nebula::testing::run(1, async |mut cluster| {
+        let topic = crate::testing::run(1, async |mut cluster| {
             Topic::new::<Slow>(&*cluster.node("a").start().await)
         });
         let link = PublisherLink::default();

@@ -167,7 +167,7 @@ impl From<RemoteError> for io::Error {
     }
 }
 
-impl From<RemoteError> for crate::Error {
+impl From<RemoteError> for crate::error::Error {
     fn from(mut error: RemoteError) -> Self {
         let converted = Self::of(&error);
         match error.0.source.take() {

@@ -28,7 +28,9 @@ fn wire_format_is_stable() {
 #[test]
 fn forwarding_keeps_the_chain_and_the_io_kinds() {
     let boxed: Box<dyn Error + Send + Sync> = full_disk().into();
-    for forwarded in [RemoteError::new(boxed), RemoteError::new(crate::Error::from(full_disk()))] {
+    for forwarded in
+        [RemoteError::new(boxed), RemoteError::new(crate::error::Error::from(full_disk()))]
+    {
         assert_eq!(format!("{forwarded:#}"), "cannot save: disk full");
         let kinds: Vec<_> = forwarded.causes().map(RemoteError::io_kind).collect();
         assert_eq!(kinds, [Some(ErrorKind::StorageFull)]);

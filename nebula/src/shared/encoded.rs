@@ -10,12 +10,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use macula::sync::Mutex;
-use nebula::codec::{self, Format, Wire};
+use nebula_codec::Format;
 use nebula_codec::keys::clear_negative_zeros;
+use nebula_codec::wire::Wire;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SharedError;
+use crate::codec;
 
 /// The maximum length of an encoded key, in bytes.
 pub(super) const MAX_KEY_BYTES: usize = 1 << 10;

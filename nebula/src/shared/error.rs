@@ -1,10 +1,9 @@
 //! The errors of shared objects.
 
-use nebula::call::NodeRef;
-use nebula::codec::CodecError;
-use nebula::{IntoStatus, Status};
-
 use crate::builtin::{impl_from_service_error, impl_into_status_and_error};
+use crate::client::reply::NodeRef;
+use crate::codec::CodecError;
+use crate::status::{IntoStatus, Status};
 
 /// A shared object was not changed, or not in time.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

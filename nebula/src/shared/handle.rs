@@ -10,7 +10,6 @@ use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::Stream;
 use macula::sync::Mutex;
-use nebula::Node;
 use nebula_codec::keys::has_list;
 
 use super::SharedError;
@@ -18,6 +17,7 @@ use super::encoded::{Encoded, KeyForms, KeyReader};
 use super::hub::ObjectHub;
 use super::objects::PendingChange;
 use super::protocol::ExchangeProtocol;
+use crate::node::Node;
 
 /// The maximum length of a name in bytes.
 const MAX_NAME_BYTES: usize = 128;
@@ -214,7 +214,7 @@ impl<S: ExchangeProtocol> ObjectHandle<S> {
 /// Implements `SharedObject` for a type with these fields, and `Clone` and `Debug` whatever its parameters implement.
 macro_rules! impl_shared_object {
     ($name:ident<$($param:ident),+> { $($field:ident),+ }) => {
-        impl<$($param: nebula::codec::Wire),+> $crate::shared::SharedObject for $name<$($param),+> {}
+        impl<$($param: nebula_codec::wire::Wire),+> $crate::shared::SharedObject for $name<$($param),+> {}
 
         impl<$($param),+> Clone for $name<$($param),+> {
             fn clone(&self) -> Self {

@@ -7,10 +7,8 @@ use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
 
+use macula::identity::NodeId;
 use macula::sync::Mutex;
-use nebula::call::{CallError, NodeRef};
-use nebula::nodes::ServiceInstance;
-use nebula::{Node, NodeId, Service};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -20,6 +18,11 @@ use super::encoded::KeyForms;
 use super::metrics::SharedMetrics;
 use super::protocol::{ExchangeProtocol, SendDecision};
 use crate::builtin::{node_of, run_in_task, spawn};
+use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
+use crate::cluster::instances::ServiceInstance;
+use crate::node::Node;
+use crate::service::instance::Service;
 
 /// How long [`ObjectHub::confirmed`] waits.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,20 +13,18 @@
 //!
 //! The page [Shared state](crate::guide::shared_state) says what is promised and what is not.
 
-// This folder uses only the public APIs of nebula and macula, and the folder `builtin`.
-
 mod encoded;
 mod error;
 mod handle;
 mod hub;
 mod metrics;
+mod node;
 mod objects;
 mod presence;
 mod protocol;
 mod replicated;
 
-use nebula::Node;
-
+use crate::node::Node;
 pub use error::SharedError;
 pub use handle::{Change, Key, SharedObject, Watch};
 pub use presence::{Presence, Tracked};
@@ -44,14 +42,11 @@ const MAX_RECEIVED_BYTES: usize = 2 * MAX_BYTES;
 #[deprecated(note = "write `node.persist_shared(..)`")]
 #[doc(hidden)]
 pub async fn persist(node: &Node, dir: impl Into<std::path::PathBuf>) -> Result<(), SharedError> {
-    replicated::persist(node, dir.into()).await
+    node.persist_shared(dir).await
 }
 
 #[deprecated(note = "write `node.shared(..)`")]
 #[doc(hidden)]
 pub fn open<T: SharedObject>(node: &Node, key: Key<T>) -> T {
-    // A node takes part in all kinds of objects, so that it has what others write to objects that it opens later.
-    presence::take_part(node);
-    replicated::take_part(node);
-    T::open(node, key)
+    node.shared(key)
 }

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
 
 use super::encoded::{Encoded, KeyForms};
 use super::metrics::ExchangeStats;
 use super::objects::{KeyEntries, ObjectTable};
+use crate::client::reply::NodeRef;
 
 /// The state of one kind of objects: the rules, without a clock, tasks or a network.
 pub(super) trait ExchangeProtocol: Send + 'static {

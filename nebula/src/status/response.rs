@@ -40,7 +40,8 @@ mod tests {
     fn response_names_no_node_when_a_call_failed() {
         let why = crate::client::error::candidate_report::CandidateReport::new("Stock", "take")
             .node("db-1", "is full");
-        let error: crate::CallError = crate::CallError::NoProvider(why);
+        let error: crate::client::error::CallError =
+            crate::client::error::CallError::NoProvider(why);
         let status = Status::from(error);
         assert!(status.to_string().contains("db-1"), "{status}");
         let shown = status.public();

@@ -218,7 +218,7 @@ mod calls {
 
     #[test]
     fn status_of_a_program_error_is_internal() {
-        let error = crate::Error::msg("no cookie");
+        let error = crate::error::Error::msg("no cookie");
         assert_eq!(error.status().to_string(), "internal_error (500): no cookie");
         assert!(error.shown().is_none());
         let nobody = NoTarget(CandidateReport::new("Users", "find").node("db@h1", "down"));
@@ -229,8 +229,7 @@ mod calls {
     mod several {
         use super::*;
         use crate::client::error::fanout_error::{FirstError, QuorumError};
-        use crate::client::reply::Replies;
-        use crate::client::reply::{Entry, NodeRef};
+        use crate::client::reply::{Entry, NodeRef, Replies};
 
         type CallResult = Result<u8, CallError<Status>>;
 

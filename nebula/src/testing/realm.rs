@@ -1,7 +1,7 @@
 //! Nodes with real sockets for a single test.
 
-use crate::Node;
 use crate::bootstrap::builder::NodeBuilder;
+use crate::node::Node;
 
 /// A realm with a random name and cookie, for tests with real sockets, threads and time.
 ///

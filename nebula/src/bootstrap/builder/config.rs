@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use macula::Reach;
 use nebula_config::{ConfigCell, ConfigChange, Schema, SectionDefinitions, SectionId, read_layers};
 use serde::de::value::SeqAccessDeserializer;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::NodeBuilder;
 use super::settings::NodeSettings;
-use crate::Reach;
 use crate::cluster::Topology;
 use crate::error::Result;
 

@@ -24,7 +24,7 @@ pub trait IntoDeclared<R> {
     message = "a `transparent` client cannot return the error `{Self}`",
     label = "needs `From<CallError>`, and serde's traits or `From<RemoteError>`",
     note = "derive `Serialize` and `Deserialize` for it, and add a variant for failed calls: \
-            `Call(#[from] nebula::CallError)`"
+            `Call(#[from] crate::client::error::CallError)`"
 )]
 pub trait FromCallError<E> {
     /// Converts the error.

@@ -360,9 +360,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::Node;
     use crate::client::error::attempt::AttemptLog;
     use crate::context::HandlerScope;
+    use crate::node::Node;
 
     #[tokio::test(start_paused = true)]
     async fn raw_call_fails_when_the_handler_that_makes_it_was_cancelled() {

@@ -11,7 +11,7 @@ use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::NodeInfo;
-use crate::contract::is_internal_service;
+use crate::contract::{LOCK_SERVICE, is_internal_service};
 
 /// How long a departure is kept.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -76,7 +76,7 @@ impl Departure {
             tags: node.tags().iter().cloned().collect(),
             services: own_services(node).map(str::to_owned).collect(),
             was_relay: node.is_relay(),
-            was_voter: node.services().any(|name| name == crate::lock::contract::SERVICE),
+            was_voter: node.services().any(|name| name == LOCK_SERVICE),
             uptime: node.runtime().map_or(Duration::ZERO, |runtime| runtime.uptime),
             replaced_by: None,
             is_forgotten: false,

@@ -5,9 +5,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::NodeId;
 use crate::context::Caller;
 
 /// A rule that allows or denies methods to callers.

@@ -10,8 +10,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
-use nebula::call::NodeRef;
-use nebula::{NodeId, TraceContext};
+use macula::identity::NodeId;
+
+use crate::client::reply::NodeRef;
+use crate::context::trace::TraceContext;
 
 /// The maximum number of publishers whose losses are counted separately, in a subscription that nobody
 /// reads.

@@ -13,8 +13,9 @@
 use std::cell::Cell;
 
 use bytes::{Buf, BufMut, Bytes};
-use nebula::TraceContext;
-use nebula::codec::Format;
+use nebula_codec::Format;
+
+use crate::context::trace::TraceContext;
 
 /// The length of the number of an event.
 const NUMBER: usize = 8;

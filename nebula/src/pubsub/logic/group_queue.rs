@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::SystemTime;
 
-use nebula::NodeId;
+use macula::identity::NodeId;
 
 use super::frames::EncodedEvent;
 use super::peer_queue::{MAX_BYTES, MAX_EVENTS};
@@ -394,8 +394,8 @@ impl WorkerLoad {
 mod tests {
     use std::time::{Duration, SystemTime};
 
-    use nebula::NodeId;
-    use nebula::codec::Format;
+    use macula::identity::NodeId;
+    use nebula_codec::Format;
     use tokio::time::Instant;
 
     use super::super::receipt::receipt;

@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     fn key(text: &str) -> Bytes {
-        nebula::codec::encode(&text.to_owned(), nebula::codec::Format::Postcard).unwrap()
+        crate::codec::encode(&text.to_owned(), nebula_codec::Format::Postcard).unwrap()
     }
 
     fn only<const N: usize>(keys: [&str; N]) -> KeySelection {

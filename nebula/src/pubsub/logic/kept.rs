@@ -122,7 +122,7 @@ impl NewestEventTimes {
 
 #[cfg(test)]
 mod tests {
-    use nebula::codec::Format;
+    use nebula_codec::Format;
 
     use super::super::frames::tests::encoded;
     use super::*;

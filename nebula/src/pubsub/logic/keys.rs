@@ -9,8 +9,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use nebula::codec::{self, CodecError, Format, Wire};
+use nebula_codec::Format;
 use nebula_codec::keys::{clear_negative_zeros, has_list};
+use nebula_codec::wire::Wire;
+
+use crate::codec::{self, CodecError};
 
 /// The maximum length of a pattern, in bytes.
 const MAX_BYTES: usize = 1024;

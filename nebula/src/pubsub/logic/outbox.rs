@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
 use tokio::sync::Notify;
 
 use super::frames::EncodedEvent;
@@ -17,6 +16,7 @@ use super::kept::LastEvents;
 use super::peer_queue::{PeerQueue, SendSession};
 use super::receipt::{Receipt, ReceiptSender, receipt};
 use super::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
+use crate::client::reply::NodeRef;
 use crate::pubsub::tap::TapSender;
 
 /// The maximum number of groups that events of one type go to.

@@ -326,7 +326,7 @@ impl PeerQueue {
 
 #[cfg(test)]
 mod tests {
-    use nebula::codec::Format;
+    use nebula_codec::Format;
 
     use super::super::frames::tests::encoded;
     use super::*;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use macula::directory::{NodeStatus, View};
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
+
+use crate::client::reply::NodeRef;
 
 /// The begin of the name of each service that receives events.
 const PREFIX: &str = "event:";

@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use nebula::call::NodeRef;
 use serde::{Deserialize, Serialize};
 
 use super::state::{EntryPlace, PresenceTable, cost};
+use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 
 /// The number of removals that are always kept. Beyond it, as many are kept as there are entries.

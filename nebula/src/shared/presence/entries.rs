@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds as _};
 use std::sync::Arc;
 
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
 
+use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 use crate::shared::objects::KeyEntries;
 

@@ -19,10 +19,7 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use nebula::Node;
-use nebula::call::NodeRef;
-use nebula::codec::Wire;
-use nebula::pubsub::IntoKey;
+use nebula_codec::wire::Wire;
 
 use self::entries::PresenceEntries;
 use self::service::{SERVICE, presence_hub};
@@ -33,7 +30,10 @@ use super::handle::{KeyChange, ObjectHandle, WatchedObject as _, impl_shared_obj
 use super::hub::ObjectHub;
 use super::protocol::ExchangeProtocol as _;
 use super::{Change, Key, SharedError, Watch};
+use crate::builtin::key::IntoKey;
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
+use crate::client::reply::NodeRef;
+use crate::node::Node;
 
 /// Who is there: entries that exist for as long as somebody holds them, on all nodes.
 ///

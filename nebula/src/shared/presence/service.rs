@@ -3,11 +3,16 @@
 use std::sync::Arc;
 use std::task::{Context as Task, Poll};
 
-use nebula::call::{CallError, NodeRef};
-use nebula::{Context, Node, NodeId, Service, api, service};
+use macula::identity::NodeId;
+use macula_macros::{api, service};
 
 use super::state::{Answer, Message, PresenceState};
 use crate::builtin::{StopHook, other_services_stopped, spawn};
+use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
+use crate::context::Context;
+use crate::node::Node;
+use crate::service::instance::Service;
 use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
 use crate::shared::hub::{ObjectHub, PeerClient};
 use crate::shared::{MAX_RECEIVED_BYTES, SharedError};
@@ -32,7 +37,10 @@ pub(super) fn presence_hub(node: &Node) -> Arc<ObjectHub<PresenceState>> {
 
 /// Ends the exchange because the node stops. The services of the application may use the objects until they have
 /// stopped too.
-async fn finish(hub: Arc<ObjectHub<PresenceState>>, node: Option<Node>) -> nebula::Result<()> {
+async fn finish(
+    hub: Arc<ObjectHub<PresenceState>>,
+    node: Option<Node>,
+) -> crate::error::Result<()> {
     if let Some(node) = node {
         other_services_stopped(&node).await;
     }

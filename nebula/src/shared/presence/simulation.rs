@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::state::{EntryPlace, Message, PresenceState};
+use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
 use crate::shared::protocol::{ExchangeProtocol as _, SendDecision};
 

@@ -9,12 +9,12 @@
 
 use std::sync::Arc;
 
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Batch, OwnEntries, ReceivedEntries};
 use super::entries::{PresenceEntries, PresenceEntry};
+use crate::client::reply::NodeRef;
 use crate::shared::encoded::{Encoded, KeyForms};
 use crate::shared::metrics::ExchangeStats;
 use crate::shared::objects::ObjectTable;

@@ -3,12 +3,12 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use nebula::Node;
-use nebula::codec::Wire;
-use nebula::pubsub::IntoKey;
+use nebula_codec::wire::Wire;
 
 use super::logic::versions::Kind;
 use super::object::{ReplicatedObject, ReplicatedWrite};
+use crate::builtin::key::IntoKey;
+use crate::node::Node;
 use crate::shared::encoded::{Encoded, KeyReader};
 use crate::shared::handle::private::OpenObject;
 use crate::shared::handle::{WatchedObject as _, impl_shared_object};

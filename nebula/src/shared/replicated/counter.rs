@@ -5,12 +5,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use nebula::Node;
-
 use super::logic::replica::Replica;
 use super::logic::store::read_number;
 use super::logic::versions::{Kind, ObjectId, ValuePlace};
 use super::object::{ReplicatedObject, ReplicatedWrite};
+use crate::node::Node;
 use crate::shared::encoded::{Encoded, KeyReader};
 use crate::shared::handle::KeyChange;
 use crate::shared::handle::private::OpenObject;

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nebula::Node;
-use nebula::codec::{self, Format};
+use nebula_codec::Format;
 use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
@@ -21,6 +20,8 @@ use super::logic::versions::{Delta, DeltaBuilder, ObjectId, Removed, Seen, Value
 use super::service::{ReplicatedHub, SERVICE, finish};
 use super::steps::{STEP, repeat};
 use crate::builtin::{StopHook, run_in_task, spawn};
+use crate::codec;
+use crate::node::Node;
 use crate::shared::SharedError;
 use crate::shared::encoded::Encoded;
 use crate::shared::protocol::ExchangeProtocol as _;
@@ -217,7 +218,7 @@ impl DiskCopy {
 }
 
 /// Writes the rest before the node stops.
-async fn save_rest(copy: Arc<DiskCopy>, node: Option<Node>) -> nebula::Result<()> {
+async fn save_rest(copy: Arc<DiskCopy>, node: Option<Node>) -> crate::error::Result<()> {
     // Afterwards, nothing is written to the objects any more, so nothing is missing on disk.
     finish(Arc::clone(&copy.hub), node).await?;
     Ok(copy.finish().await?)

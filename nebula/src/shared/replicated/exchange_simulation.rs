@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -12,6 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::logic::exchange::{Answer, Message, ReplicatedState};
 use super::logic::replica::Replica;
 use super::logic::versions::{Kind, ObjectId, ValuePlace};
+use crate::client::reply::NodeRef;
 use crate::shared::protocol::{ExchangeProtocol as _, SendDecision};
 
 struct World {

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use macula::directory::NodeStatus;
+use macula::identity::NodeId;
 use macula::sync::Mutex;
-use nebula::call::{CallError, NodeRef};
-use nebula::codec::{self, CodecError, Format};
-use nebula::{Node, NodeId};
+use nebula_codec::Format;
 use rand::seq::SliceRandom as _;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
@@ -19,6 +18,10 @@ use super::logic::merge::MergeError;
 use super::logic::versions::{Delta, Seen};
 use super::service::{FirstPiece, ReplicaContractClient, ReplicatedHub, SERVICE};
 use crate::builtin::{DIRECTORY_TIMEOUT, others_serving};
+use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
+use crate::codec::{self, CodecError};
+use crate::node::Node;
 use crate::shared::MAX_RECEIVED_BYTES;
 
 /// The pause between comparisons with another node; up to a quarter more or less, so that nodes which started

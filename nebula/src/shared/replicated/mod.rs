@@ -25,8 +25,7 @@ mod service;
 mod simulation;
 mod steps;
 
-use nebula::Node;
-
+use crate::node::Node;
 pub use collections::{Map, Register, Set, SetChange};
 pub use counter::Counter;
 #[cfg(feature = "persist")]

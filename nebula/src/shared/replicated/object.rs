@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::task::{Context as Task, Poll, ready};
 use std::time::SystemTime;
 
-use nebula::Node;
-
 use super::logic::exchange::ReplicatedState;
 use super::logic::versions::{Kind, ObjectId, ValuePlace};
 use super::service::{ReplicatedHub, SERVICE};
 use crate::builtin::{others_serving, since_epoch};
+use crate::node::Node;
 use crate::shared::SharedError;
 use crate::shared::encoded::{Encoded, KeyForms, KeyReader};
 use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use macula::directory::NodeStatus;
-use nebula::call::{CallError, NodeRef};
-use nebula::{Context, Node, NodeId, Service, api, service};
+use macula::identity::NodeId;
+use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep};
@@ -19,6 +19,11 @@ use super::logic::exchange::{Answer, Message, ReplicatedState};
 use super::logic::replica::Replica;
 use super::logic::versions::Seen;
 use crate::builtin::{DIRECTORY_TIMEOUT, StopHook, other_services_stopped, since_epoch, spawn};
+use crate::client::error::CallError;
+use crate::client::reply::NodeRef;
+use crate::context::Context;
+use crate::node::Node;
+use crate::service::instance::Service;
 use crate::shared::SharedError;
 use crate::shared::hub::{ObjectHub, PeerClient};
 use crate::shared::protocol::ExchangeProtocol as _;
@@ -189,7 +194,10 @@ async fn hand_over_replica(node: &Node) {
 
 /// Ends the exchange because the node stops. The services of the application may use the objects until they have
 /// stopped too.
-pub(super) async fn finish(hub: Arc<ReplicatedHub>, node: Option<Node>) -> nebula::Result<()> {
+pub(super) async fn finish(
+    hub: Arc<ReplicatedHub>,
+    node: Option<Node>,
+) -> crate::error::Result<()> {
     if let Some(node) = node {
         other_services_stopped(&node).await;
         wait_for_others(&hub, &node, true).await;

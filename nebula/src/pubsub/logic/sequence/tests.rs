@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use nebula::codec::Format;
+use nebula_codec::Format;
 use proptest::prelude::*;
 
 use super::super::frames::tests::encoded;

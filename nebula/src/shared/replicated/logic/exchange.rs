@@ -7,14 +7,14 @@
 
 use std::sync::Arc;
 
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::leaving::{HandOverProgress, HandOverState, SyncSources};
 use super::merge::{MAX_COUNT, Merge, MergeError};
 use super::replica::Replica;
 use super::versions::{Delta, ObjectId, Seen, Version};
+use crate::client::reply::NodeRef;
 use crate::shared::MAX_RECEIVED_BYTES;
 use crate::shared::encoded::{Encoded, KeyForms};
 use crate::shared::metrics::ExchangeStats;

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use nebula::NodeId;
-use nebula::call::NodeRef;
+use macula::identity::NodeId;
 
 use super::exchange::Answer;
 use super::replica::Replica;
 use super::versions::{Delta, Seen};
+use crate::client::reply::NodeRef;
 
 /// The most bytes that a node sends in one message when others cannot fetch them any more.
 const MAX_LAST_BYTES: usize = 8 << 20;

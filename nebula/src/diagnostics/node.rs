@@ -1,21 +1,18 @@
 //! Questions of operators.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use macula::identity::NodeId;
 
-use crate::client::calling_node::in_runtime;
 use crate::client::error::CallError;
-use crate::diagnostics::{ClusterHistory, NodeReport, PastFigures, ask};
 #[cfg(feature = "json")]
 use crate::diagnostics::{EventWatch, describe_event};
+use crate::diagnostics::{NodeReport, ask};
 use crate::keyed::ObjectsReport;
-use crate::node::Node;
 use crate::node::cluster::ClusterHandle;
-use crate::node::history::NodeHistory;
+use crate::node::history::ClusterHistory;
+use crate::node::history::figures::PastFigures;
 
 impl ClusterHandle<'_> {
     /// Asks a node what it has done lately: the calls that it has served, those of its own that failed, the events that it

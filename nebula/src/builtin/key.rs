@@ -1,0 +1,44 @@
+//! Keys of events and of shared state, as callers pass them.
+
+use std::borrow::Cow;
+
+/// A value that can be written where a key of the type `K` is expected: a `K`, a `&K`, or a `&str`
+/// for a text key.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` is no key of the type `{K}`",
+    label = "the key has the type `{K}`"
+)]
+pub trait IntoKey<K> {
+    /// Calls `read` with the key.
+    fn with_key<R>(self, read: impl FnOnce(&K) -> R) -> R;
+}
+
+impl<K> IntoKey<K> for K {
+    fn with_key<R>(self, read: impl FnOnce(&K) -> R) -> R {
+        read(&self)
+    }
+}
+
+impl<K> IntoKey<K> for &K {
+    fn with_key<R>(self, read: impl FnOnce(&K) -> R) -> R {
+        read(self)
+    }
+}
+
+impl IntoKey<String> for &str {
+    fn with_key<R>(self, read: impl FnOnce(&String) -> R) -> R {
+        read(&self.to_owned())
+    }
+}
+
+impl IntoKey<Box<str>> for &str {
+    fn with_key<R>(self, read: impl FnOnce(&Box<str>) -> R) -> R {
+        read(&self.into())
+    }
+}
+
+impl IntoKey<Cow<'static, str>> for &str {
+    fn with_key<R>(self, read: impl FnOnce(&Cow<'static, str>) -> R) -> R {
+        read(&Cow::Owned(self.to_owned()))
+    }
+}

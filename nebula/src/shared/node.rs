@@ -1,0 +1,52 @@
+//! The methods of a node for shared state.
+
+use super::handle::{Key, SharedObject};
+use super::{presence, replicated};
+use crate::node::Node;
+
+impl Node {
+    /// Opens an object that all nodes share, such as a [`Presence`](crate::shared::Presence). The first call
+    /// starts the exchange with the other nodes that use such objects.
+    ///
+    /// ```no_run
+    /// use nebula::shared::{Key, Presence};
+    ///
+    /// const ONLINE: Key<Presence<u64, String>> = Key::new("online");
+    ///
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// let online = node.shared(ONLINE);
+    /// let phone = online.track(42, "phone".into())?;
+    /// println!("{} users are here", online.len());
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn shared<T: SharedObject>(&self, key: Key<T>) -> T {
+        // A node takes part in all kinds of objects, so that it has what others write to objects that it opens later.
+        presence::take_part(self);
+        replicated::take_part(self);
+        T::open(self, key)
+    }
+
+    /// Keeps a copy of all shared counters, registers, sets and maps in a directory of this node, and first
+    /// loads what is there. So they survive that all nodes stop or crash, but for the last second before a
+    /// crash. Needs the feature `persist`.
+    ///
+    /// ```no_run
+    /// # async fn example(node: &nebula::Node) -> nebula::Result<()> {
+    /// node.persist_shared("/var/lib/shop/web-1").await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`SharedError::Storage`](crate::shared::SharedError::Storage): the directory cannot be used, or another
+    /// node uses it.
+    #[cfg(feature = "persist")]
+    pub async fn persist_shared(
+        &self,
+        dir: impl Into<std::path::PathBuf>,
+    ) -> Result<(), super::error::SharedError> {
+        replicated::persist(self, dir.into()).await
+    }
+}
