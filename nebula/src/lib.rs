@@ -124,8 +124,6 @@ pub mod registry;
 pub mod remote_error;
 mod service;
 pub mod shared;
-#[cfg(test)]
-mod sim;
 pub mod status;
 pub mod stream;
 #[cfg(feature = "testing")]

@@ -33,6 +33,8 @@ pub(crate) mod plan;
 #[cfg(feature = "json")]
 pub(crate) mod raw;
 pub(crate) mod reply;
+#[cfg(test)]
+mod sim;
 pub(crate) mod state;
 pub(crate) mod stored;
 pub(crate) mod strategy;

@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// While another node runs the service, it is paused here without having been started. So an operator can still
 /// deactivate it, and then this node does not take part.
 #[derive(Debug)]
-pub struct Election {
+pub(crate) struct Election {
     lock: SingletonLock,
     /// Whether the service starts paused, and takes part when it is activated.
     is_paused: bool,
@@ -41,14 +41,14 @@ type SingletonLock = Arc<watch::Sender<Option<Arc<Lock>>>>;
 
 impl Election {
     /// Prepares a service. It must be started before the election [begins](Self::begin).
-    pub fn prepare(service: Service, is_paused: bool) -> (Self, Service) {
+    pub(crate) fn prepare(service: Service, is_paused: bool) -> (Self, Service) {
         let lock = SingletonLock::default();
         let service = service.plugin(Singleton(Arc::clone(&lock))).paused();
         (Self { lock, is_paused }, service)
     }
 
     /// Takes part in the election until the service or the node is stopped.
-    pub fn begin(self, node: &Node, service: &ServiceHandle) {
+    pub(crate) fn begin(self, node: &Node, service: &ServiceHandle) {
         set_standby(service, !self.is_paused);
         spawn(node, self.run(node.clone(), service.clone()));
     }
@@ -145,7 +145,7 @@ fn set_standby(service: &ServiceHandle, stands_by: bool) {
 }
 
 /// See [`ServiceHandle::stands_by`].
-pub fn stands_by(service: &ServiceHandle) -> bool {
+pub(crate) fn stands_by(service: &ServiceHandle) -> bool {
     let waits = service.extensions().get::<StandbyMarker>().is_some();
     waits && service.is_live() && !cfg!(mutant = "standby_is_not_ready")
 }

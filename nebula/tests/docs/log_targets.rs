@@ -4,7 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::page::{files, read};
 
-const CRATES: [&str; 7] = [
+const CRATES: [&str; 12] = [
+    "internal/codec",
+    "internal/config",
+    "internal/schema",
+    "internal/supervisor",
+    "internal/util",
     "macula",
     "nebula",
     "nebula-cli",

@@ -104,7 +104,7 @@ fn guide_has_the_fields_and_defaults_of_limits() {
 
 /// The keys that a structure of the configuration file accepts.
 fn keys(structure: &str) -> Names {
-    let source = read("nebula/src/node/builder/config.rs");
+    let source = read("nebula/src/bootstrap/builder/config.rs");
     let fields = between(&source, &format!("struct {structure} {{"), "}").lines();
     fields.filter_map(|line| Some(line.split_once(": ")?.0.trim().to_owned())).collect()
 }
@@ -123,7 +123,7 @@ fn guide_has_the_keys_of_the_configuration() {
 
 #[test]
 fn documentation_of_config_file_has_the_keys_of_the_configuration() {
-    let source = read("nebula/src/node/builder/config.rs");
+    let source = read("nebula/src/bootstrap/builder/config.rs");
     let documented = names([between(&source, "the methods of this builder:", "The fields of")]);
     assert_same("config_file", &documented, &keys("SettingOverrides"));
 }

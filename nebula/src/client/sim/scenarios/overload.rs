@@ -5,11 +5,11 @@
 //! late that they reach their deadlines while they run. Calls that cannot finish in time are
 //! therefore refused instead of queued, and throughput is as high as with a short queue.
 
+use crate::client::sim::call::{CallMode, Plan};
+use crate::client::sim::cluster::Cluster;
+use crate::client::sim::seeds;
+use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
-use crate::sim::call::{CallMode, Plan};
-use crate::sim::cluster::Cluster;
-use crate::sim::seeds;
-use crate::sim::world::{MS, SECOND, Time};
 
 const HARM: Time = SECOND;
 /// All calls that are queued when the overload ends have finished or expired by then.

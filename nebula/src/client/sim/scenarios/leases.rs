@@ -3,12 +3,12 @@
 use rand::RngExt;
 
 use super::votes::random_faults;
+use crate::client::sim::call::{CallMode, Plan};
+use crate::client::sim::cluster::Cluster;
+use crate::client::sim::seeds;
+use crate::client::sim::server::Health;
+use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
-use crate::sim::call::{CallMode, Plan};
-use crate::sim::cluster::Cluster;
-use crate::sim::seeds;
-use crate::sim::server::Health;
-use crate::sim::world::{MS, SECOND, Time};
 
 /// Calls with a timeout of 60 ms that can be extended by 300 ms. The invariants check that the
 /// caller waits for extended calls and receives their responses while the server is up, and that

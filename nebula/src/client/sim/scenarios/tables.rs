@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
+use crate::client::sim::caller::id;
+use crate::client::sim::seeds;
 use crate::cluster::{NodeFacts, NodeInfo, Nodes, Selector, node, tag};
-use crate::sim::caller::id;
-use crate::sim::seeds;
 
 const TAGS: [&str; 4] = ["a", "b", "c", "two words"];
 const NAMES: [&str; 3] = ["x", "y", "x-1"];

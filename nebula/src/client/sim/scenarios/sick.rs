@@ -3,13 +3,13 @@
 use rand::RngExt;
 
 use crate::client::error::attempt::Executed;
+use crate::client::sim::call::{CallMode, CallState, Plan};
+use crate::client::sim::cluster::Cluster;
+use crate::client::sim::figures::at_most;
+use crate::client::sim::seeds;
+use crate::client::sim::server::Health;
+use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
-use crate::sim::call::{CallMode, CallState, Plan};
-use crate::sim::cluster::Cluster;
-use crate::sim::figures::at_most;
-use crate::sim::seeds;
-use crate::sim::server::Health;
-use crate::sim::world::{MS, SECOND, Time};
 
 /// The start and the duration of the fault.
 const HURT: Time = SECOND;

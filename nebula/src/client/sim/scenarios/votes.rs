@@ -4,11 +4,11 @@
 
 use rand::RngExt;
 
-use crate::sim::call::{CallMode, Plan};
-use crate::sim::cluster::Cluster;
-use crate::sim::seeds;
-use crate::sim::server::Health;
-use crate::sim::world::{MS, SECOND, Time};
+use crate::client::sim::call::{CallMode, Plan};
+use crate::client::sim::cluster::Cluster;
+use crate::client::sim::seeds;
+use crate::client::sim::server::Health;
+use crate::client::sim::world::{MS, SECOND, Time};
 
 pub(super) fn plan(seed: u64, idempotent: bool) -> Plan {
     let modes = [

@@ -1,11 +1,11 @@
 //! Equal servers under a constant load: the distribution of calls by each policy.
 
+use crate::client::sim::call::{CallMode, Plan};
+use crate::client::sim::cluster::Cluster;
+use crate::client::sim::figures::{at_most, permille};
+use crate::client::sim::seeds;
+use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
-use crate::sim::call::{CallMode, Plan};
-use crate::sim::cluster::Cluster;
-use crate::sim::figures::{at_most, permille};
-use crate::sim::seeds;
-use crate::sim::world::{MS, SECOND, Time};
 
 /// Runs for this time, and then until all calls have ended.
 fn steady(seed: u64, plan: Plan, time: Time) -> Result<Cluster, String> {

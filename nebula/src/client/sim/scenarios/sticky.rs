@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::sim::call::{CallMode, Plan};
-use crate::sim::cluster::Cluster;
-use crate::sim::figures::at_most;
-use crate::sim::seeds;
-use crate::sim::server::Health;
-use crate::sim::world::{MS, SECOND, Time};
+use crate::client::sim::call::{CallMode, Plan};
+use crate::client::sim::cluster::Cluster;
+use crate::client::sim::figures::at_most;
+use crate::client::sim::seeds;
+use crate::client::sim::server::Health;
+use crate::client::sim::world::{MS, SECOND, Time};
 
 const KEYS: u64 = 60;
 const SERVERS: usize = 5;

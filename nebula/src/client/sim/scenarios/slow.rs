@@ -1,12 +1,12 @@
 //! One slow server.
 
+use crate::client::sim::call::{CallMode, Plan};
+use crate::client::sim::cluster::Cluster;
+use crate::client::sim::figures::{at_most, permille};
+use crate::client::sim::seeds;
+use crate::client::sim::server::Health;
+use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
-use crate::sim::call::{CallMode, Plan};
-use crate::sim::cluster::Cluster;
-use crate::sim::figures::{at_most, permille};
-use crate::sim::seeds;
-use crate::sim::server::Health;
-use crate::sim::world::{MS, SECOND, Time};
 
 /// Ten times slower than the three others, at half of the total capacity.
 #[test]

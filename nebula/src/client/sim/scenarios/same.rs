@@ -3,11 +3,11 @@
 use rand::RngExt;
 
 use super::votes::random_faults;
+use crate::client::sim::call::{CallMode, Plan};
+use crate::client::sim::cluster::Cluster;
+use crate::client::sim::seeds;
+use crate::client::sim::world::{MS, SECOND, Time};
 use crate::contract::policy::Policy;
-use crate::sim::call::{CallMode, Plan};
-use crate::sim::cluster::Cluster;
-use crate::sim::seeds;
-use crate::sim::world::{MS, SECOND, Time};
 
 fn plan(seed: u64, traced: bool) -> Plan {
     let modes = [
