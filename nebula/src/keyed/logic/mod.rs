@@ -6,5 +6,4 @@
 
 pub(crate) mod claims;
 pub(crate) mod peers;
-mod recency;
 pub(crate) mod table;

@@ -8,8 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hashlink::LinkedHashSet;
+
 use super::peers::{Member, Peers};
-use super::recency::Recency;
 
 /// The most calls that wait for one object.
 pub(crate) const MAX_WAITING: usize = 64;
@@ -143,7 +144,8 @@ pub(crate) struct Table<N: Member, O, W> {
     ids: KeyIndex,
     pub(super) slots: Vec<Option<Entry<N, O, W>>>,
     vacant: Vec<u32>,
-    idle: Recency,
+    /// The idle objects, least recently used first.
+    idle: LinkedHashSet<u32>,
     /// The number of entries with `leaving`.
     leaving: usize,
     /// The entries whose objects are to be ended. One may be listed twice.
@@ -164,7 +166,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             ids: KeyIndex::new(),
             slots: Vec::new(),
             vacant: Vec::new(),
-            idle: Recency::default(),
+            idle: LinkedHashSet::new(),
             leaving: 0,
             endings: VecDeque::new(),
         }
@@ -195,7 +197,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         self.now = now;
         self.peers.forget_old(now);
         let limit = self.settings.idle_after.saturating_add(TICK);
-        while let Some(id) = self.idle.oldest()
+        while let Some(id) = self.idle.front().copied()
             && self.entry(id).is_some_and(|entry| entry.unused(now) >= limit)
         {
             self.end(id, LeaveReason::Idle);
@@ -218,7 +220,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             && let Some(object) = entry.object.take()
         {
             entry.touch(now, 1);
-            self.idle.remove(id);
+            self.idle.remove(&id);
             return Arrival::Turn(id, Some(object));
         }
         if entry.leaving.is_some_and(LeaveReason::gives_up_key) {
@@ -257,7 +259,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             }
             (None, Some(object)) => {
                 entry.object = Some(object);
-                self.idle.push(id);
+                self.idle.insert(id);
                 None
             }
             (None, None) => {
@@ -278,7 +280,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
         if earlier.is_none() {
             self.leaving += 1;
             if is_idle {
-                self.idle.remove(id);
+                self.idle.remove(&id);
                 self.endings.push_back(id);
             }
         }
@@ -350,7 +352,7 @@ impl<N: Member, O, W: Waiter> Table<N, O, W> {
             return Arrival::TableFull;
         }
         if self.len() - self.leaving >= most {
-            let Some(oldest) = self.idle.oldest() else { return Arrival::TableFull };
+            let Some(oldest) = self.idle.front().copied() else { return Arrival::TableFull };
             self.end(oldest, LeaveReason::Crowded);
         }
         let id = self.vacant.pop().unwrap_or_else(|| {

@@ -9,9 +9,10 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::BTreeMap;
+use std::hash::RandomState;
 
 use bytes::Bytes;
+use hashlink::LinkedHashMap;
 
 /// The approximate overhead of an entry, in addition to its key and value.
 pub(crate) const OVERHEAD: usize = 192;
@@ -28,18 +29,14 @@ pub(crate) struct LruSizeLimits {
 /// An LRU cache; see the module.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiringLruCache {
-    entries: BTreeMap<Bytes, LruEntry>,
-    /// Keys in the order of their last use.
-    used: BTreeMap<u64, Bytes>,
-    /// The number of the next use.
-    next: u64,
+    /// Least recently used first. Callers choose the keys, so the hasher must resist collisions.
+    entries: LinkedHashMap<Bytes, LruEntry, RandomState>,
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct LruEntry {
     value: Bytes,
-    used: u64,
     inserted: u64,
     bytes: usize,
 }
@@ -51,12 +48,7 @@ impl ExpiringLruCache {
             self.remove(key);
             return None;
         }
-        let entry = self.entries.get_mut(key)?;
-        let key = self.used.remove(&entry.used)?;
-        entry.used = self.next;
-        self.used.insert(self.next, key);
-        self.next += 1;
-        Some(&entry.value)
+        Some(&self.entries.to_back(key)?.value)
     }
 
     /// Inserts a value, and replaces the previous one of its key.
@@ -67,23 +59,20 @@ impl ExpiringLruCache {
             return;
         }
         self.bytes += bytes;
-        self.used.insert(self.next, key.clone());
-        self.entries.insert(key, LruEntry { value, used: self.next, inserted: now, bytes });
-        self.next += 1;
+        self.entries.insert(key, LruEntry { value, inserted: now, bytes });
         self.shrink(bounds);
     }
 
     /// Removes the least recently used entries until the cache is within the bounds.
     pub(crate) fn shrink(&mut self, bounds: LruSizeLimits) {
         while self.entries.len() > bounds.entries || self.bytes > bounds.bytes {
-            let Some((_, key)) = self.used.pop_first() else { return };
-            self.remove(&key);
+            let Some((_, entry)) = self.entries.pop_front() else { return };
+            self.bytes -= entry.bytes;
         }
     }
 
     pub(crate) fn clear(&mut self) {
         self.entries.clear();
-        self.used.clear();
         self.bytes = 0;
     }
 
@@ -93,7 +82,6 @@ impl ExpiringLruCache {
 
     fn remove(&mut self, key: &[u8]) {
         if let Some(entry) = self.entries.remove(key) {
-            self.used.remove(&entry.used);
             self.bytes -= entry.bytes;
         }
     }
@@ -186,7 +174,6 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(lru.len(), model.len());
-                prop_assert_eq!(lru.used.len(), model.len());
                 prop_assert_eq!(lru.bytes, size(&model));
                 prop_assert!(lru.len() <= bounds.entries && lru.bytes <= bounds.bytes);
             }
