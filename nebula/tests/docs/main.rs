@@ -2,6 +2,7 @@
 //! The modules check the manual.
 
 mod contents;
+mod layers;
 mod links;
 mod log_targets;
 mod names;
@@ -77,7 +78,8 @@ const MACULA_CASES: [(&str, &[u8]); 2] = [
 ];
 
 /// The directories with the tests that the tables name.
-const ROOTS: [&str; 11] = [
+const ROOTS: [&str; 12] = [
+    "internal",
     "nebula-federation/tests",
     "nebula/tests",
     "nebula/src",

@@ -1,0 +1,79 @@
+//! Each top-level module of `nebula/src` imports only those below it in the table of the
+//! architecture page.
+
+use std::collections::BTreeMap;
+
+use crate::page::{Page, code, files, read};
+
+/// The layer of each module, counted from the top. Modules in one row are independent.
+fn layers() -> BTreeMap<String, usize> {
+    let tables = Page::read("docs/architecture.md").tables();
+    let table = tables.iter().find(|table| table.header[0] == "module").unwrap();
+    let rows = table.column("module").into_iter().enumerate();
+    let modules = rows.flat_map(|(layer, cell)| code(cell).map(move |name| (name, layer)));
+    modules.map(|(name, layer)| (module_name(name).to_owned(), layer)).collect()
+}
+
+fn module_name(file: &str) -> &str {
+    file.split(['/', '.']).next().unwrap()
+}
+
+/// The top-level names that the product code of a file uses. `depth` is the number of `super`s that
+/// lead to the root. An import of a whole group, `crate::{..}`, gives an empty name.
+fn imports(source: &str, depth: usize) -> Vec<String> {
+    let product = source.lines().take_while(|line| !line.ends_with("mod tests {"));
+    let product = product.filter(|line| !line.trim_start().starts_with("//"));
+    let roots = ["crate::".to_owned(), "nebula::".to_owned(), "super::".repeat(depth)];
+    let mut names = Vec::new();
+    for line in product {
+        for root in &roots {
+            // A log target is a string, and `pub(crate)` has no `::`.
+            let paths = line.match_indices(root.as_str()).filter(|(at, _)| {
+                !line[..*at].ends_with(|c: char| c.is_alphanumeric() || "_:\"`".contains(c))
+            });
+            let name = |(at, _)| {
+                let rest: &str = &line[at + root.len()..];
+                rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap().to_owned()
+            };
+            names.extend(paths.map(name));
+        }
+    }
+    names
+}
+
+#[test]
+fn no_module_imports_one_above_it() {
+    let (layers, mut upward) = (layers(), Vec::new());
+    for file in files("nebula/src", ".rs") {
+        let path = file.strip_prefix("nebula/src/").unwrap();
+        let parts = Vec::from_iter(path.trim_end_matches(".rs").split('/'));
+        if parts.iter().any(|part| ["tests", "sim"].contains(part)) {
+            continue;
+        }
+        let own = parts[0];
+        let layer = *layers.get(own).unwrap_or_else(|| panic!("the page lacks `{own}`"));
+        let depth = parts.len() - usize::from(parts.ends_with(&["mod"]));
+        // The top row re-exports everything, and the root's re-exports belong to it.
+        let is_below = |name: &String| layers.get(name).is_some_and(|other| *other > layer);
+        let names = imports(&read(&file), depth).into_iter();
+        let names = names.filter(|name| layer > 0 && name != own && !is_below(name));
+        upward.extend(names.map(|name| format!("{path} imports `crate::{name}`")));
+    }
+    assert!(upward.is_empty(), "import from a lower module, or move the item: {upward:#?}");
+}
+
+#[test]
+fn imports_are_found_in_all_their_forms() {
+    let source = r#"
+use crate::node::Node;
+use crate::{Node, Service};
+use super::super::client::Call;
+use super::sibling::Item;
+/// See [`crate::Node`].
+fn f() { nebula::lock::lock(); warn!(target: "nebula::pubsub", "x"); nebula_util::text::Safe(""); }
+#[cfg(test)]
+mod tests {
+    use crate::testing::TestRealm;
+"#;
+    assert_eq!(imports(source, 2), ["node", "", "client", "lock"]);
+}
