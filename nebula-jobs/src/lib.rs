@@ -1,6 +1,6 @@
 //! Keeps calls of nebula services in Postgres until they have run.
 //!
-//! A job runs at least once, so **a mail may be sent twice**. The page "Stored jobs" of the manual,
+//! A job runs at least once, so **a mail may be sent twice**. The page "Background jobs" of the manual,
 //! `nebula::guide::jobs`, has the promises. Begin with `Jobs`.
 //!
 //! # Cargo features

@@ -53,8 +53,8 @@
 //! | send many items or a file | [`stream`] | [Streams](guide::streams) |
 //! | publish and subscribe | [`#[event]`](macro@event), [`pubsub`] | [Events](guide::events) |
 //! | share state between nodes | [`shared`] | [Shared state](guide::shared_state) |
-//! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks and jobs](guide::locks) |
-//! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`call::StoredCall`] | [Stored jobs](guide::jobs) |
+//! | do something on one node at a time | [`lock`], [`Node::every`] | [Locks](guide::locks) |
+//! | keep a call in Postgres until it has run | the crate `nebula-jobs`, [`call::StoredCall`] | [Background jobs](guide::jobs) |
 //! | have one object for each user, room or order | [`Service::keyed`], [`keyed`] | [Keyed services](guide::keyed) |
 //! | add middleware | [`plugins`], [`plugin`](mod@plugin), [`intercept`] | [Plugins](guide::plugins) |
 //! | change the settings of a running service | [`config`] | [Service configuration](guide::service_configuration) |

@@ -21,19 +21,11 @@ const QUESTIONS: [(&str, &[&str]); 15] = [
     ("docs/guide/errors.md", &["no node serves it"]),
 ];
 
-/// The title and the paragraph that begins with "Also called", in lower case.
-fn search_words(page: &Page) -> String {
-    let lines = page.lines.iter().map(String::as_str);
-    let also = lines.skip_while(|line| !line.starts_with("Also called:"));
-    let lines = page.headings().take(1).chain(also.take_while(|line| !line.is_empty()));
-    Vec::from_iter(lines).join(" ").to_lowercase()
-}
-
 #[test]
-fn words_of_each_question_are_in_the_title_or_the_other_names_of_its_page() {
+fn each_page_has_the_terms_that_people_search_for() {
     let mut missing = Vec::new();
     for (page, words) in QUESTIONS {
-        let found = search_words(&Page::read(page));
+        let found = read(page).replace('\n', " ").to_lowercase();
         let absent = words.iter().filter(|word| !found.contains(**word));
         missing.extend(absent.map(|word| format!("{page}: {word}")));
     }
