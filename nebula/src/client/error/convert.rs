@@ -38,6 +38,9 @@ impl CallError {
     /// Returns `None` for the method's own error, which means that the method ran. That includes
     /// the failure of a call that the handler made, because only its message is sent on.
     ///
+    /// Your own error type must return the `CallError` as its `source()`, which thiserror's
+    /// `#[error(transparent)]` does not do.
+    ///
     /// ```
     /// use nebula::{CallError, Executed};
     ///

@@ -43,7 +43,7 @@ enum StoreError {
     Driver(#[serde(with = "nebula::remote_error::via_io")] DriverError),
     #[error(transparent)]
     Parse(RemoteError),
-    #[error(transparent)]
+    #[error("remote call failed")]
     Call(#[from] CallError),
 }
 
@@ -178,7 +178,9 @@ async fn failed_call_is_found_in_each_error_type() {
         let io = service.io().await.unwrap_err();
         assert_eq!(io.kind(), ErrorKind::NotConnected);
         assert_eq!(executed(CallError::find(&SaveError(io))), no);
-        assert!(matches!(service.variant(0).await, Err(StoreError::Call(_))));
+        let own = service.variant(0).await.unwrap_err();
+        assert!(matches!(own, StoreError::Call(_)));
+        assert_eq!(executed(CallError::find(&anyhow::Error::new(own))), no);
         assert!(service.text().await.unwrap_err().contains("Fails.text"));
     }
     let nodes = pair::<OpaqueClient>(Broken).await;
