@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use crate::client::calling_node::{CallingNode, in_runtime};
 use crate::error::{Error, Result};
-#[cfg(feature = "testing")]
 use crate::node::signals::nth;
 use crate::node::{Node, SharedNodeState};
+#[cfg(feature = "testing")]
 use crate::service::instance::ServiceHandle;
 use crate::service::serving_node::ServingNode;
 

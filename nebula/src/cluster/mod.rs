@@ -12,11 +12,11 @@ pub(crate) mod routes;
 pub(crate) mod sample;
 pub(crate) mod topology_cell;
 
+pub(crate) use macula_selector::short_name;
 pub use macula_selector::topology::TopologyError;
 pub use macula_selector::{
     Selector, SelectorFault, SelectorParseError, UnknownInSelector, node, parse, tag,
 };
-pub(crate) use macula_selector::{closest, short_name};
 
 pub use logic::conflict::TopologyConflict;
 pub use logic::runtime::Runtime;

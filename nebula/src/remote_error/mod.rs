@@ -210,7 +210,7 @@ pub mod via_io {
 
     use serde::Deserializer;
 
-    pub use super::serialize;
+    pub use crate::remote_error::serialize;
 
     /// Rebuilds an error from an [`io::Error`] that holds the [`RemoteError`](super::RemoteError).
     ///
@@ -220,6 +220,6 @@ pub mod via_io {
     pub fn deserialize<'de, E: From<io::Error>, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<E, D::Error> {
-        super::deserialize::<io::Error, D>(deserializer).map(E::from)
+        crate::remote_error::deserialize::<io::Error, D>(deserializer).map(E::from)
     }
 }

@@ -53,7 +53,7 @@ impl Cluster {
         assert!(
             clock_is_paused(),
             "a cluster in a test needs a paused clock: write \
-             `#[tokio::test(start_paused = true)]`, or run the test by `crate::testing::run`"
+             `#[tokio::test(start_paused = true)]`, or run the test by `nebula::testing::run`"
         );
         let shared = SimulatedCluster {
             seed,

@@ -8,7 +8,7 @@ use crate::payload::streams::incoming::Incoming;
 /// Checks that a parameter which is spelled `&Context` is nebula's.
 #[diagnostic::on_unimplemented(
     message = "a parameter `&Context` is taken for the context of the call, but `{Self}` is another type",
-    label = "not `crate::context::Context`",
+    label = "not `nebula::Context`",
     note = "to send it as an argument, write it here with an alias: `type RequestContext = {Self};`"
 )]
 pub trait IsContext {
@@ -27,7 +27,7 @@ impl IsContext for Context {
 /// Checks that a parameter which is spelled `Incoming<T>` is nebula's.
 #[diagnostic::on_unimplemented(
     message = "a parameter `Incoming<T>` is taken for a stream, but `{Self}` is another type",
-    label = "not `crate::payload::streams::incoming::Incoming`",
+    label = "not `nebula::Incoming`",
     note = "to send it as a value, write it here with an alias: `type Message = {Self};`"
 )]
 pub trait IsIncoming<T> {

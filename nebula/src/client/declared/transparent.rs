@@ -24,7 +24,8 @@ pub trait IntoDeclared<R> {
     message = "a `transparent` client cannot return the error `{Self}`",
     label = "needs `From<CallError>`, and serde's traits or `From<RemoteError>`",
     note = "derive `Serialize` and `Deserialize` for it, and add a variant for failed calls: \
-            `Call(#[from] crate::client::error::CallError)`"
+            `Call(#[from] nebula::CallError)`. For a field without serde, such as an `io::Error`, add \
+            `#[serde(with = \"nebula::remote_error\")]`"
 )]
 pub trait FromCallError<E> {
     /// Converts the error.

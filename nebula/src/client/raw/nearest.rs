@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use macula_selector::closest;
+
 use crate::client::calling_node::CallingNode;
-use crate::cluster::closest;
 
 /// The known methods, by the names of their services.
 type KnownMethodNames = BTreeMap<String, BTreeSet<String>>;

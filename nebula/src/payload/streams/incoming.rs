@@ -118,7 +118,7 @@ impl ReadingCall {
 #[diagnostic::on_unimplemented(
     message = "the method takes a stream, and `{Self}` is none",
     label = "not a stream",
-    note = "make one of a list with `futures_util::stream::iter(..)`; a function that opens one, such as \
+    note = "make one of a list with `nebula::stream::iter(..)`; a function that opens one, such as \
             `stream::file(..)`, is awaited first"
 )]
 pub trait InputStream: Stream + Send + 'static {}
@@ -131,7 +131,7 @@ impl<S: Stream + Send + 'static> InputStream for S {}
 #[diagnostic::on_unimplemented(
     message = "the method takes a stream of `{T}`, not of `{Self}`",
     label = "its items are `{Self}`",
-    note = "change the items with `.map(..)` of `futures_util::stream::StreamExt`"
+    note = "change the items with `.map(..)` of `nebula::stream::StreamExt`"
 )]
 pub trait InputItem<T>: Send + 'static {
     /// Returns the item, or the reason why the stream has failed.

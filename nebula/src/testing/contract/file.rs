@@ -10,7 +10,7 @@ use crate::contract::ServiceInfo;
 
 /// The comment at the beginning of each file.
 const HEADER: &str = "\
-# The contract that nodes of the last release speak, for `crate::testing::assert_contract`.
+# The contract that nodes of the last release speak, for `nebula::testing::assert_contract`.
 # After a release, delete this file and run the test that has made it.
 ";
 
