@@ -9,15 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nebula::lock::contract::EXPIRES_AFTER;
 use openraft::error::{ClientWriteError, RaftError};
-use openraft::{
-    ChangeMembers, CommittedLeaderId, LogId, Membership, RaftMetrics, Snapshot, SnapshotMeta,
-    StoredMembership, Vote,
-};
+use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use crate::engine::{VoterEngine, time_of_day};
+use crate::engine::VoterEngine;
 use crate::exchange::{
     ChangeRefused, REFUSAL_TIME, VoterChange, knows_new_commands, listed_voters, voter_on,
 };
@@ -245,69 +241,6 @@ fn new_voters(
             };
             names.iter().map(voter).collect()
         }
-    }
-}
-
-// How the voters that are left go on when most of the others are lost for good.
-//
-// One of them installs a snapshot that names only these as voters, in a later term and far ahead of all logs. It is
-// elected by them, and sends them the snapshot. The table in it lists the others as expelled: their messages are refused,
-// and they stop granting locks when they hear of it.
-
-/// The number of entries that are left out. No other log is so far ahead.
-const GAP: u64 = 1 << 24;
-/// The id of the leader that the snapshot seems to come from. No voter has it.
-const NOBODY: u64 = 0;
-/// The interval at which it is checked that no voter leads.
-const PERIOD: Duration = Duration::from_millis(100);
-
-impl VoterEngine {
-    /// Makes these the only voters. This one must be among them.
-    pub(crate) async fn recover(&self, kept: &BTreeSet<u64>) -> Result<(), ChangeRefused> {
-        let refuse = |reason: &str| Err(ChangeRefused::Failed(reason.to_owned()));
-        let Ok(_changing) = self.changing.try_lock() else {
-            return refuse("another change of the voters has not ended");
-        };
-        // After this time, nobody counts on a lock that these voters know of.
-        let until = Instant::now() + EXPIRES_AFTER;
-        while Instant::now() < until {
-            if self.hears_leader() {
-                return refuse("a voter leads, so that voters can be removed or replaced as usual");
-            }
-            sleep(PERIOD).await;
-        }
-        let (kept, lost): (BTreeMap<_, _>, BTreeMap<_, _>) =
-            self.voters().into_iter().partition(|(id, _)| kept.contains(id));
-        if !kept.contains_key(&self.id) || lost.is_empty() {
-            return refuse("the voters are others than they were a moment ago, or none is lost");
-        }
-        let (term, last) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow();
-            (metrics.current_term + 1, metrics.last_log_index.unwrap_or_default())
-        };
-        let mut table = self.log.whole_table(&self.state.borrow());
-        let now = u64::try_from(time_of_day().as_micros()).unwrap_or(u64::MAX / 2);
-        table.expel(lost.keys().copied(), now);
-        let entry = Some(LogId::new(CommittedLeaderId::new(term, NOBODY), last + GAP));
-        let membership = Membership::new(vec![kept.keys().copied().collect()], kept);
-        let meta = SnapshotMeta {
-            last_log_id: entry,
-            last_membership: StoredMembership::new(entry, membership),
-            snapshot_id: format!("recovered-{term}"),
-        };
-        let snapshot = Snapshot { meta, snapshot: Box::new(table) };
-        let installed =
-            self.raft.install_full_snapshot(Vote::new_committed(term, NOBODY), snapshot);
-        if installed.await.is_err() || self.state.borrow().applied < entry {
-            return refuse("the voter has stopped, or has just heard of an election");
-        }
-        let lost = Vec::from_iter(lost.into_values()).join(", ");
-        tracing::warn!(
-            target: "nebula_voter::change",
-            "the voters go on without {lost}, which an operator has given up"
-        );
-        Ok(())
     }
 }
 

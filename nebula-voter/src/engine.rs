@@ -14,11 +14,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::exchange::{DiskUsage, VoterHealth, VoterInfo, knows_new_commands, listed_voters};
-use crate::leading::{LastLeaderContact, VoterRole};
-use crate::locks::LockWaiters;
+use crate::pre_vote::LastLeaderContact;
+use crate::role::VoterRole;
 use crate::session_times::SessionTimes;
 use crate::store::{AgreedState, LogView, VoterTypes};
 use crate::table::{Command, LeaderId, LockTable, Outcome};
+use crate::waiters::LockWaiters;
 use crate::writer::UnsyncedEntries;
 
 /// The number of requests that wait for the log or for a confirmation.

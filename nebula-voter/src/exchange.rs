@@ -56,7 +56,7 @@ pub(crate) trait VoterExchange {
     #[api(timeout = "60s")]
     async fn change(&self, change: VoterChange) -> Result<(), ChangeRefused>;
 
-    /// Makes the voters with these ids the only ones: see [`recovery`](crate::change). Voters of 0.1.0-beta
+    /// Makes the voters with these ids the only ones: see [`recovery`](crate::recovery). Voters of 0.1.0-beta
     /// do not know this method.
     #[api(timeout = "30s")]
     async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused>;
@@ -76,7 +76,7 @@ pub(crate) struct VoterInfo {
     /// releases say neither this nor what follows.
     #[serde(default)]
     pub(crate) changed: u64,
-    /// The ids of the voters that were given up in a [recovery](crate::change).
+    /// The ids of the voters that were given up in a [recovery](crate::recovery).
     #[serde(default)]
     pub(crate) expelled: Vec<u64>,
     #[serde(default)]
@@ -145,7 +145,7 @@ enum RaftAnswer {
     Snapshot(Vote<u64>),
 }
 
-/// Tells a voter that its leader has stepped down, and who shall follow: see [`handover`](crate::leading).
+/// Tells a voter that its leader has stepped down, and who shall follow: see [`leadership_transfer`](crate::leadership_transfer).
 pub(crate) fn farewell(successor: Vote<u64>) -> Option<Bytes> {
     let message = RaftRequest::Snapshot(successor, SnapshotMeta::default(), LockTable::default());
     Some(postcard::to_stdvec(&message).ok()?.into())

@@ -24,32 +24,36 @@
 //! The page `nebula::guide::locks` in the documentation of [`nebula`] says what is promised and what is not.
 
 mod change;
+mod disk;
 mod engine;
+mod error;
 mod exchange;
 mod first_start;
 mod journal;
-mod leading;
+mod leadership_transfer;
 mod locks;
 mod monitor;
-#[cfg(test)]
-mod power_loss;
-#[cfg(test)]
-mod restarts;
+mod pre_vote;
+mod readiness;
+mod recovery;
+mod role;
 mod runs;
 mod runtime;
 mod session_times;
 mod status;
 mod store;
 mod table;
+#[cfg(test)]
+mod tests;
 mod voter;
 mod voters;
+mod waiters;
 mod writer;
 
+pub use error::VoterError;
 pub use status::{VoterState, VoterStatus};
 pub use voter::Voter;
-pub use voters::RunningVoter;
-pub use voters::VoterError;
-pub use voters::Voters;
+pub use voters::{RunningVoter, Voters};
 
 /// Tests the code in the guide.
 #[cfg(doctest)]

@@ -1,22 +1,20 @@
-//! The service that nodes ask for locks, and its calls that wait until a lock has another holder.
+//! The service that nodes ask for locks.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use macula::sync::Mutex;
 use nebula::Context;
 use nebula::lock::contract::{
     Claim, ClaimState, HeldLockInfo, JobRun, LockHolder, LockVoters, MAX_COUNT, MAX_WAIT,
     NAME_HEADER, NotLeading, SessionId,
 };
 use rand::seq::IteratorRandom as _;
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::{VoterEngine, time_of_day};
 use crate::runs::KeptRun;
-use crate::table::{ChangedLock, Command, LockTable, Outcome};
+use crate::table::{Command, LockTable, Outcome};
+use crate::waiters::AwaitedChange;
 
 /// The longest name of a node, in bytes.
 const MAX_NODE_NAME_BYTES: usize = 255;
@@ -159,51 +157,4 @@ impl LockVoters for LockService {
 
 fn time_of_day_ms() -> u64 {
     u64::try_from(time_of_day().as_millis()).unwrap_or(u64::MAX)
-}
-
-/// What a call waits for.
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum AwaitedChange {
-    /// The claim holds its lock.
-    Grant(Claim),
-    /// The lock of this name has another holder.
-    Change(String),
-    /// Some lock is given back, and nobody waits for it.
-    AnyFree,
-}
-
-/// The calls that wait at this voter. Only those are woken that a change is for: a lock may have a thousand of them.
-#[derive(Debug, Default)]
-pub(crate) struct LockWaiters(Mutex<BTreeMap<AwaitedChange, Vec<oneshot::Sender<()>>>>);
-
-impl LockWaiters {
-    /// Returns what is ready after the next such change. Look at the table after calling this, and before awaiting.
-    pub(crate) fn next(&self, change: AwaitedChange) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.0.lock().entry(change).or_default().push(sender);
-        receiver
-    }
-
-    /// Wakes those who wait for these changes.
-    pub(crate) fn notify(&self, changed: Vec<ChangedLock>) {
-        let mut calls = self.0.lock();
-        for ChangedLock { name, holder } in changed {
-            // Dropping the senders wakes the receivers.
-            calls.remove(&AwaitedChange::Change(name));
-            calls.remove(&holder.map_or(AwaitedChange::AnyFree, AwaitedChange::Grant));
-        }
-    }
-
-    /// Wakes everybody, since the whole table has changed.
-    pub(crate) fn notify_all(&self) {
-        self.0.lock().clear();
-    }
-
-    /// Forgets the calls that do not wait any more.
-    pub(crate) fn remove_closed(&self) {
-        self.0.lock().retain(|_, calls| {
-            calls.retain(|call| !call.is_closed());
-            !calls.is_empty()
-        });
-    }
 }

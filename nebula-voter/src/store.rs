@@ -22,11 +22,12 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::journal::{Change, Journal, JournalDisk};
-use crate::locks::LockWaiters;
+use crate::disk::JournalDisk;
+use crate::journal::{Change, Journal};
 use crate::runs::RunTimes;
 use crate::runtime::QuietRuntime;
 use crate::table::{Command, LeaderId, LockTable, Outcome};
+use crate::waiters::LockWaiters;
 use crate::writer::{JournalWriter, UnsyncedEntries};
 
 openraft::declare_raft_types!(
@@ -397,7 +398,7 @@ mod tests {
     use openraft::testing::{StoreBuilder, Suite};
 
     use super::*;
-    use crate::journal::forgetful::ForgetfulDisk;
+    use crate::tests::forgetful_disk::ForgetfulDisk;
 
     fn open(path: &Path, new_id: u64) -> Result<(u64, VoterLogStore, TableStore), StoreError> {
         read(Journal::open(path).unwrap(), new_id, JournalWriter::start)

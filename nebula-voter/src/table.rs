@@ -150,7 +150,7 @@ pub(crate) struct LockTable {
     /// The last runs of jobs.
     #[serde(deserialize_with = "missing_in_old_tables")]
     runs: BTreeMap<String, KeptRun>,
-    /// The ids of the voters that were given up in a [recovery](crate::change).
+    /// The ids of the voters that were given up in a [recovery](crate::recovery).
     #[serde(deserialize_with = "missing_in_old_tables")]
     expelled: Vec<u64>,
 }

@@ -15,17 +15,17 @@ use tracing::subscriber::NoSubscriber;
 
 use crate::change::change_voters;
 use crate::engine::VoterEngine;
-use crate::exchange::{ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
+use crate::error::VoterError;
+use crate::exchange::{self, ChangeRefused, VoterChange, VoterExchange, VoterInfo, VoterNetwork};
 use crate::first_start::watch_others;
 use crate::journal::Journal;
 use crate::locks::LockService;
-use crate::monitor::{announce, monitor};
+use crate::monitor::monitor;
+use crate::readiness::announce;
 use crate::store::{self, TableStore, VoterLogStore};
+use crate::voters::{RunningVoter, check_names};
 use crate::writer::JournalWriter;
-use crate::{RunningVoter, VoterError, exchange};
 
-/// The largest number of voters.
-const MAX_VOTERS: usize = 7;
 /// The name of the file in the directory of a voter.
 const FILE: &str = "votes";
 
@@ -58,7 +58,7 @@ pub(crate) enum VoterStorage {
     Directory(PathBuf),
     #[cfg(test)]
     Simulated {
-        disk: crate::journal::forgetful::ForgetfulDisk,
+        disk: crate::tests::forgetful_disk::ForgetfulDisk,
         /// Whether it announces itself as 0.1.0-beta does.
         is_old: bool,
     },
@@ -137,7 +137,7 @@ impl Voter {
                 (new_id, log, table)
             }
             #[cfg(test)]
-            VoterStorage::Simulated { disk, .. } => crate::power_loss::open(disk, new_id),
+            VoterStorage::Simulated { disk, .. } => crate::tests::power_loss::open(disk, new_id),
         };
         let (state, waiters) = (Arc::clone(&table.state), Arc::clone(&table.waiters));
         let (unsynced, view) = (Arc::clone(&log.unsynced), log.view());
@@ -166,28 +166,6 @@ impl Voter {
         node.serve(Service::new(LockService(Arc::clone(&engine)))).await?;
         announce(&engine, node).await?;
         Ok(RunningVoter { engine })
-    }
-}
-
-/// Returns the names of voters in order.
-pub(crate) fn check_names(mut names: Vec<String>) -> Result<Vec<String>, VoterError> {
-    names.sort();
-    if let Some([name, _]) = names.array_windows().find(|[a, b]| a == b) {
-        return Err(VoterError::NamedTwice(name.clone()));
-    }
-    match names.len() {
-        0 => Err(VoterError::NoNames),
-        count if count > MAX_VOTERS => Err(VoterError::TooMany(count)),
-        count => {
-            if count.is_multiple_of(2) {
-                tracing::warn!(
-                    target: "nebula_voter::voter",
-                    "{count} voters survive no more failures than {} do: use one more or one less",
-                    count - 1
-                );
-            }
-            Ok(names)
-        }
     }
 }
 

@@ -11,7 +11,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use crate::journal::{Change, Journal, JournalDisk};
+use crate::disk::JournalDisk;
+use crate::journal::{Change, Journal};
 
 /// A leader whose disk has not written an entry after this time sends no heartbeats. If the disk answers soon, nothing
 /// comes of it.

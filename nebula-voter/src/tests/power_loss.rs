@@ -13,15 +13,15 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::journal::Journal;
-use crate::journal::forgetful::ForgetfulDisk;
 use crate::store::{self, TableStore, VoterLogStore, VoterTypes};
 use crate::table::{Command, LockTable};
+use crate::tests::forgetful_disk::ForgetfulDisk;
 use crate::voter::VoterStorage;
 use crate::writer::JournalWriter;
 use crate::{RunningVoter, Voter};
 
-pub(crate) const NAMES: [&str; 3] = ["db-1", "db-2", "db-3"];
-pub(crate) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const NAMES: [&str; 3] = ["db-1", "db-2", "db-3"];
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// The longest time that a write takes. It is longer than a message to another voter and its answer.
 const MAX_WRITE_MILLIS: u64 = 60;
 const FAILURES: usize = 10;
@@ -46,23 +46,23 @@ pub(crate) fn open(disk: ForgetfulDisk, new_id: u64) -> (u64, VoterLogStore, Tab
     store::read(journal, new_id, start_writer).unwrap()
 }
 
-pub(crate) struct SimulatedVoter {
-    pub(crate) node: TestNode,
-    pub(crate) disk: ForgetfulDisk,
-    pub(crate) running: RunningVoter,
+pub(super) struct SimulatedVoter {
+    pub(super) node: TestNode,
+    pub(super) disk: ForgetfulDisk,
+    pub(super) running: RunningVoter,
 }
 
 impl SimulatedVoter {
-    pub(crate) async fn start(node: TestNode, disk: ForgetfulDisk) -> Self {
+    pub(super) async fn start(node: TestNode, disk: ForgetfulDisk) -> Self {
         Self::start_release(node, disk, false).await
     }
 
     /// Starts a voter that others take for one of 0.1.0-beta.
-    pub(crate) async fn start_release(node: TestNode, disk: ForgetfulDisk, is_old: bool) -> Self {
+    pub(super) async fn start_release(node: TestNode, disk: ForgetfulDisk, is_old: bool) -> Self {
         Self::start_among(node, disk, is_old, NAMES).await
     }
 
-    pub(crate) async fn start_among(
+    pub(super) async fn start_among(
         node: TestNode,
         disk: ForgetfulDisk,
         is_old: bool,
@@ -75,7 +75,7 @@ impl SimulatedVoter {
     }
 
     /// The commands in its log.
-    pub(crate) fn commands(&self) -> Vec<Command> {
+    pub(super) fn commands(&self) -> Vec<Command> {
         let journal = Journal::read(ForgetfulDisk::default(), &self.disk.after_crash(0)).unwrap();
         let entries = journal.content().entries.values();
         let commands = entries.map(|entry| match postcard::from_bytes(entry).unwrap() {

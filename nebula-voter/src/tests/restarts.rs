@@ -4,10 +4,10 @@ use nebula::testing::{self, Cluster, TestNode, ms};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Voter;
-use crate::journal::forgetful::ForgetfulDisk;
-use crate::leading::NEW_COMMANDS_AFTER;
-use crate::power_loss::{NAMES, SECOND, SimulatedVoter};
+use crate::role::NEW_COMMANDS_AFTER;
 use crate::table::Command;
+use crate::tests::forgetful_disk::ForgetfulDisk;
+use crate::tests::power_loss::{NAMES, SECOND, SimulatedVoter};
 
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 

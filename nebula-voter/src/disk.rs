@@ -1,0 +1,148 @@
+//! The file under a [journal](crate::journal): [`JournalDisk`], and its implementation [`DiskFile`].
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::io::{Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use macula::disk;
+
+/// How long another user of the file may take to close it.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// What a journal needs of a file. Until [`sync`](Self::sync) returns, a crash may lose what was appended.
+pub(crate) trait JournalDisk: Send + 'static {
+    /// Appends bytes.
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+
+    /// Returns when everything that was appended is on the disk.
+    fn sync(&mut self) -> io::Result<()>;
+
+    /// Replaces the whole content. After a crash, either the old content is there or the new one. After this returns,
+    /// it is the new one.
+    fn replace(&mut self, content: &[u8]) -> io::Result<()>;
+}
+
+/// A file that no other process can open meanwhile.
+#[derive(Debug)]
+pub(crate) struct DiskFile {
+    path: PathBuf,
+    file: File,
+    /// An empty file that is locked instead of `file`.
+    lock_beside: Option<File>,
+}
+
+impl DiskFile {
+    /// Opens a file, or creates it. Returns its content too.
+    ///
+    /// Windows needs `locks_beside`, since not all of its file systems replace a file that is open. Elsewhere the file
+    /// itself is locked, as earlier releases expect.
+    pub(crate) fn open(path: &Path, locks_beside: bool) -> io::Result<(Self, Vec<u8>)> {
+        let (lock_beside, mut file) = match locks_beside {
+            true => {
+                let beside = lock(&path.with_extension("lock"))?;
+                (Some(beside), options().create(true).open(path)?)
+            }
+            false => (None, lock(path)?),
+        };
+        let mut content = Vec::new();
+        file.read_to_end(&mut content)?;
+        sync_directory(path)?;
+        Ok((Self { path: path.to_owned(), file, lock_beside }, content))
+    }
+}
+
+impl JournalDisk for DiskFile {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_all(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn replace(&mut self, content: &[u8]) -> io::Result<()> {
+        let new_path = self.path.with_extension("new");
+        // An earlier attempt may have left one.
+        let _ = fs::remove_file(&new_path);
+        let mut file = options().create_new(true).open(&new_path)?;
+        file.write_all(content)?;
+        file.sync_all()?;
+        if self.lock_beside.is_some() {
+            // Closes the old file.
+            self.file = file;
+            disk::rename(&new_path, &self.path)?;
+        } else {
+            // Locked before it has the name that others open.
+            file.try_lock().map_err(io::Error::other)?;
+            disk::rename(&new_path, &self.path)?;
+            self.file = file;
+        }
+        sync_directory(&self.path)
+    }
+}
+
+/// Opens and locks a file. The last user may just be closing it.
+fn lock(path: &Path) -> io::Result<File> {
+    let began = Instant::now();
+    loop {
+        let file = options().create(true).open(path)?;
+        // Another file may have got the name before this one was locked.
+        if file.try_lock().is_ok() && is_at(&file, path)? {
+            return Ok(file);
+        }
+        if began.elapsed() > LOCK_TIMEOUT {
+            return Err(io::Error::other(
+                "another voter uses it, and each needs a directory of its own",
+            ));
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+#[cfg(unix)]
+fn is_at(file: &File, path: &Path) -> io::Result<bool> {
+    use std::os::unix::fs::MetadataExt as _;
+    let (open, named) = (file.metadata()?, fs::metadata(path)?);
+    Ok((open.dev(), open.ino()) == (named.dev(), named.ino()))
+}
+
+/// The file that is locked there is never replaced.
+#[cfg(not(unix))]
+fn is_at(_: &File, _: &Path) -> io::Result<bool> {
+    Ok(true)
+}
+
+fn options() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    // Windows does not lock a file that is only open for appending.
+    options.read(true).append(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    disk::sync_directory(parent.unwrap_or(Path::new(".")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_with_a_lock_beside_it_keeps_its_content_and_the_lock_when_it_is_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("votes");
+        let (mut file, _) = DiskFile::open(&path, true).unwrap();
+        file.append(b"old").unwrap();
+        file.replace(b"new").unwrap();
+        file.append(b" and more").unwrap();
+        assert!(File::open(path.with_extension("lock")).unwrap().try_lock().is_err());
+        drop(file);
+        assert_eq!(DiskFile::open(&path, true).unwrap().1, b"new and more");
+    }
+}

@@ -1,0 +1,159 @@
+//! Which voter leads, and what one does while it leads: it lets tokens rise, and ends sessions that are silent.
+
+use std::time::Duration;
+
+use nebula::lock::contract::EXPIRES_AFTER;
+use openraft::ServerState;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout};
+
+use crate::engine::{VoterEngine, time_of_day};
+use crate::table::{Command, LeaderId};
+use crate::writer::DISK_FULL;
+
+/// After this time, a leader writes the first command that 0.1.0-beta does not know. Voters of that release cannot be
+/// added afterwards, and one may be starting beside the first voter.
+pub(crate) const NEW_COMMANDS_AFTER: Duration = Duration::from_secs(60);
+
+/// The leader looks for silent sessions this often.
+const CHECK_PERIOD: Duration = Duration::from_millis(250);
+/// A leader that has heard nothing of a majority for this time does not answer any more.
+const MAX_SILENCE: Duration = Duration::from_millis(1500);
+/// How long the first entry of a leader may take.
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether this voter leads.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum VoterRole {
+    Leads(LeaderId),
+    Follows(String),
+    /// No leader is known.
+    Searches,
+}
+
+impl VoterEngine {
+    /// Follows who leads. The leader ends silent sessions.
+    pub(crate) async fn follow_role(&self) {
+        let mut changes = self.raft.server_metrics();
+        let mut began = Instant::now();
+        loop {
+            // Without heartbeats, the others choose a leader whose disk works.
+            self.raft.runtime_config().heartbeat(!self.unsynced.is_slow());
+            let mut role = self.current_role();
+            if let VoterRole::Leads(leader) = role {
+                let has_led = *self.role.borrow() == role
+                    && (self.state.borrow().table.has_new_commands()
+                        || began.elapsed() < NEW_COMMANDS_AFTER
+                        || !self.all_know_new_commands());
+                match has_led || self.begin_to_lead().await {
+                    true => {
+                        if !has_led {
+                            began = Instant::now();
+                        }
+                        self.note_up_to_date();
+                        self.expire_sessions(leader);
+                    }
+                    false => role = VoterRole::Searches,
+                }
+            }
+            if self.role.send_if_modified(|old| std::mem::replace(old, role.clone()) != role) {
+                match &role {
+                    VoterRole::Leads(_) => tracing::info!(
+                        target: "nebula_voter::leading",
+                        "this voter leads, and grants the locks"
+                    ),
+                    VoterRole::Follows(leader) => tracing::info!(
+                        target: "nebula_voter::leading",
+                        leader,
+                        "another voter leads"
+                    ),
+                    VoterRole::Searches => {
+                        tracing::warn!(
+                            target: "nebula_voter::leading",
+                            "no voter leads: {}",
+                            self.not_leading().reason
+                        );
+                    }
+                }
+            }
+            self.waiters.remove_closed();
+            let has_stopped = matches!(timeout(CHECK_PERIOD, changes.changed()).await, Ok(Err(_)));
+            let state = self.raft.metrics().borrow().running_state.clone();
+            if has_stopped || state.is_err() {
+                // For example, its disk is full. Nobody knows then what it has promised.
+                let error = state.err().map_or_else(String::new, |error| error.to_string());
+                let name = self.node.name();
+                tracing::error!(
+                    target: "nebula_voter::leading",
+                    "{name} has stopped voting: {error}"
+                );
+                let reason = if error.contains(DISK_FULL) { DISK_FULL } else { &error };
+                self.obstacle.send_replace(Some(format!("{name} has stopped voting: {reason}")));
+                // Only this task sets it, and ends now.
+                let _ = self.failure.set(reason.to_owned());
+                return;
+            }
+        }
+    }
+
+    /// Writes an entry before anything else. After a restart, `openraft` may go on leading without knowing which entries
+    /// were agreed on; once this one is applied, all before it are.
+    async fn begin_to_lead(&self) -> bool {
+        let now = time_of_day();
+        // Greater than the tokens of voters that have lost their files, or parts of them.
+        let token = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
+        if !self.write_first(Command::Begin { token }).await {
+            return false;
+        }
+        // Only now the table has all that was agreed on. At the first start, `Begin` has set the token.
+        let is_first_start = self.state.borrow().table.began() == token;
+        is_first_start
+            || !self.all_know_new_commands()
+            || self.write_first(Command::RaiseToken { above: token }).await
+    }
+
+    async fn write_first(&self, command: Command) -> bool {
+        let written = self.raft.client_write(vec![command]);
+        matches!(timeout(BEGIN_TIMEOUT, written).await, Ok(Ok(_)))
+    }
+
+    fn current_role(&self) -> VoterRole {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow();
+        let silence = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+        match metrics.current_leader {
+            Some(leader) if leader == self.id && self.unsynced.has_stopped() => VoterRole::Searches,
+            Some(leader) if leader == self.id => {
+                let is_heard = silence.is_some_and(|silence| silence < MAX_SILENCE);
+                match metrics.state == ServerState::Leader && is_heard {
+                    true => {
+                        VoterRole::Leads(LeaderId { term: metrics.current_term, voter: self.id })
+                    }
+                    false => VoterRole::Searches,
+                }
+            }
+            Some(leader) => {
+                let membership = metrics.membership_config.membership();
+                membership
+                    .get_node(&leader)
+                    .map_or(VoterRole::Searches, |name| VoterRole::Follows(name.clone()))
+            }
+            None => VoterRole::Searches,
+        }
+    }
+
+    fn expire_sessions(&self, leader: LeaderId) {
+        let expired = {
+            let state = self.state.borrow();
+            let sessions: Vec<_> = state.table.sessions().collect();
+            let mut times = self.times.lock();
+            times.begin(leader);
+            times.expired(&sessions, self.began.elapsed(), EXPIRES_AFTER)
+        };
+        for session in expired {
+            let command = Command::Expire { session, by: leader };
+            // If the queue is full, the next check tries again.
+            let _ = self.commands.try_send((command, oneshot::channel().0));
+        }
+    }
+}
