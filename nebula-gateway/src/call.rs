@@ -1,7 +1,8 @@
 //! Makes the call of a request.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +13,13 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
 use futures_util::StreamExt as _;
-use macula::sync::Mutex;
 use nebula::call::KEY_HEADER;
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{Executed, Headers, Node, Status, Streaming, TraceContext};
 use serde_json::value::RawValue;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-use crate::gateway::IdentifyCaller;
+use crate::descriptions::{DescriptionCache, SCHEMAS_TIMEOUT};
 use crate::keyed::insert_key;
 use crate::response::{CallFailure, json_response};
 use crate::{gzip, response};
@@ -40,6 +40,10 @@ pub(crate) const TRACE_STATE: &str = "tracestate";
 const MAX_DEPTH: usize = 127;
 /// Some programs for Windows begin each text with it.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Finds out who makes a request: see [`Gateway::caller`](crate::Gateway::caller).
+pub(crate) type IdentifyCaller =
+    dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Result<Headers, Status>> + Send>> + Send + Sync;
 
 /// A method that is called over HTTP.
 pub(crate) struct ExposedMethod {
@@ -314,80 +318,5 @@ async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> 
         if has_ended {
             return Ok((read.len() <= limit).then_some(read));
         }
-    }
-}
-
-/// A description is asked for again after this time, since the service may have been replaced.
-pub(crate) const MAX_AGE: Duration = Duration::from_secs(30);
-/// The pause after a service that nobody has described.
-const PAUSE: Duration = Duration::from_secs(1);
-/// How long a call waits for a description before it is made without one.
-pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a request waits that cannot do without it. A node finds its schemas when it is first asked.
-pub(crate) const SCHEMAS_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The last known descriptions.
-pub(crate) struct DescriptionCache {
-    node: Node,
-    known: Mutex<BTreeMap<String, CachedDescription>>,
-}
-
-#[derive(Clone)]
-struct CachedDescription {
-    /// `None` if nobody has described the service yet.
-    description: Option<Arc<ServiceDescription>>,
-    /// The time from which on it is asked for again.
-    stale: Instant,
-}
-
-impl DescriptionCache {
-    pub(crate) fn new(node: Node) -> Self {
-        Self { node, known: Mutex::default() }
-    }
-
-    /// Returns the description of a service. An old one is returned at once, and replaced in the background.
-    pub(crate) async fn get(self: &Arc<Self>, service: &str) -> Option<Arc<ServiceDescription>> {
-        let now = Instant::now();
-        let known = self.known.lock().get(service).cloned();
-        match known {
-            Some(known) if now < known.stale => known.description,
-            Some(CachedDescription { description: Some(old), .. }) => {
-                // Others do not ask meanwhile.
-                self.store(service, Some(Arc::clone(&old)), now + DESCRIBE_TIMEOUT);
-                let (descriptions, service) = (Arc::clone(self), service.to_owned());
-                tokio::spawn(async move { descriptions.update(&service, DESCRIBE_TIMEOUT).await });
-                Some(old)
-            }
-            _ => self.update(service, DESCRIBE_TIMEOUT).await,
-        }
-    }
-
-    /// Like [`get`](Self::get), but waits longer for the first description of a service that runs.
-    pub(crate) async fn get_schemas(
-        self: &Arc<Self>,
-        service: &str,
-    ) -> Option<Arc<ServiceDescription>> {
-        match self.get(service).await {
-            None if !self.node.cluster().instances(service).is_empty() => {
-                self.update(service, SCHEMAS_TIMEOUT).await
-            }
-            known => known,
-        }
-    }
-
-    /// Asks for the description now.
-    async fn update(&self, service: &str, limit: Duration) -> Option<Arc<ServiceDescription>> {
-        let described = timeout(limit, self.node.cluster().describe(service)).await;
-        let new = described.ok().and_then(Result::ok).map(Arc::new);
-        let age = if new.is_some() { MAX_AGE } else { PAUSE };
-        // The service may just be restarting.
-        let old = || self.known.lock().get(service).and_then(|known| known.description.clone());
-        let description = new.or_else(old);
-        self.store(service, description.clone(), Instant::now() + age);
-        description
-    }
-
-    fn store(&self, service: &str, description: Option<Arc<ServiceDescription>>, stale: Instant) {
-        self.known.lock().insert(service.to_owned(), CachedDescription { description, stale });
     }
 }

@@ -1,10 +1,10 @@
 //! Sends events to browsers, as server-sent events.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use axum::extract::{Query, Request, State};
 use axum::response::sse::{Event, KeepAlive, Sse};
@@ -18,7 +18,8 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, interval};
 
-use crate::gateway::IdentifyCaller;
+use crate::call::IdentifyCaller;
+use crate::event_log::EventLog;
 use crate::response::{CallFailure, unbuffered};
 
 /// The header in which a browser that connects again names the last event that it has received.
@@ -210,184 +211,4 @@ pub(crate) async fn handle(
         Some((Ok::<_, Infallible>(event), progress))
     });
     unbuffered(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
-}
-
-// The events that clients of a gateway may still want: the recent ones, and the last one of each key if their type keeps
-// it.
-//
-// Limits: [`MAX_EVENTS`] recent events and [`MAX_KEYS`] last ones, each with [`MAX_BYTES`].
-
-/// The number of events that a client can get later: because it is slow, or connects again.
-const MAX_EVENTS: usize = 1024;
-/// The number of keys whose last event is kept.
-const MAX_KEYS: usize = 16_384;
-/// The size of the events in each of the two lists. There is always room for one.
-const MAX_BYTES: usize = 16 << 20;
-
-/// Events with numbers that increase by one.
-#[derive(Debug)]
-pub(crate) struct EventLog<T> {
-    /// The events before `next`, without a gap.
-    recent: VecDeque<LoggedEvent<T>>,
-    recent_bytes: usize,
-    next: u64,
-    /// The last event of each key.
-    last: BTreeMap<u64, LoggedEvent<T>>,
-    last_bytes: usize,
-    numbers: BTreeMap<String, u64>,
-}
-
-#[derive(Debug)]
-struct LoggedEvent<T> {
-    key: Arc<str>,
-    published: Option<SystemTime>,
-    bytes: usize,
-    event: Arc<T>,
-}
-
-impl<T> Clone for LoggedEvent<T> {
-    fn clone(&self) -> Self {
-        let (key, event) = (Arc::clone(&self.key), Arc::clone(&self.event));
-        Self { key, event, ..*self }
-    }
-}
-
-impl<T> EventLog<T> {
-    pub(crate) fn new() -> Self {
-        Self {
-            recent: VecDeque::new(),
-            recent_bytes: 0,
-            next: 0,
-            last: BTreeMap::new(),
-            last_bytes: 0,
-            numbers: BTreeMap::new(),
-        }
-    }
-
-    /// The number of the next event.
-    pub(crate) fn next(&self) -> u64 {
-        self.next
-    }
-
-    /// Adds an event of this size. With a time, it is kept as the last one of its key, unless a newer one is known.
-    pub(crate) fn push(
-        &mut self,
-        key: &str,
-        published: Option<SystemTime>,
-        bytes: usize,
-        event: T,
-    ) {
-        let entry = LoggedEvent { key: key.into(), published, bytes, event: Arc::new(event) };
-        if published.is_some() {
-            if let Some(&number) = self.numbers.get(key) {
-                let known = self.last.get(&number).and_then(|known| known.published);
-                if known >= published {
-                    return;
-                }
-                self.forget(number);
-            }
-            self.numbers.insert(key.to_owned(), self.next);
-            self.last_bytes += bytes;
-            self.last.insert(self.next, entry.clone());
-            while self.last.len() > 1 && (self.last.len() > MAX_KEYS || self.last_bytes > MAX_BYTES)
-            {
-                let Some((&oldest, entry)) = self.last.first_key_value() else { break };
-                self.numbers.remove(&*entry.key);
-                self.forget(oldest);
-            }
-        }
-        self.recent_bytes += bytes;
-        self.recent.push_back(entry);
-        self.next += 1;
-        while self.recent.len() > 1
-            && (self.recent.len() > MAX_EVENTS || self.recent_bytes > MAX_BYTES)
-        {
-            let oldest = self.recent.pop_front();
-            self.recent_bytes -= oldest.map_or(0, |entry| entry.bytes);
-        }
-    }
-
-    fn forget(&mut self, number: u64) {
-        let entry = self.last.remove(&number);
-        self.last_bytes -= entry.map_or(0, |entry| entry.bytes);
-    }
-
-    /// The last event of each key whose type keeps them, in their order.
-    pub(crate) fn last_events(&self) -> Vec<Arc<T>> {
-        self.last.values().map(|entry| Arc::clone(&entry.event)).collect()
-    }
-
-    /// The event with this number. If it is not known any more, the oldest one after it, and how many are missing. `None`
-    /// if there is none yet.
-    pub(crate) fn get(&self, number: u64) -> Option<(Arc<T>, u64)> {
-        let oldest = self.next - self.recent.len() as u64;
-        let missed = oldest.saturating_sub(number);
-        let at = usize::try_from((number + missed).checked_sub(oldest)?).ok()?;
-        self.recent.get(at).map(|entry| (Arc::clone(&entry.event), missed))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    fn time(seconds: u64) -> Option<SystemTime> {
-        Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
-    }
-
-    fn last(log: &EventLog<u64>) -> Vec<u64> {
-        log.last_events().iter().map(|event| **event).collect()
-    }
-
-    #[test]
-    fn log_returns_events_by_their_numbers_and_counts_those_that_are_gone() {
-        let mut log = EventLog::new();
-        assert_eq!((log.next(), log.get(0), log.get(7)), (0, None, None));
-        for event in 0..MAX_EVENTS as u64 + 10 {
-            log.push("", None, 1, event);
-        }
-        let end = log.next();
-        for (number, found) in [
-            (0, Some((10, 10))),
-            (9, Some((10, 1))),
-            (10, Some((10, 0))),
-            (500, Some((500, 0))),
-            (end - 1, Some((end - 1, 0))),
-            (end, None),
-            (u64::MAX, None),
-        ] {
-            let got = log.get(number).map(|(event, missed)| (*event, missed));
-            assert_eq!(got, found, "{number}");
-        }
-        assert!(last(&log).is_empty());
-        log.push("", None, MAX_BYTES, 7);
-        assert_eq!(log.get(0).map(|(event, missed)| (*event, missed)), Some((7, end)));
-    }
-
-    #[test]
-    fn log_keeps_the_newest_event_of_each_key() {
-        let mut log = EventLog::new();
-        // Several publishers, whose events arrive in any order, and some of them again.
-        for (key, published, event) in [
-            ("a", 5, 1),
-            ("b", 2, 2),
-            ("a", 3, 3),
-            ("b", 4, 4),
-            ("b", 4, 5),
-            ("c", 1, 6),
-            ("a", 6, 7),
-        ] {
-            log.push(key, time(published), 1, event);
-        }
-        assert_eq!((last(&log), log.next()), (vec![4, 6, 7], 5));
-        for number in 0..2 * MAX_KEYS as u64 {
-            log.push(&number.to_string(), time(9), 1, number);
-        }
-        assert_eq!((last(&log).len(), last(&log)[0]), (MAX_KEYS, MAX_KEYS as u64));
-        assert_eq!((log.numbers.len(), log.last_bytes), (MAX_KEYS, MAX_KEYS));
-        log.push("large", time(9), MAX_BYTES, 7);
-        assert_eq!((last(&log), log.numbers.len(), log.last_bytes), (vec![7], 1, MAX_BYTES));
-    }
 }

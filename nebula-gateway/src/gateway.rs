@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::Router;
@@ -20,7 +19,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use nebula::{Headers, Node, Status};
 
-use crate::call::{self, DescriptionCache, ExposedMethod, RequestReader};
+use crate::call::{self, ExposedMethod, IdentifyCaller, RequestReader};
+use crate::descriptions::DescriptionCache;
 use crate::events::{self, EventFeed};
 use crate::gzip;
 use crate::mcp::{self, McpServer};
@@ -28,10 +28,6 @@ use crate::openapi::{self, OpenApiDocument, path};
 
 /// The largest body of a request, unless another one is set: 1 MiB.
 const MAX_BODY: usize = 1 << 20;
-
-/// Finds out who makes a request: see [`Gateway::caller`].
-pub(crate) type IdentifyCaller =
-    dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Result<Headers, Status>> + Send>> + Send + Sync;
 
 /// Offers some services and events of a cluster over HTTP.
 ///

@@ -32,6 +32,8 @@ struct Guide;
 struct McpGuide;
 
 mod call;
+mod descriptions;
+mod event_log;
 mod events;
 mod gateway;
 mod gzip;

@@ -20,7 +20,8 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use self::message::{Era, HANDSHAKE_VERSIONS, Message, RpcError, versions};
-use crate::call::{AdmittedRequest, ExposedMethod, MAX_AGE, RequestReader, TRACE, TRACE_STATE};
+use crate::call::{AdmittedRequest, ExposedMethod, RequestReader, TRACE, TRACE_STATE};
+use crate::descriptions::MAX_AGE;
 use crate::response::{CallFailure, json_response};
 
 /// The tools of a gateway.

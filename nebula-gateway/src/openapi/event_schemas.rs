@@ -8,7 +8,7 @@ use nebula::Node;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
-use crate::call::{DESCRIBE_TIMEOUT, SCHEMAS_TIMEOUT};
+use crate::descriptions::{DESCRIBE_TIMEOUT, SCHEMAS_TIMEOUT};
 
 /// A schema is asked for again after this time, since the publishers may have been replaced.
 const MAX_AGE: Duration = Duration::from_secs(30);

@@ -15,14 +15,11 @@ use nebula::{Node, Status};
 use serde_json::{Map, Value, json};
 
 use self::event_schemas::EventSchemas;
+use self::operation::{COMPONENTS, DEFINITIONS};
 pub(crate) use self::operation::{arguments_schema, result_schema};
-use crate::call::DescriptionCache;
+use crate::descriptions::DescriptionCache;
 use crate::keyed::key_parameter;
 use crate::response::json_response;
-
-/// How references to definitions begin: in the descriptions of services, and in the document.
-const DEFINITIONS: &str = "#/$defs/";
-const COMPONENTS: &str = "#/components/schemas/";
 
 /// What is exposed, and what the cluster says about it.
 pub(crate) struct OpenApiDocument {

@@ -6,7 +6,10 @@ use nebula::nodes::{MethodDescription, ServiceDescription};
 use serde_json::{Map, Value, json};
 
 use super::rust_types::{is_optional, schema_of, value_type};
-use super::{COMPONENTS, DEFINITIONS};
+
+/// How references to definitions begin: in the descriptions of services, and in the document.
+pub(super) const DEFINITIONS: &str = "#/$defs/";
+pub(super) const COMPONENTS: &str = "#/components/schemas/";
 
 /// The schema of the object with the arguments of a method, with its definitions in `$defs`.
 pub(crate) fn arguments_schema(service: &ServiceDescription, method: &MethodDescription) -> Value {

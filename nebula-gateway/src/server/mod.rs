@@ -1,8 +1,8 @@
 //! Serves HTTP behind a proxy, and stops without losing a request: [`serve`].
-//!
-//! Keeps new connections away from a listener that is about to be closed.
 
 mod connection;
+mod normalize;
+mod syn_filter;
 
 use std::convert::Infallible;
 use std::future::{Future, IntoFuture};
@@ -14,7 +14,7 @@ use axum::Router;
 use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE};
-use axum::http::{HeaderValue, Method, StatusCode, Uri, Version};
+use axum::http::{HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -30,6 +30,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tower_service::Service as _;
 
 use self::connection::{ConnectionStream, RequestTimer};
+use self::normalize::normalize;
+use self::syn_filter::{close, ignore_new};
 
 /// How long a connection may wait for its next request. Proxies close theirs earlier, so that they do not send a request
 /// on a connection that is being closed.
@@ -283,92 +285,4 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
     }
     served.as_mut().graceful_shutdown();
     let _ = served.await;
-}
-
-/// Lets the system ignore new connections from now on, and returns whether it does. Whoever opens one tries again a second
-/// later and finds nobody, so a proxy takes another server. Thus none arrives between the last `accept` and the end of
-/// the listener.
-#[cfg(target_os = "linux")]
-fn ignore_new(listener: &TcpListener) -> bool {
-    use socket2::{SockFilter, SockRef};
-
-    // Of classic BPF: load the flags of the TCP header, and drop the packet if SYN is among them.
-    let program = [
-        SockFilter::new(0x30, 0, 0, 13),
-        SockFilter::new(0x45, 0, 1, 0x02),
-        SockFilter::new(0x06, 0, 0, 0),
-        SockFilter::new(0x06, 0, 0, u32::MAX),
-    ];
-    SockRef::from(listener).attach_filter(&program).is_ok()
-}
-
-/// Closes a listener that ignores new connections. Another process may have it too, and goes on with it.
-#[cfg(target_os = "linux")]
-fn close(listener: TcpListener) {
-    // An error means that there was no filter.
-    let _ = socket2::SockRef::from(&listener).detach_filter();
-}
-
-#[cfg(not(target_os = "linux"))]
-fn ignore_new(_: &TcpListener) -> bool {
-    false
-}
-
-#[cfg(not(target_os = "linux"))]
-fn close(_: TcpListener) {}
-
-// Gives equal paths one spelling (RFC 3986, section 6.2.2), since routes are compared byte by byte.
-//
-// The server does it and not the router, so that each layer of an app, such as one that checks rights by the path, sees
-// the path that is routed.
-
-/// Decodes the escapes of letters, digits and `-._~`, and writes the others with capitals.
-fn normalize(uri: &mut Uri) {
-    if uri.path().contains('%')
-        && let Some(normal) = normalized(uri)
-    {
-        *uri = normal;
-    }
-}
-
-/// `None` if the path has a `%` that is no escape.
-fn normalized(uri: &Uri) -> Option<Uri> {
-    let mut pieces = uri.path().split('%');
-    let mut target = pieces.next()?.to_owned();
-    for piece in pieces {
-        let (hex, rest) = piece.split_at_checked(2)?;
-        let byte = hex.chars().try_fold(0, |byte, digit| Some(byte * 16 + digit.to_digit(16)?))?;
-        match char::from_u32(byte)? {
-            plain if plain.is_ascii_alphanumeric() || "-._~".contains(plain) => target.push(plain),
-            _ => target.push_str(&format!("%{byte:02X}")),
-        }
-        target.push_str(rest);
-    }
-    target.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
-    let mut parts = uri.clone().into_parts();
-    parts.path_and_query = Some(target.parse().ok()?);
-    Uri::from_parts(parts).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn path_loses_only_the_escapes_that_mean_nothing() {
-        for (written, normal) in [
-            ("/%53hop/a%2db%7E?key=%61%26", "/Shop/a-b~?key=%61%26"),
-            ("http://shop.example/%61", "http://shop.example/a"),
-            ("/k%c3%a4se/a%2fb%3F", "/k%C3%A4se/a%2Fb%3F"),
-            // Nothing is decoded twice.
-            ("/%2561", "/%2561"),
-            ("/%%36%31", "/%%36%31"),
-            ("/%61%+1", "/%61%+1"),
-            ("/%61%6", "/%61%6"),
-        ] {
-            let mut uri = written.parse().unwrap();
-            normalize(&mut uri);
-            assert_eq!(uri.to_string(), normal);
-        }
-    }
 }
