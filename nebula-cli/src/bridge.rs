@@ -9,9 +9,9 @@ use nebula_federation::{Bridge, BridgeError, Quota};
 
 use crate::cli::{self, ClusterOptions, NodeOptions};
 use crate::connect::{address_for_cluster, member};
+use crate::error::{CommandError, CommandResult};
 use crate::locate::TargetCluster;
 use crate::serve::log_to_stderr;
-use crate::{CommandError, CommandResult};
 
 const COOKIE_VARIABLE: &str = "NEBULA_OUTER_COOKIE";
 

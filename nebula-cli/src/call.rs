@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use nebula::call::KEY_HEADER;
 use nebula::nodes::MethodDescription;
-use nebula::{CallError, Executed, Node};
+use nebula::{CallError, Node};
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::cli::CallCommand;
+use crate::error::{CommandError, CommandResult, command_error};
 use crate::inspect::not_served;
 use crate::output::{self, Output};
-use crate::{CommandError, CommandResult};
 
 pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> CommandResult {
     let name = &call.method;
@@ -60,17 +60,6 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
         output::json_text(item.map_err(command_error)?.get(), Output::Json)?;
     }
     Ok(())
-}
-
-/// Converts the error of a call into that of the command.
-pub(crate) fn command_error(error: CallError<Box<RawValue>>) -> CommandError {
-    if let CallError::App(own) = &error {
-        return CommandError::Own(format!("the method returned an error: {own}"));
-    }
-    match error.executed() {
-        Executed::No => CommandError::NotRun(error.to_string()),
-        Executed::Yes | Executed::Unknown => CommandError::MayHaveRun(error.to_string()),
-    }
 }
 
 /// Converts what was written into the JSON arguments of a call: `id=42` by name, `42` by position,

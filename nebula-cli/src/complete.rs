@@ -10,12 +10,13 @@ use tokio::time::timeout;
 
 use crate::cli::Cli;
 use crate::connect::connect;
+use crate::error::{CommandError, CommandResult};
 use crate::events::event_rows;
 use crate::locate::TargetCluster;
 use crate::locate::context::ContextDir;
+use crate::output;
 use crate::rows::{others, served_rows, voter_rows};
 use crate::survey::{ask_all, reports};
-use crate::{CommandError, CommandResult, output};
 
 /// The variable with which the script of a shell asks for completions.
 const VARIABLE: &str = "NEBULA_COMPLETE";

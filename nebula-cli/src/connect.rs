@@ -6,8 +6,8 @@ use std::time::Duration;
 use nebula::{Node, NodeBuilder};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::CommandError;
 use crate::cli::NodeOptions;
+use crate::error::CommandError;
 use crate::locate::TargetCluster;
 use crate::output::some_of;
 use crate::rows::others;

@@ -7,11 +7,11 @@ use nebula::{CallError, Node, NodeInfo};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use crate::call::command_error;
+use crate::cli;
+use crate::error::{CommandError, CommandResult, command_error};
 use crate::output::{self, Output, some_of};
 use crate::rows::others;
 use crate::survey::{ask_all, reports};
-use crate::{CommandError, CommandResult, cli};
 
 pub(crate) async fn drain(
     node: &Node,

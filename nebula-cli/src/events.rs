@@ -7,10 +7,10 @@ use nebula::pubsub::Pattern;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, cut, some_of};
 use crate::rows::NamedReport;
 use crate::survey::{ask_all, reports};
-use crate::{CommandError, CommandResult};
 
 /// A type of events with the nodes that publish it and those that subscribe to it.
 #[derive(Clone, Debug, Default, Serialize)]

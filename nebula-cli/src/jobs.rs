@@ -13,8 +13,8 @@ use nebula_jobs::admin::{
 };
 use serde_json::json;
 
+use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, age, count_of, some_of};
-use crate::{CommandError, CommandResult};
 
 /// The number of keys for which `repeat` looks what blocks them.
 const MAX_BLOCKED_KEYS: usize = 10;

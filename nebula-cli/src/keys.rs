@@ -6,11 +6,11 @@ use nebula::{CallError, Node};
 use serde_json::json;
 
 use crate::cli::KeysCommand;
+use crate::error::{CommandError, CommandResult};
 use crate::inspect::not_served;
 use crate::output::{self, Output, age, count_of, cut};
 use crate::rows::{ObjectRow, sort_objects};
 use crate::survey::AT_ONCE;
-use crate::{CommandError, CommandResult};
 
 pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> CommandResult {
     let KeysCommand { service, key, most } = command;

@@ -11,8 +11,9 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::signals::{Signal, SignalListener};
+use crate::cli;
+use crate::error::{CommandError, CommandResult};
 use crate::voters::absent_voters;
-use crate::{CommandError, CommandResult, cli};
 
 /// The time that the command has to end when the lock is lost. Another node gets the lock a second after the loss.
 const STOP_TIME: Duration = Duration::from_millis(500);

@@ -10,7 +10,9 @@ mod connect;
 mod dashboard;
 mod doctor;
 mod drain;
+mod error;
 mod events;
+mod host_check;
 mod inspect;
 mod jobs;
 mod keys;
@@ -22,8 +24,10 @@ mod rows;
 mod serve;
 mod survey;
 mod top;
+mod tui;
 mod types;
 mod voters;
+mod why;
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -33,62 +37,10 @@ use nebula::Node;
 
 use self::cli::{Cli, CliCommand, CookieCommand};
 use self::connect::connect;
+use self::error::{CommandError, CommandResult};
 use self::inspect::ListScope;
 use self::locate::TargetCluster;
 use self::output::Output;
-
-/// Why a command has no result.
-pub(crate) enum CommandError {
-    /// The method has returned an error of its own, or a check has found a problem.
-    Own(String),
-    /// The options do not fit together.
-    Usage(String),
-    /// No node was found.
-    Alone(String),
-    /// The command failed, and no method has run.
-    NotRun(String),
-    /// The method ran, or may have run.
-    MayHaveRun(String),
-    /// `lock` has not got its lock, or its command has ended with this status.
-    Status(u8),
-    /// The reader of the output is gone.
-    Unread,
-}
-
-/// What a command returns.
-pub(crate) type CommandResult = Result<(), CommandError>;
-
-impl CommandError {
-    fn status(&self) -> u8 {
-        match self {
-            Self::Unread => 0,
-            Self::Own(_) => 1,
-            Self::Usage(_) => 2,
-            Self::Alone(_) => 3,
-            Self::NotRun(_) => 4,
-            Self::MayHaveRun(_) => 5,
-            Self::Status(status) => *status,
-        }
-    }
-
-    pub(crate) fn print(&self) {
-        if let Some(text) = self.text() {
-            // A part of it may come from another node, and must not look like a line of its own.
-            eprintln!("nebula: {}", output::escaped(text).replace('\n', "\n  "));
-        }
-    }
-
-    pub(crate) fn text(&self) -> Option<&str> {
-        match self {
-            Self::Own(text)
-            | Self::Usage(text)
-            | Self::Alone(text)
-            | Self::NotRun(text)
-            | Self::MayHaveRun(text) => Some(text),
-            Self::Status(_) | Self::Unread => None,
-        }
-    }
-}
 
 fn main() -> ExitCode {
     complete::answer_shell();
@@ -160,9 +112,7 @@ async fn ask(
         CliCommand::Routes { watch: true } if output == Output::Table => routes::watch(node).await,
         CliCommand::Routes { .. } => routes::routes(node, output),
         CliCommand::Describe { service } => inspect::describe(node, service, output).await,
-        CliCommand::Why { method, exit_zero } => {
-            inspect::why(node, method, *exit_zero, output).await
-        }
+        CliCommand::Why { method, exit_zero } => why::why(node, method, *exit_zero, output).await,
         CliCommand::Call(call) => call::call(node, call, output).await,
         CliCommand::Events { name: Some(name), key } => {
             events::follow(node, name, key.as_deref(), output).await

@@ -8,7 +8,16 @@ use ratatui::crossterm::terminal;
 use ratatui::text::Span;
 use serde_json::Value;
 
-use crate::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult};
+
+impl CommandError {
+    pub(crate) fn print(&self) {
+        if let Some(text) = self.text() {
+            // A part of it may come from another node, and must not look like a line of its own.
+            eprintln!("nebula: {}", escaped(text).replace('\n', "\n  "));
+        }
+    }
+}
 
 /// The form of the output.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -10,8 +10,9 @@ use ratatui::crossterm::event::KeyCode;
 use ratatui::text::Text;
 use ratatui::widgets::Paragraph;
 
+use crate::error::CommandResult;
 use crate::output::{self, Output, cut, some_of};
-use crate::{CommandResult, top};
+use crate::tui;
 
 /// With more nodes, the map would be wider than a terminal, so that the nodes are listed instead.
 const MAX_COLUMNS: usize = 16;
@@ -50,11 +51,11 @@ pub(crate) async fn watch(node: &Node) -> CommandResult {
         }
         let height = usize::from(frame.area().height);
         let last = text.lines().count().saturating_sub(height);
-        scroll = top::moved(scroll, key, height).min(last);
+        scroll = tui::moved(scroll, key, height).min(last);
         let shown: Vec<_> = text.lines().skip(scroll).take(height).map(str::to_owned).collect();
         frame.render_widget(Paragraph::new(Text::from(shown.join("\n"))), frame.area());
     };
-    top::run(draw).await
+    tui::run(draw).await
 }
 
 /// A line for all methods of a service that the same nodes serve.

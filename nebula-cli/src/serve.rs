@@ -4,11 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use axum::Router;
-use axum::extract::{Request, State};
-use axum::http::header::HOST;
-use axum::http::{HeaderMap, StatusCode};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse, Response};
+use axum::middleware::from_fn_with_state;
 use nebula::{Node, NodeBuilder, RelayLimits};
 use nebula_gateway::Gateway;
 use tokio::net::TcpListener;
@@ -16,12 +12,13 @@ use tracing_subscriber::EnvFilter;
 
 use crate::cli::{self, ClusterOptions, MethodName};
 use crate::connect::{address_for_cluster, join};
+use crate::error::{CommandError, CommandResult};
 use crate::events::is_published;
-use crate::inspect::unknown_method;
+use crate::host_check::check_host;
 use crate::locate::TargetCluster;
 use crate::output::escaped;
 use crate::rows::others;
-use crate::{CommandError, CommandResult};
+use crate::why::unknown_method;
 
 pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -> CommandResult {
     log_to_stderr();
@@ -141,52 +138,4 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandErro
 pub(crate) fn log_to_stderr() {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
-}
-
-// Refuses requests whose host is not this machine.
-//
-// Without that, a page of another site could give its own name the address 127.0.0.1, and then read the answers of a
-// server that only this machine reaches (DNS rebinding).
-
-/// Whether a request was sent to this machine by a name of its own.
-pub(crate) fn is_own_host(headers: &HeaderMap, address: SocketAddr) -> bool {
-    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|c| c.is_ascii_digit()) => name,
-        _ => host,
-    };
-    let own = address.ip().to_string();
-    ["localhost", "127.0.0.1", "[::1]", &own].contains(&name)
-}
-
-/// Passes requests on if they are meant for this machine.
-pub(crate) async fn check_host(
-    State(address): State<SocketAddr>,
-    request: Request,
-    next: Next,
-) -> Response {
-    match is_own_host(request.headers(), address) {
-        true => next.run(request).await,
-        false => (StatusCode::FORBIDDEN, "the host must be `localhost`").into_response(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn host_is_one_of_this_machine() {
-        let address = "127.0.0.1:7070".parse().unwrap();
-        for (host, is_own) in [
-            ("localhost:7070", true),
-            ("127.0.0.1", true),
-            ("[::1]:7070", true),
-            ("evil.example:7070", false),
-            ("", false),
-        ] {
-            let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
-            assert_eq!(is_own_host(&headers, address), is_own, "{host}");
-        }
-    }
 }

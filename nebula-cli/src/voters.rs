@@ -7,10 +7,10 @@ use serde_json::json;
 use crate::cli::VotersCommand;
 use crate::doctor;
 use crate::doctor::voters::check_voters;
+use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, size, some_of};
 use crate::rows::{VoterRow, voter_rows};
 use crate::survey::{ask_voters, or_lost_voters};
-use crate::{CommandError, CommandResult};
 
 const COST_OF_RECOVERY: &str = "\
 All locks are free afterwards, and a job may repeat its last run. The others can only come back with empty

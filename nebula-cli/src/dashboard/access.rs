@@ -12,7 +12,7 @@ use axum::http::header::{COOKIE, LOCATION, SET_COOKIE};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::serve::is_own_host;
+use crate::host_check::is_own_host;
 
 /// What the name of the cookie begins with that a browser gets for the token. The port follows: browsers send the cookies
 /// of one host to all its ports.

@@ -27,10 +27,11 @@ use self::access::AccessRules;
 use self::history::ClusterFigures;
 use self::jobs::JobsCache;
 use self::summary::SurveyCache;
+use crate::cli;
+use crate::error::{CommandError, CommandResult};
 use crate::rows::{node_rows, served_rows};
 use crate::serve::bind;
 use crate::survey::follow_departures;
-use crate::{CommandError, CommandResult, cli};
 
 /// The page loads nothing from elsewhere, and runs no code but its own.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
@@ -151,10 +152,9 @@ fn answer_of_node(answer: Result<Value, String>) -> Response {
     answer.map(Json).map_err(|error| (StatusCode::BAD_GATEWAY, error)).into_response()
 }
 
-// Sends the figures of all nodes each second, and events as they come.
-
 const PERIOD: Duration = Duration::from_secs(1);
 
+/// Sends the figures of all nodes each second.
 async fn nodes(
     State(dashboard): State<Arc<Dashboard>>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
@@ -175,6 +175,7 @@ async fn nodes(
     Sse::new(messages).keep_alive(KeepAlive::default())
 }
 
+/// Sends events as they come.
 async fn events(
     State(dashboard): State<Arc<Dashboard>>,
     Path(name): Path<String>,

@@ -6,7 +6,7 @@ use nebula::Node;
 use nebula::bridging::CLUSTERS_METADATA;
 use nebula::diagnostics::is_internal_service;
 
-use super::{Finding, fine, notice};
+use super::finding::{Finding, fine, notice};
 use crate::output::some_of;
 
 pub(super) fn check_bridges(node: &Node) -> Vec<Finding> {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use nebula::Node;
 use nebula_jobs::admin::{self, JobFilter, JobState, KnownQueue, MAX_ROWS};
 
-use super::{Finding, fine, notice, problem};
+use super::finding::{Finding, fine, notice, problem};
 use crate::jobs::counts_of;
 use crate::output::{count_of, some_of};
 

@@ -1,6 +1,7 @@
 //! Looks for problems of the cluster, and says how to solve them.
 
 mod bridges;
+mod finding;
 mod jobs;
 mod nodes;
 mod setup;
@@ -12,42 +13,19 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use nebula::Node;
-use serde::Serialize;
 use serde_json::json;
 
+use self::finding::{Finding, fine, notice, problem};
 use crate::cli::ClusterOptions;
 use crate::connect::connect;
+use crate::error::{CommandError, CommandResult};
 use crate::locate::TargetCluster;
 use crate::output::{self, Output, count_of, cut, some_of};
 use crate::rows::{NodeRow, wait_for_figures};
 use crate::survey::{Attempts, Survey};
-use crate::{CommandError, CommandResult};
 
 /// The number of lines of one check. The others are counted.
 const MAX_LINES: usize = 6;
-
-/// The result of one check.
-#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
-pub(crate) struct Finding {
-    check: &'static str,
-    pub(crate) is_problem: bool,
-    text: String,
-    /// Advice for the operator. `None` if all is well.
-    pub(crate) remedy: Option<String>,
-}
-
-fn fine(check: &'static str, text: impl Into<String>) -> Finding {
-    Finding { check, is_problem: false, text: text.into(), remedy: None }
-}
-
-/// A finding that is no problem: it may be intended, or pass by itself.
-fn notice(check: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Finding {
-    Finding { remedy: Some(remedy.into()), ..fine(check, text) }
-}
-
-fn problem(check: &'static str, text: impl Into<String>, remedy: impl Into<String>) -> Finding {
-    Finding { is_problem: true, ..notice(check, text, remedy) }
-}
 
 pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandResult {
     let target = TargetCluster::find(options)?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nebula::diagnostics::Departure;
 
-use super::{Finding, fine, notice, problem};
+use super::finding::{Finding, fine, notice, problem};
 use crate::output::{age, some_of};
 use crate::rows::{MemberState, NodeRow, ServiceHealth};
 use crate::survey::{Survey, reports};

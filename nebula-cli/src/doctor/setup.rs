@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use nebula::diagnostics::ContractConflict;
 
-use super::{Finding, fine, notice, problem};
+use super::finding::{Finding, fine, notice, problem};
 use crate::output::{age, some_of};
 use crate::rows::NodeRow;
 use crate::survey::{ReportResponse, Survey, reports};

@@ -2,7 +2,7 @@
 
 use nebula_voter::VoterState;
 
-use super::{Finding, fine, notice, problem};
+use super::finding::{Finding, fine, notice, problem};
 use crate::output::size;
 use crate::rows::VoterRow;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nebula::diagnostics::IncidentKind;
 
-use super::{Finding, fine, notice};
+use super::finding::{Finding, fine, notice};
 use crate::output::{age, some_of};
 use crate::rows::IncidentRow;
 use crate::survey::{Survey, reports};

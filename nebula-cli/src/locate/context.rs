@@ -13,8 +13,8 @@ use serde_json::json;
 
 use super::{COOKIE, DEFAULT_REALM, SEEDS};
 use crate::cli::{self, ClusterOptions, ContextCommand};
+use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, some_of};
-use crate::{CommandError, CommandResult};
 
 const IN_USE: &str = "current";
 

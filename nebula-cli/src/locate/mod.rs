@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use self::context::{Context, ContextDir};
 use self::processes::NodeProcess;
-use crate::CommandError;
 use crate::cli::ClusterOptions;
+use crate::error::CommandError;
 use crate::output::some_of;
 
 /// The variables with seeds and with the cookie, which all nodes read.

@@ -1,0 +1,34 @@
+//! What the checks return: [`Finding`].
+
+use serde::Serialize;
+
+/// The result of one check.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+pub(crate) struct Finding {
+    pub(super) check: &'static str,
+    pub(crate) is_problem: bool,
+    pub(super) text: String,
+    /// Advice for the operator. `None` if all is well.
+    pub(crate) remedy: Option<String>,
+}
+
+pub(super) fn fine(check: &'static str, text: impl Into<String>) -> Finding {
+    Finding { check, is_problem: false, text: text.into(), remedy: None }
+}
+
+/// A finding that is no problem: it may be intended, or pass by itself.
+pub(super) fn notice(
+    check: &'static str,
+    text: impl Into<String>,
+    remedy: impl Into<String>,
+) -> Finding {
+    Finding { remedy: Some(remedy.into()), ..fine(check, text) }
+}
+
+pub(super) fn problem(
+    check: &'static str,
+    text: impl Into<String>,
+    remedy: impl Into<String>,
+) -> Finding {
+    Finding { is_problem: true, ..notice(check, text, remedy) }
+}

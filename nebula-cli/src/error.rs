@@ -1,0 +1,61 @@
+//! The errors of commands, and their exit statuses.
+
+use nebula::{CallError, Executed};
+use serde_json::value::RawValue;
+
+/// Why a command has no result.
+pub(crate) enum CommandError {
+    /// The method has returned an error of its own, or a check has found a problem.
+    Own(String),
+    /// The options do not fit together.
+    Usage(String),
+    /// No node was found.
+    Alone(String),
+    /// The command failed, and no method has run.
+    NotRun(String),
+    /// The method ran, or may have run.
+    MayHaveRun(String),
+    /// `lock` has not got its lock, or its command has ended with this status.
+    Status(u8),
+    /// The reader of the output is gone.
+    Unread,
+}
+
+/// What a command returns.
+pub(crate) type CommandResult = Result<(), CommandError>;
+
+impl CommandError {
+    pub(crate) fn status(&self) -> u8 {
+        match self {
+            Self::Unread => 0,
+            Self::Own(_) => 1,
+            Self::Usage(_) => 2,
+            Self::Alone(_) => 3,
+            Self::NotRun(_) => 4,
+            Self::MayHaveRun(_) => 5,
+            Self::Status(status) => *status,
+        }
+    }
+
+    pub(crate) fn text(&self) -> Option<&str> {
+        match self {
+            Self::Own(text)
+            | Self::Usage(text)
+            | Self::Alone(text)
+            | Self::NotRun(text)
+            | Self::MayHaveRun(text) => Some(text),
+            Self::Status(_) | Self::Unread => None,
+        }
+    }
+}
+
+/// Converts the error of a call into that of the command.
+pub(crate) fn command_error(error: CallError<Box<RawValue>>) -> CommandError {
+    if let CallError::App(own) = &error {
+        return CommandError::Own(format!("the method returned an error: {own}"));
+    }
+    match error.executed() {
+        Executed::No => CommandError::NotRun(error.to_string()),
+        Executed::Yes | Executed::Unknown => CommandError::MayHaveRun(error.to_string()),
+    }
+}

@@ -1,0 +1,55 @@
+//! Refuses requests whose host is not this machine.
+//!
+//! Without that, a page of another site could give its own name the address 127.0.0.1, and then read the answers of a
+//! server that only this machine reaches (DNS rebinding).
+
+use std::net::SocketAddr;
+
+use axum::extract::{Request, State};
+use axum::http::header::HOST;
+use axum::http::{HeaderMap, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+
+/// Whether a request was sent to this machine by a name of its own.
+pub(crate) fn is_own_host(headers: &HeaderMap, address: SocketAddr) -> bool {
+    let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|c| c.is_ascii_digit()) => name,
+        _ => host,
+    };
+    let own = address.ip().to_string();
+    ["localhost", "127.0.0.1", "[::1]", &own].contains(&name)
+}
+
+/// Passes requests on if they are meant for this machine.
+pub(crate) async fn check_host(
+    State(address): State<SocketAddr>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match is_own_host(request.headers(), address) {
+        true => next.run(request).await,
+        false => (StatusCode::FORBIDDEN, "the host must be `localhost`").into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_is_one_of_this_machine() {
+        let address = "127.0.0.1:7070".parse().unwrap();
+        for (host, is_own) in [
+            ("localhost:7070", true),
+            ("127.0.0.1", true),
+            ("[::1]:7070", true),
+            ("evil.example:7070", false),
+            ("", false),
+        ] {
+            let headers = HeaderMap::from_iter([(HOST, host.parse().unwrap())]);
+            assert_eq!(is_own_host(&headers, address), is_own, "{host}");
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The event loop of the views that fill the terminal.
+
+use std::time::Duration;
+
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use ratatui::{DefaultTerminal, Frame};
+use tokio::sync::mpsc;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::error::{CommandError, CommandResult};
+
+/// The interval at which a view is drawn again without a key.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The interval at which the thread that reads keys looks whether the view has ended.
+const KEY_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Draws a view each second and after each key, until the user presses `q`, escape or ctrl-c. `draw` gets the key, once.
+pub(crate) async fn run(mut draw: impl FnMut(&mut Frame<'_>, Option<KeyCode>)) -> CommandResult {
+    let mut terminal = ratatui::try_init().map_err(|error| {
+        CommandError::NotRun(format!(
+            "the terminal cannot be used: {error}; print JSON with `--json`"
+        ))
+    })?;
+    let ended = show(&mut terminal, &mut draw).await;
+    ratatui::restore();
+    ended.map_err(|error| CommandError::NotRun(format!("the terminal failed: {error}")))
+}
+
+async fn show(
+    terminal: &mut DefaultTerminal,
+    draw: &mut impl FnMut(&mut Frame<'_>, Option<KeyCode>),
+) -> std::io::Result<()> {
+    let (sender, mut events) = mpsc::channel(16);
+    let reader = tokio::task::spawn_blocking(move || read_events(&sender));
+    let mut ticks = interval(PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut key = None;
+    loop {
+        terminal.draw(|frame| draw(frame, key.take()))?;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            event = events.recv() => match event {
+                Some(Event::Key(pressed)) if pressed.kind != KeyEventKind::Release => {
+                    let is_control = pressed.modifiers.contains(KeyModifiers::CONTROL);
+                    match pressed.code {
+                        KeyCode::Char('q') | KeyCode::Esc => break,
+                        KeyCode::Char('c') if is_control => break,
+                        code => key = Some(code),
+                    }
+                }
+                // For example another size.
+                Some(_) => {}
+                None => break,
+            },
+        }
+    }
+    drop(events);
+    let _ = reader.await;
+    Ok(())
+}
+
+fn read_events(events: &mpsc::Sender<Event>) {
+    while !events.is_closed() {
+        match event::poll(KEY_TIMEOUT) {
+            Ok(false) => {}
+            Ok(true) => {
+                let read = event::read().map(|event| events.blocking_send(event));
+                if !matches!(read, Ok(Ok(()))) {
+                    return;
+                }
+            }
+            Err(_) => return,
+        }
+    }
+}
+
+/// The position in a list after a key. `page` is the number of lines that are shown. It may be behind the end.
+pub(crate) fn moved(at: usize, key: Option<KeyCode>, page: usize) -> usize {
+    match key {
+        Some(KeyCode::Down | KeyCode::Char('j')) => at + 1,
+        Some(KeyCode::Up | KeyCode::Char('k')) => at.saturating_sub(1),
+        Some(KeyCode::PageDown | KeyCode::Char(' ')) => at + page,
+        Some(KeyCode::PageUp) => at.saturating_sub(page),
+        Some(KeyCode::Home) => 0,
+        Some(KeyCode::End) => usize::MAX,
+        _ => at,
+    }
+}

@@ -1,0 +1,124 @@
+//! Says which nodes a call would go to, and why not to the others.
+
+use std::time::Duration;
+
+use nebula::diagnostics::IncidentKind;
+use nebula::{CallError, Node};
+use serde_json::json;
+use tokio::time::timeout;
+
+use crate::cli::MethodName;
+use crate::error::{CommandError, CommandResult};
+use crate::inspect::not_served;
+use crate::output::{self, Output, some_of};
+use crate::rows::{NodeRow, others};
+use crate::survey::{ReportResponse, ask_all};
+
+const CAN_BE_ASKED: &str = "can be asked";
+/// An overload counts for this time.
+const JUST_NOW: Duration = Duration::from_secs(5);
+/// What the nodes say is left out if it takes longer.
+const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Why a method may be a typing error: no node serves it, but perhaps one that looks like it.
+pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<CommandError> {
+    let service = match node.cluster().describe(&name.service).await {
+        Ok(service) => service,
+        Err(error @ CallError::NoProvider(_)) => {
+            return Some(not_served(node, &name.service, &error).await);
+        }
+        // It is served, and cannot be described.
+        Err(_) => return None,
+    };
+    let methods: Vec<_> = service.methods.into_iter().map(|method| method.name).collect();
+    let (MethodName { service, method }, known) = (name, some_of(&methods, 20));
+    let text = format!("`{service}` has no method `{method}`, but these: {known}");
+    (!methods.contains(method)).then_some(CommandError::NotRun(text))
+}
+
+pub(crate) async fn why(
+    node: &Node,
+    method: &MethodName,
+    exit_zero: bool,
+    output: Output,
+) -> CommandResult {
+    let name = format!("{}.{}", method.service, method.method);
+    let (answers, history) =
+        tokio::join!(timeout(REPORTS_TIMEOUT, ask_all(node)), node.cluster().history());
+    let answers = answers.unwrap_or_default();
+    let (mut asked, mut overloaded, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    let stays_here = is_keyed_and_imported(node, &method.service).await;
+    for (other, reason) in node.why(&method.service, &method.method).nodes() {
+        // A bridge is listed as `bridge-1 → hq`.
+        if let Some((_, clusters)) = other.split_once(" → ").filter(|_| stays_here) {
+            let cluster = clusters.split(',').next().unwrap_or(clusters);
+            let far = format!("{}@{cluster}", method.service);
+            let reason = format!("a call with a key stays in its cluster, unless it names `{far}`");
+            rest.push((other.to_owned(), reason));
+            continue;
+        }
+        let answer = answers.binary_search_by_key(&other, |answer| &answer.name).ok();
+        let answer = answer.map(|at| &answers[at]);
+        if reason != CAN_BE_ASKED {
+            let own = answer.and_then(|answer| why_withdrawn(answer, &method.service));
+            rest.push((other.to_owned(), own.unwrap_or_else(|| reason.to_owned())));
+            continue;
+        }
+        overloaded.extend(answer.filter(|it| is_overloaded(it, &name)).map(|_| other.to_owned()));
+        asked.push(other.to_owned());
+    }
+    let gone = history.departures.iter().filter(|gone| gone.services.contains(&method.service));
+    let gone = gone
+        .map(NodeRow::gone)
+        .map(|row| (row.name.clone(), format!("served it; {}", row.state_text())));
+    rest.extend(gone);
+    let unknown = if asked.is_empty() { unknown_method(node, method).await } else { None };
+    if output == Output::Json {
+        let others = rest.iter().map(|(node, reason)| json!({ "node": node, "reason": reason }));
+        let others: Vec<_> = others.collect();
+        let value = json!({ "method": name, "can_be_asked": asked, "overloaded": overloaded, "others": others });
+        output::json(&value, output)?;
+    } else {
+        let count = others(node).len();
+        output::text(&format!("{} of {count} nodes can be asked for {name}", asked.len()))?;
+        let asked = asked.into_iter().map(|node| match overloaded.contains(&node) {
+            true => (node, format!("{CAN_BE_ASKED}, but is overloaded and refuses calls")),
+            false => (node, CAN_BE_ASKED.to_owned()),
+        });
+        let rows = asked.chain(rest).map(|(node, reason)| vec![node, reason]);
+        output::table(&["NODE", "REASON"], &[], rows)?;
+    }
+    match unknown {
+        Some(error) if exit_zero => {
+            error.print();
+            Ok(())
+        }
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
+}
+
+async fn is_keyed_and_imported(node: &Node, service: &str) -> bool {
+    if node.cluster().instances(&nebula::bridging::any_cluster(service)).is_empty() {
+        return false;
+    }
+    let described = timeout(REPORTS_TIMEOUT, node.cluster().describe(service)).await;
+    matches!(described, Ok(Ok(described)) if described.keyed)
+}
+
+fn is_overloaded(answer: &ReportResponse, method: &str) -> bool {
+    let mut incidents = answer.report.iter().flat_map(|report| report.incidents.iter().flatten());
+    incidents.any(|it| {
+        it.kind == IncidentKind::Overloaded && it.subject == method && it.last <= JUST_NOW
+    })
+}
+
+/// Why a node that has the service does not offer it.
+fn why_withdrawn(answer: &ReportResponse, service: &str) -> Option<String> {
+    let services = &answer.report.as_ref().ok()?.services;
+    let service = services.iter().find(|it| it.name == service && !it.takes_calls)?;
+    Some(match &*service.state {
+        "stands by" => "stands by for the lock of this singleton".to_owned(),
+        state => format!("the service is {state}: {}", service.reason),
+    })
+}
