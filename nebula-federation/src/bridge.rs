@@ -6,135 +6,24 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use macula::IncidentKind;
+use macula::rpc::Method;
 use macula::rpc::admission::Gate;
-use macula::rpc::{Handler, HandlerError, HandlerFuture, Incoming, Method, Service};
-use macula::text::Safe;
 use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, method_id};
-use nebula::{Node, NodeBuilder, NodeId};
+use nebula::{Node, NodeBuilder};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::directory::Follower;
+use crate::error::BridgeError;
 use crate::events;
-use crate::names::{AllowList, cluster_of, is_cluster_name};
+use crate::names::{AllowList, is_cluster_name};
 use crate::quota::{Quota, Usages};
+use crate::state::{BridgeState, listed_only};
 
 /// The default time that calls have to end when the bridge stops.
 const GRACE: Duration = Duration::from_secs(10);
 /// How often a bridge that stops looks whether calls are left.
 const STOP_PERIOD: Duration = Duration::from_millis(10);
-
-/// Why a bridge did not start, or did not stop in order.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum BridgeError {
-    /// This is no valid name of a cluster.
-    #[error("`{}` is no name of a cluster: use 1 to 32 letters, digits and `-_.`", Safe(.0))]
-    Cluster(String),
-    /// This cannot be exported.
-    #[error(
-        "`{}` cannot be exported: name a service or an event of the application, such as `Stock`, in at most 80 \
-         bytes and without `@`",
-        Safe(.0)
-    )]
-    Export(String),
-    /// This cannot be imported.
-    #[error(
-        "`{}` cannot be imported: name a service or an event of the application and another cluster, as in \
-         `Stock@hq`, or `Stock@*` for any cluster",
-        Safe(.0)
-    )]
-    Import(String),
-    /// Both nodes have the same realm or the same cookie. Without a cookie of its own, the outer node takes the one
-    /// in `MACULA_COOKIE`.
-    #[error("the outer realm needs a name and a cookie of its own: other clusters get both")]
-    SameRealm,
-    /// One of its nodes has failed, for this reason.
-    #[error("{0}")]
-    Node(String),
-    /// Calls were still under way after this grace period. The bridge has stopped anyway.
-    #[error(
-        "calls were still crossing the bridge after its grace period of {0:?}: give it a longer one"
-    )]
-    CallsCutOff(Duration),
-}
-
-impl BridgeError {
-    pub(crate) fn node(error: impl fmt::Display) -> Self {
-        Self::Node(error.to_string())
-    }
-}
-
-impl From<BridgeError> for nebula::Error {
-    fn from(error: BridgeError) -> Self {
-        Self::msg(error.to_string())
-    }
-}
-
-/// Whose services a call uses.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Direction {
-    /// Those of this cluster: the call comes from another one.
-    Export,
-    /// Those of another cluster.
-    Import,
-}
-
-/// What the tasks and handlers of a bridge share.
-#[derive(Debug)]
-pub(crate) struct BridgeState {
-    pub(crate) cluster: String,
-    pub(crate) inner: Node,
-    pub(crate) outer: Node,
-    pub(crate) usages: Usages,
-    pub(crate) stopping: CancellationToken,
-}
-
-impl BridgeState {
-    /// The node in whose realm the services are.
-    pub(crate) fn source_of(&self, direction: Direction) -> &Node {
-        match direction {
-            Direction::Export => &self.inner,
-            Direction::Import => &self.outer,
-        }
-    }
-
-    /// The node in whose realm their callers are.
-    pub(crate) fn callers_of(&self, direction: Direction) -> &Node {
-        match direction {
-            Direction::Export => &self.outer,
-            Direction::Import => &self.inner,
-        }
-    }
-
-    /// Calls `look` with the cluster of a node of the outer realm, if that is known as a bridge.
-    pub(crate) fn with_cluster_of<T>(
-        &self,
-        node: NodeId,
-        look: impl FnOnce(&str) -> T,
-    ) -> Option<T> {
-        self.outer.mesh().with_view(|view| cluster_of(view.node(&node)?.record.as_ref()?).map(look))
-    }
-
-    /// Tells the operators of this cluster why an import or an export is missing.
-    pub(crate) fn note_missing(&self, name: &str, why: &str) {
-        self.inner.mesh().note_incident(IncidentKind::MissingImport, name, why);
-    }
-}
-
-/// A service that is there only to be seen in the directory.
-pub(crate) fn listed_only(name: String, methods: impl IntoIterator<Item = Method>) -> Service {
-    struct Refuses;
-
-    impl Handler for Refuses {
-        fn handle(&self, _: Incoming) -> HandlerFuture {
-            Box::pin(async { Err(HandlerError::Malformed("this method is only listed".into())) })
-        }
-    }
-
-    Service::new(name, methods, Arc::new(Refuses))
-}
 
 /// A bridge that has not started: see [`Bridge::builder`]. Nothing crosses it that is not named here.
 #[derive(Debug)]

@@ -12,11 +12,11 @@ use macula::Mesh;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::bridge::{BridgeState, Direction};
 use crate::events::{EventImports, event_name};
 use crate::forward;
 use crate::names::{AllowList, cluster_of};
 use crate::offers::{self, Offer, Source};
+use crate::state::{BridgeState, Direction};
 
 const PING_PERIOD: Duration = Duration::from_secs(1);
 /// The time after its start in which a bridge does not report missing imports and exports.

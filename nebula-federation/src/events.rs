@@ -15,9 +15,10 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::bridge::{BridgeError, BridgeState, listed_only};
+use crate::error::BridgeError;
 use crate::names::{AllowList, cluster_of};
 use crate::offers::{Source, serving};
+use crate::state::{BridgeState, listed_only};
 
 /// The beginning of the name of the service with the stream of an exported event.
 const FEED: &str = "nebula.events.";

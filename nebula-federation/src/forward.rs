@@ -24,11 +24,11 @@ use nebula::{NodeId, Status};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::bridge::{BridgeState, Direction};
 use crate::keyed;
 use crate::names::{Via, loop_text};
 use crate::offers::Offer;
 use crate::quota::Usage;
+use crate::state::{BridgeState, Direction};
 
 /// The most nodes that are asked for one call.
 const MAX_ATTEMPTS: usize = 4;

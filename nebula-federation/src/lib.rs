@@ -30,13 +30,16 @@ struct Guide;
 
 mod bridge;
 mod directory;
+mod error;
 mod events;
 mod forward;
 mod keyed;
 mod names;
 mod offers;
 mod quota;
+mod state;
 mod streams;
 
-pub use bridge::{Bridge, BridgeBuilder, BridgeError};
+pub use bridge::{Bridge, BridgeBuilder};
+pub use error::BridgeError;
 pub use quota::Quota;

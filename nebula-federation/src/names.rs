@@ -11,7 +11,7 @@ use macula::text::is_hidden;
 use nebula::bridging::{BRIDGE_METHOD, CLUSTERS_METADATA, in_cluster};
 use nebula::diagnostics::is_internal_service;
 
-use crate::BridgeError;
+use crate::error::BridgeError;
 
 /// With these lengths in bytes, each name that is made of both fits into a record.
 const MAX_CLUSTER_BYTES: usize = 32;
