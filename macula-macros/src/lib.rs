@@ -13,6 +13,7 @@
 // are still expanded, so that the user only sees errors that need a change (`recover`).
 
 mod attributes;
+mod cargo_features;
 mod check;
 mod event;
 mod expand;

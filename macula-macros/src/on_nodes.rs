@@ -14,8 +14,8 @@ use quote::{ToTokens as _, quote, quote_spanned};
 use syn::parse::{Parse, ParseStream, Parser as _};
 use syn::{Error, Item};
 
+use crate::cargo_features::CargoFeatures;
 use crate::recover::CompileErrors;
-use crate::roles::CargoFeatures;
 use crate::selector::{self, SpannedSelector};
 
 const FORM: &str = "write `on_nodes!(&db { .. } else { .. })` around items, and \

@@ -22,7 +22,7 @@ use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use super::local_peers;
+use super::program_file;
 use crate::disk;
 use crate::identity::file::{create_private_dir, failed, user_id};
 use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
@@ -150,7 +150,7 @@ impl RealmDir {
 
     /// Returns the known programs of the nodes in this directory.
     pub(crate) fn programs(&self) -> BTreeMap<NodeId, String> {
-        local_peers::list(&self.path)
+        program_file::list(&self.path)
     }
 
     /// Returns `None` if another node removed the file before it was locked.
@@ -177,7 +177,7 @@ impl RealmDir {
             Ok(true) => {
                 // In a realm that an operator configured, all nodes belong together.
                 if self.path.ends_with(DEFAULT_REALM) {
-                    local_peers::write_beside(&path);
+                    program_file::write_beside(&path);
                 }
                 return Ok(Some(AddressFile { path, _file: file }));
             }
@@ -204,7 +204,7 @@ impl Drop for AddressFile {
     fn drop(&mut self) {
         // The lock is still held here. If the file cannot be removed, the next reader removes it.
         let _ = fs::remove_file(&self.path);
-        let _ = fs::remove_file(self.path.with_extension(local_peers::KIND));
+        let _ = fs::remove_file(self.path.with_extension(program_file::KIND));
         // The last node removes the directory. A directory that is not empty remains.
         let _ = self.path.parent().map(fs::remove_dir);
     }
@@ -292,7 +292,7 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     match file.try_lock_shared() {
         Ok(()) => {
             let _ = fs::remove_file(path);
-            let _ = fs::remove_file(path.with_extension(local_peers::KIND));
+            let _ = fs::remove_file(path.with_extension(program_file::KIND));
             return None;
         }
         Err(TryLockError::WouldBlock) if kind == "addr" => {}

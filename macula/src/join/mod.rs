@@ -38,6 +38,7 @@ pub(crate) mod list;
 pub(crate) mod local;
 pub(crate) mod local_peers;
 mod lookups;
+mod program_file;
 pub(crate) mod resolve;
 mod seed;
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::reports::PeerState;
 use crate::rpc::channel::Channel;
 use crate::rpc::client::ChannelProvider;
 use crate::rpc::{CallCounts, Request, ResponseFuture, RpcError, StartInput};
-use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::ReplyStatus;
 
 /// The additional time that the other nodes have to answer a ping after the first answer. It is

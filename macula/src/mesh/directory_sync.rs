@@ -1,6 +1,5 @@
 //! Synchronizes the directory of a node with those of its peers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +16,9 @@ use crate::directory::replica::{
 };
 use crate::identity::NodeId;
 use crate::limits;
-use crate::membership::{Member, MembershipInput, RecordVersionHint};
+use crate::membership::{Member, RecordVersionHint};
+use crate::transport::LaneClosed;
 use crate::transport::link::PeerLink;
-use crate::transport::{DialError, LaneClosed};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 use crate::wire::Message;
 
@@ -317,76 +316,5 @@ impl ClusterState {
     /// change.
     fn has_settled(&self) -> bool {
         self.changed.elapsed() >= SETTLE_TIME
-    }
-}
-
-// Removes members whose end this node has missed.
-//
-// Gossip rarely misses a node, and a node probes hardly any member to which it has no connection. So
-// it could keep a dead member for hours. But its directory then differs from those of others.
-
-/// The number of members that are contacted after one comparison.
-const MAX_CONTACTED: usize = 4;
-
-impl MeshInner {
-    /// Contacts members that are missing in the directory of a peer. Those that cannot be reached are
-    /// dead.
-    pub(super) fn check_members_missing_in(self: &Arc<Self>, theirs: &[NodeRecordVersion]) {
-        let known: BTreeSet<NodeId> = theirs.iter().map(|entry| entry.node).collect();
-        let missing: Vec<Member> = {
-            let state = self.state();
-            let missing = state.alive.values().filter(|member| !known.contains(&member.id));
-            missing.copied().sample(&mut rand::rng(), MAX_CONTACTED)
-        };
-        for member in missing {
-            let inner = Arc::clone(self);
-            self.spawn(async move {
-                let contacted = inner.channel_to(member.id, member.addr).await;
-                // Other errors do not show that the node has ended.
-                if let Err(error @ (DialError::Timeout(_) | DialError::NotListening)) = contacted {
-                    tracing::debug!(
-                        target: "macula::mesh::directory_sync",
-                        peer = %member.id,
-                        %error,
-                        "a member is gone"
-                    );
-                    inner.membership.send(MembershipInput::Dead(member)).await;
-                }
-            });
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::SocketAddr;
-    use std::time::Duration;
-
-    use tokio::time::sleep;
-
-    use crate::identity::{Cookie, NodeId};
-    use crate::membership::{Member, MembershipInput};
-    use crate::{MemoryNetwork, Mesh};
-
-    #[tokio::test(start_paused = true)]
-    async fn member_missing_in_the_directory_of_a_peer_is_removed_only_when_it_cannot_be_reached() {
-        let network = MemoryNetwork::new(1);
-        let addr = |host| SocketAddr::from(([10, 0, 0, host], 7000));
-        let build = |host| {
-            let cookie = Cookie::new(&b"of a test"[..]).unwrap();
-            Mesh::builder("n").realm("test").cookie(cookie).memory(network.clone(), addr(host))
-        };
-        let node = build(1).start().await.unwrap();
-        let alive = build(2).seed(node.addr().to_string()).start().await.unwrap();
-        let dead = Member { id: NodeId::from_bytes([7; 32]), addr: addr(3), generation: 1 };
-        node.0.membership.send(MembershipInput::Alive(dead)).await;
-        let knows = |id: &NodeId| node.0.state().alive.contains_key(id);
-        while !knows(&dead.id) || !knows(&alive.id()) {
-            sleep(Duration::from_millis(1)).await;
-        }
-        node.0.check_members_missing_in(&[]);
-        // Probes take longer to declare a node dead.
-        sleep(Duration::from_secs(4)).await;
-        assert!(!knows(&dead.id) && knows(&alive.id()));
     }
 }

@@ -18,7 +18,7 @@ use crate::identity::NodeId;
 use crate::membership::MembershipInput;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
-use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
 
 /// The number of relays to which a node keeps connections.

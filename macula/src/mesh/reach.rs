@@ -13,7 +13,7 @@ use crate::join::Seed;
 use crate::join::list::SeedLists;
 use crate::membership::Member;
 use crate::sync::Mutex;
-use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::{TCP_PORT_MARK, TunnelTarget, is_tunnel};
 
 /// Whether a node uses relays to reach others and to be reached.

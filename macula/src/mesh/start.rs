@@ -39,7 +39,7 @@ use crate::rpc::server::RpcServer;
 use crate::sync::Mutex;
 use crate::text::Safe;
 use crate::transport::endpoint::{Endpoint, RelayConfig};
-use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::TunnelListener;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::on_drop::OnDrop;

@@ -7,6 +7,7 @@ mod call_table;
 mod go_away;
 mod health;
 mod pending_calls;
+mod port_probe;
 mod running;
 mod silence;
 

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::congestion::BoundedCubicFactory;
 use super::memory::MemoryNetworkRuntime;
-use super::relay::frame::NodeIdPrefix;
+use super::relay::node_addr::NodeIdPrefix;
 use super::relay::socket::RelaySocket;
 use super::tunnel::is_tunnel;
 use super::tunnel::socket::TunnelSocket;

@@ -24,7 +24,7 @@ use super::admission::AdmittedPeer;
 use super::items::ItemStreams;
 use super::lane::{LaneClosed, LaneSender};
 use super::relay::PeerAddr;
-use super::relay::frame::NodeIdPrefix;
+use super::relay::node_addr::NodeIdPrefix;
 use super::tunnel::is_tunnel;
 use super::{CLOSE_DONE, CLOSE_VIOLATION};
 use crate::identity::Member;

@@ -11,7 +11,7 @@ use crate::identity::NodeId;
 use crate::membership::{Member, MembershipInput, Packet};
 use crate::mesh::MeshInner;
 use crate::mesh::directory_sync::FACTS;
-use crate::mesh::nat_traversal::CANDIDATES;
+use crate::mesh::hole_punching::CANDIDATES;
 use crate::mesh::reach::needs_relay;
 use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::wire::Message;

@@ -13,7 +13,7 @@ use crate::mesh::MeshInner;
 use crate::rpc::channel::{Channel, PeerHealthChange, TICK};
 use crate::transport::admission::AdmittedPeer;
 use crate::transport::link::{LaneStream, PeerLink};
-use crate::transport::relay::frame::NodeIdPrefix;
+use crate::transport::relay::node_addr::NodeIdPrefix;
 
 impl MeshInner {
     /// Makes a link of an admitted connection.

@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Channel;
-use super::health::{LifeSigns, PortEvidence, SilenceDetector, SilenceEvent};
+use super::health::{SilenceDetector, SilenceEvent};
+use super::port_probe::{LifeSigns, PortEvidence};
 use crate::rpc::RpcError;
 use crate::sync::Mutex;
 use crate::transport::endpoint::PortProbe;

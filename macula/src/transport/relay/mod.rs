@@ -3,7 +3,9 @@
 //! Such a node keeps connections to one or two relays, which are nodes that everybody can reach. Others send packets to
 //! it through these, and then both look for a direct way.
 
+mod batch;
 pub(crate) mod frame;
+pub(crate) mod node_addr;
 pub(crate) mod socket;
 mod table;
 

@@ -1,6 +1,6 @@
 //! A socket that also reaches nodes which have no address of their own: [`RelaySocket`].
 //!
-//! It lies between QUIC and the UDP socket. A packet to the [address of a node](super::frame) leaves in a [`RelayFrame`] to
+//! It lies between QUIC and the UDP socket. A packet to the [address of a node](super::node_addr) leaves in a [`RelayFrame`] to
 //! a relay, which passes it on, and comes out of the other node's socket as if it came from the address of this node. So
 //! the relay sees encrypted packets only, and nothing above the socket knows of relays. All other packets pass unchanged.
 
@@ -18,10 +18,9 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::frame::{
-    self, HEADER_BYTES, LinkToken, NodeIdPrefix, PacketBatch, PacketKind, RelayFrame, has_frames,
-    packet_batches, remove_headers,
-};
+use super::batch::{PacketBatch, PacketKind, has_frames, packet_batches, remove_headers};
+use super::frame::{self, HEADER_BYTES, LinkToken, RelayFrame};
+use super::node_addr::NodeIdPrefix;
 use super::table::{Forwarding, PeerAddr, PendingProbes, RelayTable};
 use crate::reports::{TrafficCount, TrafficCounter};
 use crate::sync::Mutex;

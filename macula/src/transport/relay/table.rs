@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use super::frame::{LinkToken, NodeIdPrefix};
+use super::frame::LinkToken;
+use super::node_addr::NodeIdPrefix;
 
 /// The number of nodes behind relays to which the way is remembered. Beyond it, the half that was used longest ago is
 /// forgotten.

@@ -1,0 +1,77 @@
+//! Records which program each node on this machine belongs to, so that a node can report nodes of
+//! another program.
+//!
+//! The file has the name of the address file of the node, but ends in `.program`. Older releases
+//! write no such file, and ignore those of others.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::Path;
+
+use crate::identity::NodeId;
+
+pub(super) const KIND: &str = "program";
+/// The longest name of a file on most systems.
+const MAX_NAME_BYTES: u64 = 255;
+/// The digits that Cargo adds to the names of tests.
+const HASH_DIGITS: usize = 16;
+
+/// Writes the name of this program beside an address file. The name is only for people, so errors
+/// are ignored.
+pub(super) fn write_beside(address: &Path) {
+    let _ = fs::write(address.with_extension(KIND), own_program().unwrap_or_default());
+}
+
+/// Returns the name of the executable of this process, without the suffix of the build.
+pub(super) fn own_program() -> Option<String> {
+    let path = std::env::current_exe().ok()?;
+    let name = path.file_stem()?.to_string_lossy().into_owned();
+    Some(match name.rsplit_once('-') {
+        Some((name, hash))
+            if hash.len() == HASH_DIGITS && hash.bytes().all(|b| b.is_ascii_hexdigit()) =>
+        {
+            name.to_owned()
+        }
+        _ => name,
+    })
+}
+
+/// Returns the programs of the nodes in this directory. Removes the files of nodes that have ended.
+pub(super) fn list(directory: &Path) -> BTreeMap<NodeId, String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let files = entries.map(|entry| entry.path());
+    files.filter_map(|path| read_or_remove(&path)).collect()
+}
+
+fn read_or_remove(path: &Path) -> Option<(NodeId, String)> {
+    let (stem, _) =
+        path.file_name()?.to_str()?.rsplit_once('.').filter(|(_, kind)| *kind == KIND)?;
+    let id = stem.split('.').next()?.parse().ok()?;
+    if !path.with_extension("addr").exists() {
+        let _ = fs::remove_file(path);
+        return None;
+    }
+    let mut name = String::new();
+    File::open(path).ok()?.take(MAX_NAME_BYTES).read_to_string(&mut name).ok()?;
+    Some((id, name)).filter(|(_, name)| !name.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn program_name_is_listed_only_while_the_address_file_of_its_node_exists() {
+        let dir = tempfile::tempdir().unwrap();
+        let id = NodeId::from_bytes([7; 32]);
+        let address = dir.path().join(format!("{id}.1.addr"));
+        fs::write(&address, "127.0.0.1:1\n").unwrap();
+        write_beside(&address);
+        assert_eq!(list(dir.path()), [(id, "macula".to_owned())].into());
+        // A killed node leaves both files, and any reader removes the first.
+        fs::remove_file(&address).unwrap();
+        assert_eq!(list(dir.path()), BTreeMap::new());
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+}

@@ -1,0 +1,161 @@
+//! Detects from refused probes of a peer's port whether its process has ended.
+//!
+//! A port that refuses a datagram has no process behind it, unless a device on the path refuses
+//! probes and forwards the packets of the connection: a firewall, or a proxy that accepts one peer
+//! only. So a refusal counts only if an earlier probe was not refused, or if the peer is silent as
+//! well.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+/// Ticks after which a probe that was not refused shows that refusals can be relied on: 1 s.
+const TEST_TICKS: u32 = 20;
+
+/// The knowledge about the port of one peer.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(super) enum PortEvidence {
+    /// Nothing has been sent to it.
+    #[default]
+    Unknown,
+    /// The port is on this machine, which answers at once, and a probe has just been sent.
+    TestingLocal,
+    /// The port is on this machine, and its refusals can be relied on.
+    Local,
+    /// A probe was sent so many ticks ago, and has not been refused.
+    Testing(u32),
+    /// The first probe was refused so many ticks ago. Either the process has ended since, or a
+    /// device on the path refused it.
+    Doubtful(u32),
+    /// Its refusals can be relied on.
+    Reliable,
+    /// It refuses probes while the peer is alive.
+    Misleading,
+}
+
+/// The state of the connection in one tick.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LifeSigns {
+    /// Calls are pending, in one direction or the other.
+    pub(super) busy: bool,
+    /// Something was received from the peer since the last tick.
+    pub(super) heard: bool,
+    /// The peer has been pinged and has not answered yet.
+    pub(super) unanswered: bool,
+    /// The peer has not answered for so long that it counts as silent.
+    pub(super) silent: bool,
+}
+
+impl PortEvidence {
+    /// Whether a probe must be sent now.
+    pub(super) const fn wants_probe(self, signs: LifeSigns) -> bool {
+        match self {
+            Self::Unknown => true,
+            Self::Local => signs.busy || signs.unanswered || signs.silent,
+            Self::Reliable => signs.unanswered || signs.silent,
+            Self::TestingLocal | Self::Testing(_) | Self::Doubtful(_) | Self::Misleading => false,
+        }
+    }
+
+    /// Whether the last probe may be forgotten.
+    pub(super) const fn needs_none(self, signs: LifeSigns) -> bool {
+        !matches!(self, Self::Testing(_)) && !self.wants_probe(signs)
+    }
+
+    /// A probe has been sent to a port of this machine, or to one elsewhere.
+    pub(super) fn sent(&mut self, is_local: bool) {
+        if *self == Self::Unknown {
+            *self = if is_local { Self::TestingLocal } else { Self::Testing(0) };
+        }
+    }
+
+    /// Counts one tick. `refused`: a probe was refused since the last one. Returns true if the
+    /// process of the peer has ended.
+    pub(super) fn tick(&mut self, refused: bool, signs: LifeSigns) -> bool {
+        match self {
+            Self::Local => return refused,
+            Self::TestingLocal | Self::Testing(_) if refused => *self = Self::Doubtful(0),
+            Self::TestingLocal => *self = Self::Local,
+            Self::Testing(ticks) if *ticks < TEST_TICKS => *ticks += 1,
+            Self::Testing(_) if signs.heard => *self = Self::Reliable,
+            // A message that arrives just after the refusal may have been sent before it.
+            Self::Doubtful(1..) if signs.heard => *self = Self::Misleading,
+            Self::Doubtful(ticks) => {
+                *ticks = ticks.saturating_add(1);
+                return signs.silent;
+            }
+            Self::Reliable if refused && signs.heard => *self = Self::Misleading,
+            Self::Reliable => return refused,
+            Self::Unknown | Self::Testing(_) | Self::Misleading => {}
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NONE: LifeSigns =
+        LifeSigns { busy: false, heard: false, unanswered: false, silent: false };
+    const BUSY: LifeSigns = LifeSigns { busy: true, ..NONE };
+    const HEARD: LifeSigns = LifeSigns { heard: true, ..BUSY };
+    const UNANSWERED: LifeSigns = LifeSigns { unanswered: true, ..BUSY };
+    const SILENT: LifeSigns = LifeSigns { silent: true, ..BUSY };
+
+    fn tested(signs: LifeSigns) -> PortEvidence {
+        let mut port = PortEvidence::default();
+        port.sent(false);
+        for _ in 0..=TEST_TICKS {
+            assert!(!port.tick(false, signs));
+        }
+        port
+    }
+
+    #[test]
+    fn local_port_refusal_after_an_accepted_probe_shows_that_the_peer_has_ended() {
+        let mut port = PortEvidence::default();
+        assert!(port.wants_probe(NONE));
+        port.sent(true);
+        assert!(!port.tick(false, HEARD));
+        assert!(port.wants_probe(BUSY) && port.wants_probe(HEARD) && !port.wants_probe(NONE));
+        assert!(!port.tick(false, SILENT));
+        assert!(port.tick(true, HEARD));
+    }
+
+    #[test]
+    fn remote_port_refusal_after_an_accepted_probe_shows_that_the_peer_has_ended() {
+        let mut port = tested(HEARD);
+        assert_eq!(port, PortEvidence::Reliable);
+        assert!(port.wants_probe(UNANSWERED) && !port.wants_probe(BUSY));
+        assert!(!port.tick(false, SILENT));
+        assert!(port.tick(true, UNANSWERED));
+        assert_eq!(
+            tested(BUSY),
+            PortEvidence::Testing(TEST_TICKS),
+            "nothing was heard from the peer"
+        );
+    }
+
+    #[test]
+    fn port_is_not_probed_again_when_it_refused_a_probe_while_the_peer_was_alive() {
+        for is_local in [true, false] {
+            let mut port = PortEvidence::default();
+            port.sent(is_local);
+            assert!(!port.tick(true, HEARD) && !port.tick(false, HEARD));
+            assert_eq!(port, PortEvidence::Doubtful(1), "that may have been sent before");
+            assert!(!port.tick(false, HEARD));
+            assert_eq!(port, PortEvidence::Misleading);
+            assert!(!port.tick(true, SILENT) && !port.wants_probe(SILENT));
+        }
+        let mut port = tested(HEARD);
+        assert!(!port.tick(true, HEARD));
+        assert_eq!(port, PortEvidence::Misleading);
+    }
+
+    #[test]
+    fn first_refusal_of_a_remote_port_shows_the_end_of_a_peer_only_when_it_is_silent() {
+        let mut port = PortEvidence::default();
+        port.sent(false);
+        assert!(!port.tick(true, BUSY) && !port.tick(false, UNANSWERED));
+        assert!(port.tick(false, SILENT));
+    }
+}

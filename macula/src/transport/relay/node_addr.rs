@@ -1,0 +1,98 @@
+//! Addresses that stand for nodes.
+//!
+//! A node behind a NAT has no address at which others can reach it. Membership and QUIC need one all the same, so it
+//! has an IPv6 address that is made of its id. A [`RelaySocket`](super::socket::RelaySocket) sends packets to such an
+//! address through a relay. The prefix `fd6d::/16` is of the range for local use (RFC 4193), and is never routed.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+
+use crate::identity::NodeId;
+
+const PREFIX: [u8; 2] = [0xfd, 0x6d];
+/// The port of the address of a node.
+const NODE_PORT: u16 = 1;
+/// The port of an address that names a relay. The record of a node has one for each of its relays, and that of a relay
+/// has one for itself.
+const RELAY_PORT: u16 = 2;
+
+/// The first bytes of the id of a node, which fit into an IPv6 address.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct NodeIdPrefix(pub(super) [u8; NodeIdPrefix::BYTES]);
+
+impl NodeIdPrefix {
+    pub(super) const BYTES: usize = 14;
+
+    pub(crate) fn new(node: &NodeId) -> Self {
+        let mut prefix = [0; Self::BYTES];
+        prefix.iter_mut().zip(node.as_bytes()).for_each(|(to, from)| *to = *from);
+        Self(prefix)
+    }
+
+    /// The smallest id that begins like this.
+    pub(crate) fn first_id(self) -> NodeId {
+        let mut id = [0; 32];
+        id.iter_mut().zip(self.0).for_each(|(to, from)| *to = from);
+        NodeId::from_bytes(id)
+    }
+
+    /// The address that stands for the node.
+    pub(crate) fn addr(self) -> SocketAddr {
+        self.with_port(NODE_PORT)
+    }
+
+    /// The address that names the node as a relay.
+    pub(crate) fn relay_addr(self) -> SocketAddr {
+        self.with_port(RELAY_PORT)
+    }
+
+    fn with_port(self, port: u16) -> SocketAddr {
+        let mut ip = [0; 16];
+        ip.iter_mut().zip(PREFIX.iter().chain(&self.0)).for_each(|(to, from)| *to = *from);
+        SocketAddr::new(IpAddr::V6(Ipv6Addr::from(ip)), port)
+    }
+
+    /// The node for which the address stands, if it stands for one.
+    pub(crate) fn at(addr: &SocketAddr) -> Option<Self> {
+        Self::with(addr, NODE_PORT)
+    }
+
+    /// The relay that the address names, if it names one.
+    pub(crate) fn relay_at(addr: &SocketAddr) -> Option<Self> {
+        Self::with(addr, RELAY_PORT)
+    }
+
+    fn with(addr: &SocketAddr, port: u16) -> Option<Self> {
+        // Each packet is sent after this, and hardly any has such a port.
+        if addr.port() != port {
+            return None;
+        }
+        let SocketAddr::V6(addr) = addr else { return None };
+        let octets = addr.ip().octets();
+        let (start, prefix) = octets.split_first_chunk()?;
+        let prefix = prefix.first_chunk()?;
+        (*start == PREFIX).then_some(Self(*prefix))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_address_is_read_back_and_differs_from_that_of_a_relay() {
+        let prefix = NodeIdPrefix([7; NodeIdPrefix::BYTES]);
+        let (node, relay) = (prefix.addr(), prefix.relay_addr());
+        assert_eq!(node.to_string(), "[fd6d:707:707:707:707:707:707:707]:1");
+        assert_eq!((NodeIdPrefix::at(&node), NodeIdPrefix::relay_at(&node)), (Some(prefix), None));
+        assert_eq!(
+            (NodeIdPrefix::at(&relay), NodeIdPrefix::relay_at(&relay)),
+            (None, Some(prefix))
+        );
+        for other in ["10.0.0.1:1", "[fd6e::1]:1", "[::1]:1"] {
+            assert_eq!(NodeIdPrefix::at(&other.parse().unwrap()), None, "{other}");
+        }
+    }
+}
