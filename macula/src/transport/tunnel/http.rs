@@ -46,8 +46,19 @@ pub(crate) fn requested_tunnel(head: &str) -> Option<TunnelId> {
     u128::from_str_radix(header(ID_HEADER)?, 16).ok().map(TunnelId)
 }
 
-/// The status code of a response.
+/// The status code of a response. Only the status line is parsed, so the number and the syntax of
+/// the headers do not matter.
 pub(crate) fn status(head: &str) -> Option<u16> {
+    let line = head.split_inclusive('\n').next()?;
+    let mut response = httparse::Response::new(&mut []);
+    // The code is also set if an error follows it, as in `2000`.
+    let parsed = response.parse(line.as_bytes());
+    parsed.ok().and(response.code).or_else(|| lenient_status(head))
+}
+
+/// The code in a status line that `httparse` rejects: one with another minor version, other
+/// whitespace between its fields (RFC 9112, section 4), or control characters in its reason.
+fn lenient_status(head: &str) -> Option<u16> {
     head.strip_prefix("HTTP/1.")?.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
@@ -84,6 +95,37 @@ mod tests {
         assert_eq!(status("SSH-2.0 200\r\n\r\n"), None);
         let (head, body) = UPGRADE_REQUIRED.split_once("\r\n\r\n").unwrap();
         assert!(head.ends_with(&format!("Content-Length: {}", body.len())));
+    }
+
+    #[test]
+    fn status_is_read_from_an_irregular_status_line() {
+        for line in [
+            "HTTP/1.1 200",
+            "HTTP/1.1 200 ",
+            "HTTP/1.1 200 Très bien",
+            "HTTP/1.1 200 O\x01K",
+            "HTTP/1.1  200  OK",
+            "HTTP/1.1\t200\tOK",
+            "HTTP/1.2 200 OK",
+        ] {
+            for end in ["\r\n\r\n", "\n\n"] {
+                assert_eq!(status(&format!("{line}{end}")), Some(200), "{line:?} {end:?}");
+            }
+        }
+        assert_eq!(status("HTTP/1.1 2000 OK\r\n\r\n"), Some(2000));
+        for head in ["", "HTTP/1.1 200OK\r\n\r\n", "HTTP/2 200\r\n\r\n", "\r\nHTTP/1.1 200\r\n\r\n"]
+        {
+            assert_eq!(status(head), None, "{head:?}");
+        }
+    }
+
+    #[test]
+    fn status_is_read_despite_many_or_malformed_headers() {
+        let many = "A: b\r\n".repeat(500);
+        for headers in [many.as_str(), "no colon\r\n", "A : b\r\n folded\r\n", "Ä: \0\n"] {
+            let head = format!("HTTP/1.1 407 Login\r\n{headers}\r\n");
+            assert_eq!(status(&head), Some(407), "{headers:?}");
+        }
     }
 
     #[tokio::test]

@@ -5,6 +5,10 @@
 
 use std::net::IpAddr;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use percent_encoding::percent_decode_str;
+
 /// The first of them that is set counts.
 const PROXY_VARIABLES: [&str; 4] = ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"];
 const EXCEPTION_VARIABLES: [&str; 2] = ["no_proxy", "NO_PROXY"];
@@ -55,8 +59,8 @@ impl Proxy {
             None => (place, DEFAULT_PORT),
         };
         let credentials = login.map(|login| {
-            let colon: &[u8] = if login.contains(':') { b"" } else { b":" };
-            base64(&[&percent_decoded(login), colon].concat())
+            let colon = (!login.contains(':')).then_some(b':');
+            STANDARD.encode(percent_decode_str(login).chain(colon).collect::<Vec<u8>>())
         });
         let host = host.trim_matches(['[', ']']).to_owned();
         (!host.is_empty()).then_some(Self { host, port, credentials })
@@ -82,34 +86,6 @@ fn covers(exception: &str, host: &str) -> bool {
         _ => return false,
     };
     bits.parse().is_ok_and(|bits| differing.leading_zeros() >= bits)
-}
-
-fn percent_decoded(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let escape = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'));
-        let decoded = escape.and_then(|(it, rest)| Some((u8::from_str_radix(it, 16).ok()?, rest)));
-        let (byte, rest) = decoded.unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    bytes
-}
-
-/// RFC 4648, section 4.
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for group in bytes.chunks(3) {
-        let bits = group.iter().fold(0, |bits, byte| bits << 8 | usize::from(*byte));
-        let bits = bits << (8 * (3 - group.len()));
-        for place in 0..4 {
-            let digit = DIGITS.get(bits >> (18 - 6 * place) & 63).filter(|_| place <= group.len());
-            text.push(digit.map_or('=', |digit| char::from(*digit)));
-        }
-    }
-    text
 }
 
 #[cfg(test)]
@@ -148,6 +124,23 @@ mod tests {
         }
         let all = [("ALL_PROXY", "c:3"), ("HTTPS_PROXY", "b:2"), ("https_proxy", "")];
         assert_eq!(proxy("relay", &all), "b 2 ");
+    }
+
+    #[test]
+    fn login_is_decoded_to_bytes_and_keeps_malformed_escapes() {
+        for (login, expected) in [
+            ("a:%", &b"a:%"[..]),
+            ("a:%4", b"a:%4"),
+            ("a:%zz%+1%-1", b"a:%zz%+1%-1"),
+            ("a:%%41%4%41", b"a:%A%4A"),
+            ("a:%é", "a:%é".as_bytes()),
+            ("a:%2541+", b"a:%41+"),
+            ("a:%ff%FE%00", b"a:\xff\xfe\0"),
+            ("a%3Ab", b"a:b:"),
+        ] {
+            let credentials = Proxy::parse(&format!("{login}@p:1")).unwrap().credentials.unwrap();
+            assert_eq!(STANDARD.decode(credentials).unwrap(), expected, "{login}");
+        }
     }
 
     #[test]
