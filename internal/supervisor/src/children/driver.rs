@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::supervisor::{ChildEndReaction, RestartLimiter, Supervisor};
+use super::restart_limiter::RestartLimiter;
+use super::supervisor::{ChildEndReaction, Supervisor};
 use super::{ChildResult, ChildSpec, Children, MOST};
 
 /// The timeout for an aborted child, which may block its thread and never end.

@@ -14,6 +14,7 @@
 //! Limits: at most [`MOST`] children, and 1000 recorded restarts.
 
 mod driver;
+mod restart_limiter;
 mod supervisor;
 
 use std::fmt;

@@ -3,13 +3,13 @@
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use nebula_util::text::Safe;
 use tokio::time::Instant;
 
+use super::restart_limiter::RestartLimiter;
 use super::{ChildResult, Restart, Strategy};
 
 /// The reaction to the end of a child.
@@ -98,58 +98,8 @@ impl Supervisor {
     }
 }
 
-/// The delay of the second restart in the window. It doubles with each further restart.
-const BASE: Duration = Duration::from_millis(100);
-/// The shortest window. A window of zero length would count nothing.
-const SHORTEST: Duration = Duration::from_millis(1);
-/// The highest limit for the number of restarts, which bounds the memory.
-const MOST: u32 = 1000;
-
-/// The sliding window over the restarts of one supervisor.
-#[derive(Debug)]
-pub(crate) struct RestartLimiter {
-    most: u32,
-    within: Duration,
-    restarts: VecDeque<Instant>,
-}
-
-impl RestartLimiter {
-    /// Allows `most` restarts within this time, at most 1000.
-    pub(crate) fn new(most: u32, within: Duration) -> Self {
-        Self { most: most.min(MOST), within: within.max(SHORTEST), restarts: VecDeque::new() }
-    }
-
-    /// Records a restart and returns its delay. Returns `None` if the limit is exceeded.
-    ///
-    /// The first restart in the window has no delay, the second one 0.1 s, each later one twice as
-    /// much. The delay is capped, so that a child that always fails can exceed the limit within the
-    /// window. For the same reason it is a whole number of milliseconds, the resolution of the
-    /// timer.
-    pub(crate) fn restart(&mut self, now: Instant) -> Option<Duration> {
-        while self.restarts.front().is_some_and(|at| now.duration_since(*at) > self.within) {
-            self.restarts.pop_front();
-        }
-        let before = u32::try_from(self.restarts.len()).unwrap_or(u32::MAX);
-        if before >= self.most {
-            return None;
-        }
-        self.restarts.push_back(now);
-        let doubled = match before.checked_sub(1) {
-            None => Duration::ZERO,
-            Some(doublings) => BASE.saturating_mul(2_u32.saturating_pow(doublings)),
-        };
-        let wait = doubled.min(self.within / self.most.saturating_mul(2));
-        Some(Duration::from_millis(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)))
-    }
-
-    /// Describes the limit for an error message.
-    pub(crate) fn limit(&self) -> String {
-        format!("more than {} restarts within {:?}", self.most, self.within)
-    }
-}
-
 #[cfg(test)]
-mod supervisor_tests {
+mod tests {
     use std::time::Duration;
 
     use super::*;
@@ -237,57 +187,5 @@ mod supervisor_tests {
         assert_eq!(gave_up, said);
         assert_eq!(supervisor.next(), None);
         assert_eq!(supervisor.ended(0, &failed(), now + 60 * SECOND), ChildEndReaction::Nothing);
-    }
-}
-
-#[cfg(test)]
-mod intensity_tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-    const SECOND: Duration = Duration::from_secs(1);
-
-    /// The start time is arbitrary.
-    #[allow(clippy::disallowed_methods)]
-    fn start() -> Instant {
-        Instant::now()
-    }
-
-    #[test]
-    fn restart_over_the_limit_is_refused_until_an_earlier_one_leaves_the_window() {
-        let (mut intensity, now) = (RestartLimiter::new(3, 5 * SECOND), start());
-        let at = |intensity: &mut RestartLimiter, time| intensity.restart(now + time);
-        assert_eq!(at(&mut intensity, Duration::ZERO), Some(Duration::ZERO));
-        assert_eq!(at(&mut intensity, SECOND), Some(100 * MS));
-        assert_eq!(at(&mut intensity, 2 * SECOND), Some(200 * MS));
-        assert_eq!(at(&mut intensity, 5 * SECOND), None);
-        // The first restart has left the window.
-        assert_eq!(at(&mut intensity, 5 * SECOND + MS), Some(200 * MS));
-        assert_eq!(at(&mut intensity, 6 * SECOND), None);
-        assert_eq!(at(&mut intensity, 60 * SECOND), Some(Duration::ZERO));
-        assert_eq!(intensity.limit(), "more than 3 restarts within 5s");
-    }
-
-    #[test]
-    fn restart_limit_of_zero_allows_no_restart() {
-        assert_eq!(RestartLimiter::new(0, SECOND).restart(start()), None);
-    }
-
-    proptest! {
-        #[test]
-        fn child_that_always_fails_exceeds_any_restart_limit(most: u32, within in 0_u64..100_000) {
-            let mut intensity = RestartLimiter::new(most, Duration::from_millis(within));
-            let (mut now, mut restarts) = (start(), 0);
-            while let Some(wait) = intensity.restart(now) {
-                prop_assert_eq!(wait.subsec_nanos() % 1_000_000, 0);
-                // Some time passes between restarts, less than the resolution of the timer.
-                now += wait + Duration::from_nanos(500);
-                restarts += 1;
-                prop_assert!(restarts <= most.min(MOST));
-            }
-            prop_assert_eq!(restarts, most.min(MOST));
-        }
     }
 }
