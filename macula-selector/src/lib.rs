@@ -7,6 +7,7 @@
 
 mod parse;
 mod selector;
+mod serialize;
 pub mod topology;
 mod unknown;
 

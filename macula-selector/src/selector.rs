@@ -14,11 +14,6 @@ use std::fmt;
 use std::ops::{BitAnd, BitOr, Not};
 use std::sync::Arc;
 
-use serde_core::de::{self, Deserialize, Deserializer, Visitor};
-use serde_core::ser::{self, Serialize, Serializer};
-
-use crate::parse;
-
 /// Chooses nodes by name and tag: `tag("db") & !node("backup")`, or `&db !@backup` in the short
 /// form.
 ///
@@ -293,47 +288,6 @@ fn write_joined(
         }
     }
     Ok(())
-}
-
-/// Serializes the short form, such as `"&db !@backup"`.
-///
-/// # Errors
-///
-/// Returns an error for a selector that could not be read back: one that exceeds the limits of the
-/// text form, or has an empty name.
-impl Serialize for Selector {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let text = self.to_string();
-        parse(&text).map_err(|error| {
-            ser::Error::custom(format_args!("the selector could not be read back: {error}"))
-        })?;
-        to.serialize_str(&text)
-    }
-}
-
-/// Reads the short form, for example in a configuration file: `on = "&db !@backup"`.
-///
-/// # Errors
-///
-/// Returns the errors of [`parse`](crate::parse()), with the text and a caret under the position.
-impl<'de> Deserialize<'de> for Selector {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_str(SelectorVisitor)
-    }
-}
-
-struct SelectorVisitor;
-
-impl Visitor<'_> for SelectorVisitor {
-    type Value = Selector;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a selector in its short form, such as `&db !@backup`")
-    }
-
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Selector, E> {
-        parse(text).map_err(|error| E::custom(format_args!("{error:#}")))
-    }
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use crate::membership::{Member, MemberClaim, MembershipInput, Packet, RecordVers
 use crate::rpc::{Answer, Headers};
 use crate::transport::relay::frame::RelayFrame;
 use crate::transport::relay::node_addr::NodeIdPrefix;
+use crate::transport::tunnel::framing::{complete_len, first_datagram, put_datagram};
 use crate::transport::tunnel::proxy::Proxy;
-use crate::transport::tunnel::stream::{complete_len, first_datagram, put_datagram};
 use crate::transport::tunnel::{TunnelId, http};
 use crate::wire::{FrameDecoder, Hello, Introduction, Message, ReplyStatus, Welcome, put_frame};
 

@@ -4,7 +4,9 @@
 //! it is not decoded as `None`. Floats have 32 or 64 bits. Texts and byte strings always have a
 //! definite length.
 
-use crate::read::ReadError;
+use serde::de::Unexpected;
+
+use crate::read::error::ReadError;
 
 pub(crate) const UNSIGNED: u8 = 0;
 pub(crate) const NEGATIVE: u8 = 1;
@@ -178,4 +180,23 @@ pub(crate) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], R
 
 fn unknown(first: u8) -> ReadError {
     ReadError::new(format!("no value begins with the byte {first:#04x}"))
+}
+
+/// Describes an unexpected item for an error.
+pub(crate) fn unexpected(item: CborToken<'_>) -> Unexpected<'_> {
+    match item {
+        CborToken::Unsigned(number) => Unexpected::Unsigned(number),
+        CborToken::Negative(_) | CborToken::Big(_) | CborToken::BigNegative(_) => {
+            Unexpected::Other("integer")
+        }
+        CborToken::Float32(number) => Unexpected::Float(number.into()),
+        CborToken::Float64(number) => Unexpected::Float(number),
+        CborToken::Bool(value) => Unexpected::Bool(value),
+        CborToken::Null => Unexpected::Unit,
+        CborToken::Text(text) => Unexpected::Str(text),
+        CborToken::Bytes(bytes) => Unexpected::Bytes(bytes),
+        CborToken::Array(_) => Unexpected::Seq,
+        CborToken::Map(_) => Unexpected::Map,
+        CborToken::Some => Unexpected::Option,
+    }
 }

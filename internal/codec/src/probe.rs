@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use nebula_util::fnv::FNV_OFFSET;
 
-use crate::read::ReadError;
+use crate::read::error::ReadError;
 use crate::samples::{TypeKind, number, sample};
 use crate::type_graph::{MAX_STEPS, MemberNames, TypeGraph, TypePosition};
 

@@ -4,8 +4,7 @@ use serde_json::{Map, Value, json};
 
 use crate::definitions::{gap, with_gap};
 use crate::explorer::{Explorer, Found, MAX_SAMPLES};
-use crate::notes::Note;
-use crate::objects::kinds;
+use crate::notes::{Note, kinds};
 use crate::place::{Place, Step};
 use crate::sample::{Sample, UNKNOWN};
 use crate::wanted::{Kind, Wanted, pascal_case};

@@ -8,7 +8,7 @@ use crate::definitions::{any_of, gap, reference, with_gap};
 use crate::notes::{Note, Watch};
 use crate::place::{Place, ReadValue, Step};
 use crate::sample::Sample;
-use crate::wanted::{ADJACENT, Kind, Wanted, pascal_case};
+use crate::wanted::{ADJACENT, Kind, Wanted, pascal_case, schema_of};
 
 /// The most values that are read in one walk through a type.
 const MAX_STEPS: usize = 1_000_000;
@@ -153,7 +153,7 @@ impl<'e, 'r> Explorer<'e, 'r> {
             Some(Note::Stated(schema)) => self.stated(&place, schema),
             Some(Note::Asked(wanted)) if probed.has_panicked => {
                 // It would panic again.
-                let scalar = crate::scalars::schema_of(wanted.kind);
+                let scalar = schema_of(wanted.kind);
                 scalar.map_or_else(|| self.wanted(&place, wanted), |it| Found::new(it, None))
             }
             Some(Note::Asked(wanted)) => self.wanted(&place, wanted),

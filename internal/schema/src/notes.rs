@@ -10,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use serde::de::{self, Expected, Unexpected};
 
 use crate::sample::{END, PROBE, UNKNOWN};
-use crate::wanted::Wanted;
+use crate::wanted::{Kind, Wanted};
 
 /// The most values that one sample may have.
 const MAX_VALUES: usize = 10_000;
@@ -56,6 +56,16 @@ pub(super) struct Watch {
     pub(super) steps: usize,
     is_open: bool,
     is_probe: bool,
+}
+
+/// What the types that have got the probe want.
+pub(super) fn kinds(probed: &Watch) -> Vec<Kind> {
+    let kind = |note: &Note| match note {
+        Note::Asked(wanted) => Some(wanted.kind),
+        Note::Expected(text) => Some(Wanted::expected(text).kind),
+        _ => None,
+    };
+    probed.notes.iter().filter_map(kind).collect()
 }
 
 thread_local! {

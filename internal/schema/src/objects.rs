@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use crate::collections::{combinations, object};
 use crate::definitions::with_gap;
 use crate::explorer::{Explorer, Found};
-use crate::notes::{Note, Watch};
+use crate::notes::{Note, Watch, kinds};
 use crate::place::{Place, Step};
 use crate::sample::{Sample, TEXT, UNKNOWN};
-use crate::wanted::{Kind, Wanted, pascal_case};
+use crate::wanted::{Kind, pascal_case};
 
 /// The most forms of an object, and the most fields that are looked for by their index.
 const MAX_FORMS: usize = 1024;
@@ -62,16 +62,6 @@ impl Form {
         let before = if listed.is_some() { Vec::new() } else { self.given.clone() };
         place.named(&self.name).child(Step::Field(before, key), name)
     }
-}
-
-/// What the types that have got the probe want.
-pub(super) fn kinds(probed: &Watch) -> Vec<Kind> {
-    let kind = |note: &Note| match note {
-        Note::Asked(wanted) => Some(wanted.kind),
-        Note::Expected(text) => Some(Wanted::expected(text).kind),
-        _ => None,
-    };
-    probed.notes.iter().filter_map(kind).collect()
 }
 
 fn duplicate(watch: &Watch) -> Option<&'static str> {

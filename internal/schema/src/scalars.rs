@@ -1,13 +1,13 @@
 //! Numbers and texts, and types of which only trials show what they take.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::definitions::any_of;
 use crate::explorer::{Explorer, Found};
 use crate::notes::Note;
 use crate::place::Place;
 use crate::sample::{PROBE, Sample, TEXT};
-use crate::wanted::{Kind, Wanted};
+use crate::wanted::{Kind, Wanted, schema_of};
 
 const NUMBERS: [i64; 12] = [1, 0, 2, 3, 5, 10, 18, 50, 100, 404, 2000, 10_000];
 
@@ -45,43 +45,6 @@ const FALLBACK_TEXTS: [&str; 6] = [
     "2020-01-01T00:00:00+00:00[UTC]",
     "2020-01-01 00:00:00.0 +00:00:00",
 ];
-
-/// The schema of a kind that has no parts.
-pub(super) fn schema_of(kind: Kind) -> Option<Value> {
-    Some(match kind {
-        Kind::Null => json!({ "type": "null" }),
-        Kind::Bool => json!({ "type": "boolean" }),
-        Kind::Integer { bits, is_signed } => integer(bits, is_signed),
-        Kind::Float { bits: 32 } => json!({ "type": "number", "format": "float" }),
-        Kind::Float { .. } => json!({ "type": "number", "format": "double" }),
-        Kind::Char => json!({ "type": "string", "minLength": 1, "maxLength": 1 }),
-        Kind::Text | Kind::Identifier => json!({ "type": "string" }),
-        Kind::Bytes => json!({ "type": "array", "items": integer(8, false) }),
-        Kind::Raw => json!({}),
-        _ => return None,
-    })
-}
-
-fn integer(bits: u32, is_signed: bool) -> Value {
-    let (least, most): (Option<Value>, Option<Value>) = match (64_u32.checked_sub(bits), is_signed)
-    {
-        (Some(shift), true) => (Some((i64::MIN >> shift).into()), Some((i64::MAX >> shift).into())),
-        (Some(shift), false) => (Some(0.into()), Some((u64::MAX >> shift).into())),
-        // A `Value` cannot hold the bounds of 128 bits.
-        (None, _) => ((!is_signed).then(|| 0.into()), None),
-    };
-    let format = format!("{}int{bits}", if is_signed { "" } else { "u" });
-    let keywords = [
-        ("type", Some("integer".into())),
-        ("format", Some(format.into())),
-        ("minimum", least),
-        ("maximum", most),
-    ];
-    let mut schema = Map::new();
-    schema
-        .extend(keywords.into_iter().filter_map(|(keyword, value)| Some((keyword.into(), value?))));
-    schema.into()
-}
 
 impl Explorer<'_, '_> {
     pub(super) fn scalar(&mut self, place: &Place, kind: Kind) -> Found {

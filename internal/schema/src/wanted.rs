@@ -1,5 +1,7 @@
 //! What a type wants at some place, and the name that it gets.
 
+use serde_json::{Map, Value, json};
+
 /// The longest name of a definition.
 const MAX_NAME: usize = 64;
 /// How the identity of an enum with `tag` and `content` begins.
@@ -116,4 +118,41 @@ pub fn pascal_case(text: &str) -> String {
         word.char_indices().map(|(at, c)| if at == 0 { c.to_ascii_uppercase() } else { c })
     });
     letters.take(MAX_NAME).collect()
+}
+
+/// The schema of a kind that has no parts.
+pub(super) fn schema_of(kind: Kind) -> Option<Value> {
+    Some(match kind {
+        Kind::Null => json!({ "type": "null" }),
+        Kind::Bool => json!({ "type": "boolean" }),
+        Kind::Integer { bits, is_signed } => integer(bits, is_signed),
+        Kind::Float { bits: 32 } => json!({ "type": "number", "format": "float" }),
+        Kind::Float { .. } => json!({ "type": "number", "format": "double" }),
+        Kind::Char => json!({ "type": "string", "minLength": 1, "maxLength": 1 }),
+        Kind::Text | Kind::Identifier => json!({ "type": "string" }),
+        Kind::Bytes => json!({ "type": "array", "items": integer(8, false) }),
+        Kind::Raw => json!({}),
+        _ => return None,
+    })
+}
+
+fn integer(bits: u32, is_signed: bool) -> Value {
+    let (least, most): (Option<Value>, Option<Value>) = match (64_u32.checked_sub(bits), is_signed)
+    {
+        (Some(shift), true) => (Some((i64::MIN >> shift).into()), Some((i64::MAX >> shift).into())),
+        (Some(shift), false) => (Some(0.into()), Some((u64::MAX >> shift).into())),
+        // A `Value` cannot hold the bounds of 128 bits.
+        (None, _) => ((!is_signed).then(|| 0.into()), None),
+    };
+    let format = format!("{}int{bits}", if is_signed { "" } else { "u" });
+    let keywords = [
+        ("type", Some("integer".into())),
+        ("format", Some(format.into())),
+        ("minimum", least),
+        ("maximum", most),
+    ];
+    let mut schema = Map::new();
+    schema
+        .extend(keywords.into_iter().filter_map(|(keyword, value)| Some((keyword.into(), value?))));
+    schema.into()
 }

@@ -2,7 +2,7 @@
 //! by all connections, and needs no mesh.
 
 mod call;
-mod passed_on;
+mod error_reply;
 pub(crate) mod polls;
 
 use std::collections::BTreeMap;
@@ -19,7 +19,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use self::call::{IncomingCall, status_of};
+use self::call::IncomingCall;
+use self::error_reply::status_of;
 use super::Method;
 use super::logic::service_table::ServiceTable;
 use crate::io::CallSpawner;

@@ -2,13 +2,13 @@
 //! another type.
 
 use serde::de::value::SeqDeserializer;
-use serde::de::{Deserializer, Error as _, Unexpected, Visitor};
+use serde::de::{Deserializer, Error as _, Visitor};
 
 use super::entries::{EntryReader, VariantReader};
 use super::raw_json::RAW_VALUE;
 use super::{ReadError, Result, ValueReader};
 use crate::Format;
-use crate::cbor::{self, CborToken, take_array};
+use crate::cbor::{self, CborToken, take_array, unexpected};
 use crate::samples::TypeKind;
 
 /// Values that contain no others. Postcard encodes them without their type.
@@ -297,24 +297,5 @@ pub(super) fn exact_f32(item: CborToken<'_>) -> Result<f32> {
     match f64::from(short) == number || number.is_nan() {
         true => Ok(short),
         false => Err(ReadError::new("a number has more digits than its type takes")),
-    }
-}
-
-/// Describes an unexpected item for an error.
-pub(super) fn unexpected(item: CborToken<'_>) -> Unexpected<'_> {
-    match item {
-        CborToken::Unsigned(number) => Unexpected::Unsigned(number),
-        CborToken::Negative(_) | CborToken::Big(_) | CborToken::BigNegative(_) => {
-            Unexpected::Other("integer")
-        }
-        CborToken::Float32(number) => Unexpected::Float(number.into()),
-        CborToken::Float64(number) => Unexpected::Float(number),
-        CborToken::Bool(value) => Unexpected::Bool(value),
-        CborToken::Null => Unexpected::Unit,
-        CborToken::Text(text) => Unexpected::Str(text),
-        CborToken::Bytes(bytes) => Unexpected::Bytes(bytes),
-        CborToken::Array(_) => Unexpected::Seq,
-        CborToken::Map(_) => Unexpected::Map,
-        CborToken::Some => Unexpected::Option,
     }
 }

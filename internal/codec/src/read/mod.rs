@@ -9,16 +9,16 @@
 
 mod deserializer;
 mod entries;
+pub(crate) mod error;
 mod raw_json;
 
 use std::any::type_name;
-use std::fmt;
 
-use serde::de::{self, DeserializeOwned, Error as _, Expected, Unexpected, Visitor};
+use serde::de::{DeserializeOwned, Error as _, Visitor};
 
-use self::deserializer::unexpected;
 use self::entries::EntryReader;
-use crate::cbor::{self, CborToken, take_array, take_slice};
+pub use self::error::ReadError;
+use crate::cbor::{self, CborToken, take_array, take_slice, unexpected};
 use crate::probe::TypeProbe;
 use crate::samples::TypeKind;
 use crate::{Format, MAX_DEPTH, too_deep};
@@ -292,86 +292,3 @@ impl<'de> ValueReader<'de> {
         Ok(value)
     }
 }
-
-/// The maximum lengths of a reason, of a field name, and of the path to a field, in bytes.
-const MAX_REASON: usize = 512;
-const MAX_FIELD: usize = 64;
-const MAX_PATH: usize = 256;
-
-/// The reason why bytes cannot be decoded as a value, with the path to the field.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ReadError {
-    reason: String,
-    /// The fields that contain the invalid value, the outermost first.
-    path: String,
-    /// Whether every value with these fields would be refused, and not just this one.
-    is_other_type: bool,
-}
-
-impl ReadError {
-    /// Creates an error with this reason.
-    pub fn new(reason: impl Into<String>) -> Self {
-        let mut reason = reason.into();
-        // The reason may quote a text of any length.
-        reason.truncate(reason.floor_char_boundary(MAX_REASON));
-        Self { reason, path: String::new(), is_other_type: false }
-    }
-
-    fn other_type(reason: impl Into<String>) -> Self {
-        Self { is_other_type: true, ..Self::new(reason) }
-    }
-
-    /// Whether the bytes are of another type, and not just an invalid value of this type.
-    pub(crate) fn is_other_type(&self) -> bool {
-        self.is_other_type
-    }
-
-    /// The bytes end before the value does.
-    pub(crate) fn end() -> Self {
-        Self::new("the bytes end too early")
-    }
-
-    /// Adds the enclosing field to the path.
-    fn within(mut self, field: &str) -> Self {
-        if self.path.len() < MAX_PATH {
-            let field = &field[..field.floor_char_boundary(MAX_FIELD)];
-            let dot = if self.path.is_empty() { "" } else { "." };
-            self.path = format!("{field}{dot}{}", self.path);
-        }
-        self
-    }
-}
-
-impl de::Error for ReadError {
-    fn custom<T: fmt::Display>(reason: T) -> Self {
-        Self::new(reason.to_string())
-    }
-
-    fn missing_field(field: &'static str) -> Self {
-        Self::other_type(format!("missing field `{field}`"))
-    }
-
-    fn unknown_field(field: &str, _: &'static [&'static str]) -> Self {
-        Self::other_type(format!("unknown field `{field}`"))
-    }
-
-    fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        let reason = format!("invalid type: {found}, expected {expected}");
-        match found {
-            // The other side has an `Option`, which may contain a valid value next time.
-            Unexpected::Unit | Unexpected::Option => Self::new(reason),
-            _ => Self::other_type(reason),
-        }
-    }
-}
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.path.as_str() {
-            "" => f.write_str(&self.reason),
-            path => write!(f, "in `{path}`: {}", self.reason),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {}

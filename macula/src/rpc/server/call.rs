@@ -11,9 +11,9 @@ use futures_util::future::BoxFuture;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
-use super::passed_on::status_of_passed_on;
+use super::error_reply::{status_of, status_of_passed_on};
 use super::polls::{BLOCKING_THRESHOLD, note, time_polls};
-use crate::limits::{MAX_DENIED_BYTES, UNSENT_REPLIES};
+use crate::limits::UNSENT_REPLIES;
 use crate::rpc::admission::Permit;
 use crate::rpc::channel::Channel;
 use crate::rpc::logic::call_counters::CallCounters;
@@ -354,27 +354,6 @@ impl Drop for IncomingCall {
         if server.serving.fetch_sub(1, Ordering::Relaxed) == 1 {
             server.idle.notify_waiters();
         }
-    }
-}
-
-/// The status and the body of the reply for a fault.
-pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
-    match fault {
-        HandlerError::Malformed(text) => (ReplyStatus::Malformed, text.into()),
-        HandlerError::Panicked(text) => (ReplyStatus::Panicked, text.into()),
-        HandlerError::Unwritable(text) => (ReplyStatus::ReplyUnwritable, text.into()),
-        HandlerError::Denied(why)
-            if why.len() > MAX_DENIED_BYTES || cfg!(mutant = "denial_without_its_reason") =>
-        {
-            (ReplyStatus::Denied, Bytes::new())
-        }
-        HandlerError::Denied(why) => (ReplyStatus::Denied, why),
-        HandlerError::Overloaded { retry_after } => {
-            (ReplyStatus::Overloaded { retry_after }, Bytes::new())
-        }
-        HandlerError::Expired => (ReplyStatus::Expired, Bytes::new()),
-        HandlerError::Draining => (ReplyStatus::Draining, Bytes::new()),
-        HandlerError::Overran => (ReplyStatus::Overran, Bytes::new()),
     }
 }
 

@@ -6,10 +6,11 @@
 
 mod accept;
 mod dial;
+pub(crate) mod framing;
 pub(crate) mod http;
 pub(crate) mod proxy;
 pub(crate) mod socket;
-pub(crate) mod stream;
+mod stream;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::stream::{first_datagram, put_datagram};
+use super::framing::{first_datagram, put_datagram};
 use super::{TunnelId, is_tunnel};
 use crate::limits::{Limits, SHORT_TUNNEL_QUEUE, TUNNEL_QUEUE, TUNNEL_READS};
 use crate::sync::Mutex;

@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::framing::complete_len;
 use super::socket::OpenTunnel;
-use crate::limits::TUNNEL_DATAGRAM;
 
 /// The most bytes of a record of TLS.
 const READ_BYTES: usize = 16 << 10;
@@ -41,33 +41,6 @@ pub(super) fn for_datagrams(stream: TcpStream) -> Box<dyn ByteStream> {
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_IN_SYSTEM);
     Box::new(stream)
-}
-
-/// Appends a datagram with its length. One that no tunnel carries is lost.
-pub(crate) fn put_datagram(out: &mut Vec<u8>, datagram: &[u8]) {
-    if let Ok(len @ 1..=TUNNEL_DATAGRAM) = u16::try_from(datagram.len()) {
-        out.extend_from_slice(&len.to_le_bytes());
-        out.extend_from_slice(datagram);
-    }
-}
-
-/// The first datagram and what follows it, if it is complete.
-pub(crate) fn first_datagram(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (len, rest) = bytes.split_first_chunk()?;
-    rest.split_at_checked(u16::from_le_bytes(*len).into())
-}
-
-/// The number of bytes that the complete datagrams at the beginning take. `None` if a length is not allowed.
-pub(crate) fn complete_len(bytes: &[u8]) -> Option<usize> {
-    let mut left = bytes;
-    while let Some(len) = left.first_chunk() {
-        if !(1..=TUNNEL_DATAGRAM).contains(&u16::from_le_bytes(*len)) {
-            return None;
-        }
-        let Some((_, rest)) = first_datagram(left) else { break };
-        left = rest;
-    }
-    Some(bytes.len() - left.len())
 }
 
 impl OpenTunnel {

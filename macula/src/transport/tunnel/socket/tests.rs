@@ -3,8 +3,6 @@ use std::future::poll_fn;
 use tokio::time::Instant;
 
 use super::*;
-use crate::limits::TUNNEL_DATAGRAM;
-use crate::transport::tunnel::stream::complete_len;
 use crate::transport::tunnel::{TunnelListener, TunnelTarget};
 
 const RELAY: ([u8; 4], u16) = ([10, 0, 0, 1], 7000);
@@ -122,13 +120,4 @@ async fn relay_refuses_connections_above_its_limit_until_silent_ones_have_ended(
     assert!(dial(&node).await.is_err());
     sleep(Limits::default().admission_timeout + Duration::from_secs(1)).await;
     dial(&node).await.unwrap();
-}
-
-#[test]
-fn stream_is_refused_when_a_length_is_zero_or_too_great() {
-    assert_eq!(complete_len(&[1, 0, 9, 2, 0, 9]), Some(3));
-    assert_eq!(complete_len(&[1, 0, 9, 2]), Some(3));
-    assert_eq!(complete_len(&[1, 0, 9, 0, 0]), None);
-    assert_eq!(complete_len(&TUNNEL_DATAGRAM.to_le_bytes()), Some(0));
-    assert_eq!(complete_len(&(TUNNEL_DATAGRAM + 1).to_le_bytes()), None);
 }

@@ -1,12 +1,34 @@
-//! The reply of a node that has passed a call on to another one, where it failed.
+//! Maps the error of a handler, or of a forwarded call, to the status and the body of a reply.
 
 use bytes::Bytes;
 
-use super::call::status_of;
+use crate::limits::MAX_DENIED_BYTES;
 use crate::rpc::{HandlerError, Phase, RpcError};
 use crate::wire::ReplyStatus;
 
-/// The status and the body of that reply. They say the same as `error` about whether the method ran.
+/// The status and the body of the reply for a fault.
+pub(super) fn status_of(fault: HandlerError) -> (ReplyStatus, Bytes) {
+    match fault {
+        HandlerError::Malformed(text) => (ReplyStatus::Malformed, text.into()),
+        HandlerError::Panicked(text) => (ReplyStatus::Panicked, text.into()),
+        HandlerError::Unwritable(text) => (ReplyStatus::ReplyUnwritable, text.into()),
+        HandlerError::Denied(why)
+            if why.len() > MAX_DENIED_BYTES || cfg!(mutant = "denial_without_its_reason") =>
+        {
+            (ReplyStatus::Denied, Bytes::new())
+        }
+        HandlerError::Denied(why) => (ReplyStatus::Denied, why),
+        HandlerError::Overloaded { retry_after } => {
+            (ReplyStatus::Overloaded { retry_after }, Bytes::new())
+        }
+        HandlerError::Expired => (ReplyStatus::Expired, Bytes::new()),
+        HandlerError::Draining => (ReplyStatus::Draining, Bytes::new()),
+        HandlerError::Overran => (ReplyStatus::Overran, Bytes::new()),
+    }
+}
+
+/// The status and the body of the reply for a forwarded call that has failed. They say the same as
+/// `error` about whether the method ran.
 pub(super) fn status_of_passed_on(error: RpcError) -> (ReplyStatus, Bytes) {
     let status = match error {
         RpcError::Denied(why) => return status_of(HandlerError::Denied(why)),

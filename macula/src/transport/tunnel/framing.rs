@@ -1,0 +1,46 @@
+//! Length-prefixed framing of the datagrams in a tunnel.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use crate::limits::TUNNEL_DATAGRAM;
+
+/// Appends a datagram with its length. One that no tunnel carries is lost.
+pub(crate) fn put_datagram(out: &mut Vec<u8>, datagram: &[u8]) {
+    if let Ok(len @ 1..=TUNNEL_DATAGRAM) = u16::try_from(datagram.len()) {
+        out.extend_from_slice(&len.to_le_bytes());
+        out.extend_from_slice(datagram);
+    }
+}
+
+/// The first datagram and what follows it, if it is complete.
+pub(crate) fn first_datagram(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u16::from_le_bytes(*len).into())
+}
+
+/// The number of bytes that the complete datagrams at the beginning take. `None` if a length is not allowed.
+pub(crate) fn complete_len(bytes: &[u8]) -> Option<usize> {
+    let mut left = bytes;
+    while let Some(len) = left.first_chunk() {
+        if !(1..=TUNNEL_DATAGRAM).contains(&u16::from_le_bytes(*len)) {
+            return None;
+        }
+        let Some((_, rest)) = first_datagram(left) else { break };
+        left = rest;
+    }
+    Some(bytes.len() - left.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_is_refused_when_a_length_is_zero_or_too_great() {
+        assert_eq!(complete_len(&[1, 0, 9, 2, 0, 9]), Some(3));
+        assert_eq!(complete_len(&[1, 0, 9, 2]), Some(3));
+        assert_eq!(complete_len(&[1, 0, 9, 0, 0]), None);
+        assert_eq!(complete_len(&TUNNEL_DATAGRAM.to_le_bytes()), Some(0));
+        assert_eq!(complete_len(&(TUNNEL_DATAGRAM + 1).to_le_bytes()), None);
+    }
+}
