@@ -46,19 +46,9 @@ pub(crate) fn requested_tunnel(head: &str) -> Option<TunnelId> {
     u128::from_str_radix(header(ID_HEADER)?, 16).ok().map(TunnelId)
 }
 
-/// The status code of a response. Only the status line is parsed, so the number and the syntax of
-/// the headers do not matter.
+/// The status code of a response. `httparse` would reject status lines that a recipient may accept,
+/// such as those with tabs (RFC 9112, section 4).
 pub(crate) fn status(head: &str) -> Option<u16> {
-    let line = head.split_inclusive('\n').next()?;
-    let mut response = httparse::Response::new(&mut []);
-    // The code is also set if an error follows it, as in `2000`.
-    let parsed = response.parse(line.as_bytes());
-    parsed.ok().and(response.code).or_else(|| lenient_status(head))
-}
-
-/// The code in a status line that `httparse` rejects: one with another minor version, other
-/// whitespace between its fields (RFC 9112, section 4), or control characters in its reason.
-fn lenient_status(head: &str) -> Option<u16> {
     head.strip_prefix("HTTP/1.")?.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
