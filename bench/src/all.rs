@@ -1,5 +1,5 @@
-//! `-- all`: runs all benchmarks of the repository. What each of them prints is saved in `results/`,
-//! and the targets of all stand in one table in `docs/performance.md`.
+//! `-- all`: runs all benchmarks in the repository. Saves the output of each in `results/`, and
+//! merges their targets into one table in `docs/performance.md`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -13,19 +13,19 @@ use harness::targets;
 use crate::process::forget_package;
 use crate::report::machine;
 
-/// The folder of this package, in which the folders of the other benchmarks are.
+/// This package's directory, which contains the directories of the other benchmarks.
 const HERE: &str = env!("CARGO_MANIFEST_DIR");
-/// The beginning of the line that names the machine of a result.
+/// The prefix of the line that names the machine of a result.
 const MACHINE: &str = "Machine: ";
 
-/// A command that measures something.
+/// A command that runs a benchmark.
 #[derive(Clone, Copy, Debug)]
 struct BenchmarkCommand {
-    /// Its name in `--only`, and that of its file.
+    /// The name for `--only`, and of the result file.
     id: &'static str,
-    /// The heading of its file, and of its rows in the table of targets.
+    /// The heading of the result file, and of the benchmark's rows in the table of targets.
     title: &'static str,
-    /// The folder in which the command runs, relative to that of this package.
+    /// The command's working directory, relative to this package.
     folder: &'static str,
     command: &'static str,
 }
@@ -76,7 +76,7 @@ const fn benchmark(
 /// `all [--only id,id]`.
 ///
 /// # Errors
-/// An argument is invalid, or some of the benchmarks have failed. The others are saved.
+/// An argument is invalid, or some benchmarks failed. The other results are still saved.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let only = args.option("--only");
     args.end()?;
@@ -86,7 +86,8 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         return Err(format!("no benchmark `{unknown}`, but {}", ids.join(", ")).into());
     }
     let chosen: Vec<_> = BENCHMARKS.iter().filter(|one| chosen.contains(&one.id)).collect();
-    // A compiler that runs, and its files that are written to the disk, would change the figures.
+    // Build first: a running compiler, and the flushing of its output to disk, would skew the
+    // results.
     for folder in chosen.iter().map(|one| one.folder).collect::<BTreeSet<_>>() {
         let status = command("cargo build --release", folder)?.status()?;
         if !status.success() {
@@ -109,13 +110,13 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     if failed.is_empty() { Ok(()) } else { Err(format!("failed: {}", failed.join(", ")).into()) }
 }
 
-/// Returns a command that runs in this folder and builds as if it was typed in a shell.
+/// Returns a command that runs in `folder` and builds as if invoked from a shell.
 fn command(line: &str, folder: &str) -> Result<Command, Failure> {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().ok_or("an empty command")?);
     command.args(words).current_dir(Path::new(HERE).join(folder)).stderr(Stdio::inherit());
     forget_package(&mut command);
-    // Incremental builds are slower programs.
+    // Incremental builds produce slower binaries.
     command.env_remove("CARGO_INCREMENTAL");
     Ok(command)
 }
@@ -125,11 +126,11 @@ impl BenchmarkCommand {
         Path::new(HERE).join("results").join(self.id).with_extension("md")
     }
 
-    /// Runs the command and saves what it prints.
+    /// Runs the command and saves its output.
     fn run(&self) -> Result<(), Failure> {
         let output = command(self.command, self.folder)?.output()?;
         if !output.status.success() {
-            // Some of the figures may be there.
+            // The output may contain partial results.
             eprint!("{}", String::from_utf8_lossy(&output.stdout));
             return Err(format!("`{}` has failed: {}", self.command, output.status).into());
         }
@@ -171,13 +172,13 @@ fn table() -> Option<String> {
     (!rows.is_empty()).then_some(text)
 }
 
-/// Returns the rows of all tables of targets in a text.
+/// Returns the rows of all target tables in `text`.
 fn target_rows(text: &str) -> Vec<&str> {
     let tables = text.split(targets::HEADING).skip(1);
     tables.flat_map(|table| table.lines().take_while(|line| line.starts_with('|'))).collect()
 }
 
-/// Replaces the text between two marks.
+/// Replaces the text between two markers.
 fn between(text: &str, name: &str, new: &str) -> Result<String, Failure> {
     let (begin, end) = (format!("<!-- {name}: begin -->"), format!("<!-- {name}: end -->"));
     let missing = || format!("docs/performance.md lacks `{begin}` or `{end}`");

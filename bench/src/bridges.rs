@@ -1,4 +1,4 @@
-//! `-- bridges`: measures a call through two bridges beside a call within a cluster.
+//! `-- bridges`: compares a call through two bridges with a call within a cluster.
 //!
 //! All nodes run on one thread and use UDP on loopback, so the time of a call is the CPU time that all of its nodes
 //! spend on it.
@@ -17,7 +17,7 @@ use nebula_federation::{Bridge, Quota};
 
 /// Concurrent callers, and the bytes of each request and each reply.
 const WORKLOADS: [(usize, usize); 3] = [(1, 64), (64, 64), (16, 16 << 10)];
-/// The most that a call through two bridges may cost, as a multiple of one within a cluster.
+/// Maximum cost of a call through two bridges, as a multiple of a call within a cluster.
 const TARGET: f64 = 4.0;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -80,7 +80,7 @@ async fn measure(rounds: usize, slice: Duration) -> Result<String, Failure> {
     Ok(format!("{}\n{figures}", targets::table(&rows)))
 }
 
-/// Returns the time for each call, in µs.
+/// Returns the time per call, in µs.
 async fn turn(
     client: &MirrorClient,
     callers: usize,

@@ -1,7 +1,7 @@
 //! `-- cluster`: measures the cost of an idle node, in clusters of several sizes.
 //!
-//! Bytes are counted independently of the machine: all nodes run in this process, on a network in
-//! memory and with a paused clock. CPU time is measured with separate processes, on loopback.
+//! Traffic is counted independently of the machine: all nodes run in this process, on an in-memory
+//! network with a paused clock. CPU time is measured with separate processes, on loopback.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -20,18 +20,19 @@ use crate::peers::nebula::Parrot;
 use crate::process::Server;
 
 const COOKIE: &str = "for measurements in memory only";
-/// The number of nodes that all others have as seeds.
+/// The number of seed nodes.
 const SEEDS: u16 = 3;
-/// The number of nodes that start at the same time. Each start changes the view of all other nodes,
-/// so that starting one after the other takes much longer.
+/// The number of nodes that start concurrently. Each start changes the view of all other nodes, so
+/// starting sequentially takes much longer.
 const GROUP: usize = 50;
 /// The latency of a datagram.
 const LATENCY: Duration = Duration::from_millis(1);
-/// The idle time before a cluster is measured. Until then, nodes open the connections that they keep.
+/// The idle time before a cluster is measured, during which nodes open their persistent
+/// connections.
 const IDLE_TIME: Duration = Duration::from_secs(150);
 /// The bytes of the UDP and IPv4 headers of a datagram.
 const HEADERS: f64 = 28.0;
-/// The most bytes per second that an idle node may send.
+/// Maximum bytes per second that an idle node may send.
 const MAX_BYTES: f64 = 4096.0;
 
 /// The traffic of each node per second.
@@ -154,7 +155,7 @@ fn quiet(nodes: usize, lasts: Duration) -> Result<Row, Failure> {
             dials: each(|(traffic, _)| traffic.dials),
             connections: connections as f64 / nodes as f64,
         };
-        // Without a graceful shutdown, which would take longer than the measurement.
+        // Skip the graceful shutdown, which would take longer than the measurement.
         all.iter().for_each(|node| node.mesh().abort());
         Ok(row)
     })
@@ -205,8 +206,8 @@ fn sum(nodes: &[Node]) -> Traffic {
     sum
 }
 
-/// The CPU time per second of each of several processes with one node, in milliseconds, and the
-/// number of cores that other processes kept busy.
+/// The CPU milliseconds per second of each of several single-node processes, and the number of
+/// cores that other processes kept busy.
 fn idle(processes: usize, lasts: Duration) -> Result<(f64, f64), Failure> {
     let first = Server::start(&["nebula", "1"], None)?;
     let seed = first.addr.clone();

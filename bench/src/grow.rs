@@ -21,9 +21,9 @@ const CALLERS: [usize; 6] = [1, 4, 16, 64, 256, 1024];
 const NODES: [usize; 4] = [2, 8, 32, 64];
 /// The number of services of a node, and of methods of each service.
 const SERVED: [(usize, usize); 6] = [(1, 1), (16, 1), (256, 1), (1, 16), (1, 256), (8, 256)];
-/// Concurrent callers where another parameter varies.
+/// Concurrent callers while another parameter varies.
 const FEW_CALLERS: usize = 16;
-/// The size of bodies where another parameter varies.
+/// The body size while another parameter varies.
 const SMALL_BODY: usize = 64;
 /// The idle time after the start of a node, in which all nodes receive each other's records.
 const IDLE_TIME: Duration = Duration::from_secs(2);
@@ -177,7 +177,7 @@ fn served(turns: Turns) -> Result<Table, Failure> {
     Ok((text, samples))
 }
 
-/// Measures several workloads in turn, from one client to one server.
+/// Measures several workloads, interleaved, from one client to one server.
 fn one_server(turns: Turns, orders: &[(usize, usize)]) -> Result<Vec<Sample>, Failure> {
     let server = Server::start(&["nebula"], None)?;
     let mut client = Client::start("nebula", &server, None)?;

@@ -2,8 +2,8 @@
 //! independently of the load of the machine. The results are compared with `instructions.txt`, to
 //! detect regressions. The operations `syscalls-…` count system calls instead, with strace.
 //!
-//! Each operation runs in separate processes with two different numbers of repetitions; the
-//! difference does not contain the cost of the start.
+//! Each operation runs in separate processes with two different repetition counts, so that the
+//! difference excludes the startup cost.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -57,8 +57,8 @@ const OPERATIONS: [(&str, u32); 26] = [
     ("syscalls-64-times-100", 10),
     ("syscalls-64k-times-100", 3),
 ];
-/// The relative increase over the value in the file that is accepted. Remote calls vary with the
-/// boundaries of packets, and system calls with the order in which two threads run.
+/// The tolerated relative increase over the baseline in the file. Remote calls vary with packet
+/// boundaries, and system calls with the interleaving of two threads.
 const TOLERANCE: f64 = 0.03;
 const TOLERANCE_REMOTE: f64 = 0.08;
 const TOLERANCE_SYSCALLS: f64 = 0.15;
@@ -148,8 +148,8 @@ fn system_calls(name: &str, times: u32) -> Result<u64, Failure> {
     }
 }
 
-/// `count OPERATION TIMES`: the process that is measured. For instructions it uses one thread and
-/// virtual time, so that equal runs do equal work.
+/// `count OPERATION TIMES`: the process under measurement. For instruction counts, it uses one
+/// thread and virtual time, so that runs are deterministic.
 ///
 /// # Errors
 /// There is no such operation, or a node does not start.
@@ -183,8 +183,8 @@ pub fn count(mut args: Args) -> Result<(), Failure> {
     }
 }
 
-/// Runs calls in a task, where programs make them. In `block_on`, a call within the process also has
-/// to look for the runtime.
+/// Runs calls in a task, as applications do. In `block_on`, an in-process call would also have to
+/// look up the runtime.
 fn in_task(
     runtime: &Runtime,
     calls: impl Future<Output = Result<(), Failure>> + Send + 'static,
@@ -243,7 +243,7 @@ impl Waiter for WaitsOnce {
     }
 }
 
-/// Calls of a handler that waits once.
+/// Calls to a handler that yields once.
 async fn waiting(name: String, times: u32) -> Result<(), Failure> {
     let network = MemoryNetwork::new(1);
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));
@@ -277,7 +277,7 @@ async fn through(before: usize, wraps: bool, times: u32) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Concurrent calls over a network in memory, including both sides but not the kernel.
+/// Concurrent calls over an in-memory network. Covers client and server, but not the kernel.
 async fn remote(times: u32, callers: usize, bytes: usize) -> Result<(), Failure> {
     let network = MemoryNetwork::new(1);
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));
@@ -285,7 +285,7 @@ async fn remote(times: u32, callers: usize, bytes: usize) -> Result<(), Failure>
     let client = Nebula::in_memory(&network, addr(2), addr(1)).await?;
     client.knows(1).await?;
     let payload = Bytes::from(vec![7; bytes]);
-    // Warm-up, until the size of packets is stable.
+    // Warm-up, until the packet size is stable.
     for _ in 0..20 {
         client.echo(payload.clone()).await?;
     }
@@ -297,7 +297,8 @@ async fn remote(times: u32, callers: usize, bytes: usize) -> Result<(), Failure>
     Ok(())
 }
 
-/// Direct calls between nodes that could use relays and TCP, as all do that listen for other machines.
+/// Direct calls between nodes that could use relays and TCP, like every node that listens for other
+/// machines.
 async fn with_relay_sockets(times: u32) -> Result<(), Failure> {
     let network = MemoryNetwork::new(1);
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));
@@ -313,7 +314,7 @@ async fn with_relay_sockets(times: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Calls of 64 keys at once: of their objects, or sticky ones.
+/// Concurrent calls for 64 keys: either to their actors, or as sticky calls.
 async fn with_keys<const IS_KEYED: bool>(times: u32) -> Result<(), Failure> {
     let (_server, client) = Keys::<IS_KEYED, 64>::in_memory().await?;
     let payload = Bytes::from(vec![7; 64]);
@@ -340,7 +341,7 @@ fn over_udp(times: u32, bytes: usize) -> Result<(), Failure> {
     })
 }
 
-/// Calls to a node whose contract has other argument names.
+/// Calls to a node whose contract has different argument names.
 async fn with_names(times: u32) -> Result<(), Failure> {
     let network = MemoryNetwork::new(1);
     let addr = |n: u8| SocketAddr::from(([10, 0, 0, n], 7000));

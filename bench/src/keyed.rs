@@ -1,5 +1,5 @@
-//! `-- keyed`: calls of living objects, beside sticky calls, an actor of `ractor_cluster` and a registered `gen_server` of
-//! Erlang. The last one needs `escript` on the path.
+//! `-- keyed`: compares calls to active actors with sticky calls, a `ractor_cluster` actor and a
+//! registered Erlang `gen_server`. The Erlang candidate needs `escript` on the `PATH`.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -62,14 +62,14 @@ impl Pair {
     }
 }
 
-/// A process of Erlang, which is killed when this is dropped.
+/// An Erlang OS process, killed on drop.
 struct ErlangNode {
     child: Child,
     output: BufReader<ChildStdout>,
 }
 
 impl ErlangNode {
-    /// The server listens on this port of loopback, so no port mapper is started.
+    /// The server listens on this loopback port, so no port mapper (`epmd`) is started.
     fn start(role: &str, port: u16, listens: bool) -> Result<Self, Failure> {
         let flags = format!(
             "-name {role}@127.0.0.1 -setcookie measurements -start_epmd false -erl_epmd_port {port} \
@@ -103,7 +103,8 @@ impl Drop for ErlangNode {
 /// `keyed [--rounds N] [--slice MS]`.
 ///
 /// # Errors
-/// An argument is invalid, or a candidate fails. Without Erlang, its figures are left out.
+/// An argument is invalid, or a candidate fails. If Erlang is not installed, its results are
+/// omitted.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let rounds: u32 = args.number_option("--rounds", 7)?;
     let slice = args.number_option("--slice", 1000)?;

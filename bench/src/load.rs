@@ -1,4 +1,4 @@
-//! A closed loop: several callers, each of which starts its next call when it has its response.
+//! Closed-loop load generator: each caller starts its next call when the previous response arrives.
 
 use std::time::Duration;
 
@@ -23,10 +23,10 @@ pub struct Load {
 #[derive(Clone, Debug, Default)]
 pub struct Times(Vec<Duration>);
 
-/// Runs calls until the duration has passed, and at least one for each caller.
+/// Runs calls until the duration has elapsed. Each caller makes at least one call.
 ///
 /// # Errors
-/// A call failed, or its reply has another length than its request.
+/// A call failed, or its reply differs in length from its request.
 pub async fn run<P: Peer>(peer: &P, load: Load) -> Result<Times, Failure> {
     let payload = Bytes::from(vec![7; load.bytes]);
     let began = Instant::now();
@@ -61,7 +61,7 @@ async fn call<P: Peer>(
 }
 
 impl Times {
-    /// Creates the list from times in any order.
+    /// Creates the list from unsorted durations.
     pub fn new(mut times: Vec<Duration>) -> Self {
         times.sort_unstable();
         Self(times)

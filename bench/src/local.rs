@@ -14,7 +14,7 @@ use nebula::nodes::{NodeFacts, NodeInfo, Nodes};
 use nebula::plugin::{Around, Inbound, Plugin, Refusal};
 use nebula::prelude::*;
 
-/// The number of rounds; the best one counts, since other load on the machine only adds time.
+/// The number of rounds. The fastest round counts, because background load only adds time.
 pub const ROUNDS: usize = 15;
 /// The selectors that are measured.
 pub const SELECTORS: [&str; 3] =
@@ -40,7 +40,7 @@ impl Counter for Up {
     }
 }
 
-/// A plugin with a `before` hook. `0` is its name.
+/// A plugin with a `before` hook. The field is the plugin's name.
 #[derive(Clone, Copy, Debug)]
 pub struct Before(&'static str);
 
@@ -67,8 +67,8 @@ impl Plugin for Wraps {
     }
 }
 
-/// Starts a node in memory that serves [`Counter`] with up to seven [`Before`] plugins, and
-/// optionally [`Wraps`].
+/// Starts a node on an in-memory network that serves [`Counter`] with up to seven [`Before`]
+/// plugins, and optionally [`Wraps`].
 ///
 /// # Errors
 /// The node does not start.
@@ -97,7 +97,7 @@ pub struct Local {
     pub selector: f64,
 }
 
-/// Starts a node in memory that serves [`Counter`].
+/// Starts a node on an in-memory network that serves [`Counter`].
 ///
 /// # Errors
 /// The node does not start.

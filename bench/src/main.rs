@@ -19,7 +19,7 @@ give one of
 or nothing, for `compare --quick`";
 
 fn main() -> Result<(), Failure> {
-    // Libraries that use the default provider of the process get the same one as all others.
+    // Libraries that use the process-default TLS provider get the same provider as all others.
     let _ = harness::tls::provider().as_ref().clone().install_default();
     let mut args = Args::new(std::env::args().skip(1));
     // Before any thread starts, so that the runtime sees the number of available cores.

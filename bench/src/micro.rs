@@ -1,4 +1,4 @@
-//! `-- micro`: runs a separate program, since counting allocations slows them down.
+//! `-- micro`: runs a separate binary, because counting allocations slows allocation down.
 
 use std::process::Command;
 

@@ -1,15 +1,15 @@
-//! Child processes that run this program in other roles, and the protocol with them.
+//! Child processes that run this program in other roles, and the protocol that controls them.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use harness::Failure;
 
-/// A child process, which ends when this is dropped.
+/// A child process, terminated on drop.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// Closed first, so that the process can end its own child processes.
+    /// Closed first, so that the process can stop its own child processes.
     commands: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
 }
@@ -19,7 +19,7 @@ pub struct Process {
 pub struct Server {
     /// The address, in the format of its candidate.
     pub addr: String,
-    /// The ids of its processes.
+    /// The PIDs of the server's processes.
     pub pids: Vec<u32>,
     _process: Process,
 }
@@ -31,7 +31,7 @@ pub struct Client {
 }
 
 impl Process {
-    /// Starts this program with these arguments, optionally on one core.
+    /// Starts this program with these arguments, optionally pinned to one core.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -50,7 +50,7 @@ impl Process {
     /// Reads the next line of output.
     ///
     /// # Errors
-    /// The process has ended; the reason is in its error output, which this process shares.
+    /// The process has exited. The cause is on its stderr, which it inherits from this process.
     pub fn line(&mut self) -> Result<String, Failure> {
         let mut line = String::new();
         match self.output.read_line(&mut line)? {
@@ -68,7 +68,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         drop(self.commands.take());
-        // A server that hangs must not stop the comparison.
+        // A hung server must not block the comparison.
         for _ in 0..100 {
             if !matches!(self.child.try_wait(), Ok(None)) {
                 return;
@@ -84,7 +84,7 @@ impl Server {
     /// Starts a server and waits until it is ready.
     ///
     /// # Errors
-    /// The process ends before it is ready.
+    /// The process exits before it is ready.
     pub fn start(words: &[&str], core: Option<usize>) -> Result<Self, Failure> {
         let words: Vec<_> = std::iter::once("serve").chain(words.iter().copied()).collect();
         let mut process = Process::start(&words, core)?;
@@ -101,7 +101,7 @@ impl Client {
     /// Starts a client of a server and waits until it is connected.
     ///
     /// # Errors
-    /// The process ends before it is connected.
+    /// The process exits before it is connected.
     pub fn start(id: &str, server: &Server, core: Option<usize>) -> Result<Self, Failure> {
         Self::of(id, &server.addr, &server.pids, core)
     }
@@ -109,7 +109,7 @@ impl Client {
     /// Starts a client for servers in these processes, one of which is at `addr`.
     ///
     /// # Errors
-    /// The process ends before it is connected.
+    /// The process exits before it is connected.
     pub fn of(id: &str, addr: &str, pids: &[u32], core: Option<usize>) -> Result<Self, Failure> {
         let pids: Vec<_> = pids.iter().map(u32::to_string).collect();
         let mut words = vec!["drive", id, addr];
@@ -132,14 +132,14 @@ impl Client {
         }
     }
 
-    /// The id of its process.
+    /// The PID of the client process.
     pub fn pid(&self) -> u32 {
         self.process.child.id()
     }
 }
 
-/// Removes the variables that `cargo run` has set for this process. With them, cargo would compile
-/// `ring` and all that use it again.
+/// Removes the environment variables that `cargo run` set for this process. They would make cargo
+/// rebuild `ring` and all its dependents.
 pub fn forget_package(command: &mut Command) {
     let is_of_package = |name: &str| {
         name == "OUT_DIR" || name.starts_with("CARGO_MANIFEST_") || name.starts_with("CARGO_PKG_")

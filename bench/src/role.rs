@@ -48,7 +48,7 @@ pub fn runtime() -> Result<Runtime, Failure> {
     Ok(tokio::runtime::Builder::new_multi_thread().enable_all().build()?)
 }
 
-/// `serve CANDIDATE [NODES] [SEED] [--services N] [--methods N]`: serves until its input ends.
+/// `serve CANDIDATE [NODES] [SEED] [--services N] [--methods N]`: serves until stdin is closed.
 ///
 /// # Errors
 /// The server does not start.
@@ -85,10 +85,10 @@ pub fn start(mut args: Args) -> Result<(), Failure> {
     })
 }
 
-/// `drive CANDIDATE ADDRESS SERVER..`: connects, and executes the commands in its input.
+/// `drive CANDIDATE ADDRESS SERVER..`: connects, and executes commands from stdin.
 ///
 /// # Errors
-/// The connection fails, or the output is closed. Failed commands are reported in the output.
+/// The connection fails, or stdout is closed. Failed commands are reported on stdout.
 pub fn drive(mut args: Args) -> Result<(), Failure> {
     let id = args.next().ok_or("which candidate?")?;
     raise_limits()?;
@@ -170,7 +170,7 @@ impl<P: Peer> Driver<P> {
         Ok(sample.to_string())
     }
 
-    /// Creates new connections one after the other, each with one call.
+    /// Opens new connections sequentially, and makes one call on each.
     async fn connect(&self, mut words: Args) -> Result<String, Failure> {
         let lasts = Duration::from_millis(words.number("the time")?);
         let meter = Meter::with(&self.servers);
@@ -200,8 +200,8 @@ impl<P: Peer> Driver<P> {
             clients_kept.push(peer);
         }
         let grown = (self.server_memory()? - before).max(0.0);
-        // Without a graceful shutdown, which takes a second for each node; the connections end with
-        // this process.
+        // Skip the graceful shutdown, which takes a second per node. The connections close when
+        // this process exits.
         drop(clients_kept);
         Ok(format!("{}", grown * 1024.0 / clients as f64))
     }
@@ -212,14 +212,14 @@ impl<P: Peer> Driver<P> {
     }
 }
 
-/// Reports the address of this server and its other processes to the parent.
+/// Reports this server's address and the PIDs of its helper processes to the parent.
 fn ready(addr: &str, helpers: &[u32]) -> Result<(), Failure> {
     let helpers: Vec<_> = helpers.iter().map(u32::to_string).collect();
     println!("ready {addr} {}", helpers.join(" "));
     Ok(std::io::stdout().flush()?)
 }
 
-/// Waits until the parent closes the input.
+/// Waits until the parent closes stdin.
 async fn input_ends() {
     let mut input = tokio::io::stdin();
     while !matches!(input.read(&mut [0; 64]).await, Ok(0) | Err(_)) {}

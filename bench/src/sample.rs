@@ -7,19 +7,20 @@ use harness::Failure;
 /// The results of one turn of a workload.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Sample {
-    /// Calls a second.
+    /// Calls per second.
     pub per_second: f64,
     /// The median latency in microseconds.
     pub p50: f64,
     /// The 99th percentile of the latency in microseconds.
     pub p99: f64,
-    /// CPU time of all processes of the candidate for one call, in microseconds.
+    /// CPU time per call, over all processes of the candidate, in microseconds.
     pub cpu: f64,
     /// Resident memory of the servers, in MiB.
     pub server_memory: f64,
     /// Resident memory of the client, in MiB.
     pub client_memory: f64,
-    /// The MB per second of a parallel transfer, in each direction; zero without one.
+    /// Throughput of the concurrent bulk transfer in MB/s, in each direction; zero without a
+    /// transfer.
     pub beside: f64,
     /// The number of cores that other processes kept busy; results are only reliable near 0.
     pub others: f64,
@@ -106,7 +107,7 @@ impl Series {
     }
 }
 
-/// The median, the upper one of two; zero for an empty list.
+/// The median (the upper median for an even count); zero for an empty list.
 pub fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     figures.get(figures.len() / 2).copied().unwrap_or_default()

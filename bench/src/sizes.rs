@@ -1,5 +1,5 @@
-//! The last table of `-- grow`: how long a piece of work takes at three sizes, and by what factor
-//! that grows for ten times as much. All nodes are in this process, on a network in memory.
+//! The last table of `-- grow`: the duration of an operation at three input sizes, and its growth
+//! factor for a tenfold input. All nodes run in this process, on an in-memory network.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -18,12 +18,12 @@ use tokio::sync::Semaphore;
 
 const ROOM: Key<Presence<String, u64>> = Key::new("room");
 const MAP: Key<Map<u64, u64>> = Key::new("map");
-/// The number of nodes that have all recurring jobs.
+/// The number of nodes, each of which registers all periodic jobs.
 const JOB_NODES: usize = 12;
 
 type Measured = Result<Duration, Failure>;
 
-/// A piece of work. Its last size is ten times its first one.
+/// An operation. Its last input size is ten times the first.
 struct Row {
     name: &'static str,
     sizes: [usize; 3],
@@ -68,7 +68,7 @@ const ROWS: [Row; 8] = [
 /// Measures each size `rounds` times, and returns the table of the shortest times.
 ///
 /// # Errors
-/// A node does not start, or refuses the work.
+/// A node fails to start, or rejects the operation.
 pub fn table(rounds: usize) -> Result<String, Failure> {
     let mut text = format!(
         "**Ten times the size**, the shortest of {rounds} times.\n\n\
@@ -92,12 +92,12 @@ pub fn table(rounds: usize) -> Result<String, Failure> {
     Ok(text)
 }
 
-/// Runs on one thread and a paused clock, so that the real time is that of the work alone.
+/// Runs on one thread with a paused clock, so that the wall-clock time excludes timer waits.
 fn without_waits(work: impl Future<Output = Measured>) -> Measured {
     Builder::new_current_thread().enable_all().start_paused(true).build()?.block_on(work)
 }
 
-/// Nodes of which each has all earlier ones as its seeds, as in `nebula::testing`.
+/// A cluster in which each node has all earlier nodes as seeds, as in `nebula::testing`.
 struct Cluster {
     network: MemoryNetwork,
     nodes: Vec<Node>,

@@ -10,15 +10,15 @@ use macula::identity::NodeId;
 /// The number of methods of each node. All nodes serve the first one.
 const METHODS: u64 = 10;
 
-/// `news-N` applies one new record to a view of N nodes; `rebuild-N` rebuilds that view. `methods-N`
-/// is `news-N` for nodes of which each serves methods that no other node has.
+/// `news-N` applies one new record to a view of N nodes; `rebuild-N` rebuilds that view.
+/// `methods-N` is like `news-N`, but each node serves methods that no other node has.
 ///
 /// # Errors
 /// The name is invalid.
 pub fn count(name: &str, times: u32) -> Result<(), Failure> {
     let unknown = || format!("there is no operation `{name}`");
     let (what, nodes) = name.split_once('-').ok_or_else(unknown)?;
-    // The number of nodes between two that serve the same methods.
+    // The distance between two nodes that serve the same methods.
     let kinds = if what == "methods" { u64::MAX } else { 10 };
     let node = |n| node(n, kinds);
     let nodes: Vec<_> = (0..nodes.parse()?).map(node).collect();

@@ -1,4 +1,4 @@
-//! Functions that the programs of the fuzzer share.
+//! Helpers shared by the fuzz targets.
 
 use nebula::__fuzz::Target;
 
@@ -6,7 +6,7 @@ use nebula::__fuzz::Target;
 ///
 /// # Panics
 ///
-/// When there is none, or when the target finds a bug.
+/// Panics if no target has this name, or if the target finds a bug.
 pub fn run(targets: &[Target], name: &str, bytes: &[u8]) {
     let target = targets.iter().find(|target| target.name == name);
     (target.expect("the target exists").run)(bytes);

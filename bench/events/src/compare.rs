@@ -1,4 +1,4 @@
-//! The main process: all candidates take turns in each workload.
+//! The main process: runs each workload, interleaving the candidates.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::{report, turn};
 pub struct Plan {
     /// The number of turns of each candidate in each workload.
     pub rounds: usize,
-    /// The times of a turn.
+    /// The warm-up and measurement durations of a turn.
     pub times: Times,
     /// The selected candidates.
     pub candidates: Vec<&'static Candidate>,
@@ -57,7 +57,7 @@ fn candidate(id: &str) -> Result<&'static Candidate, Failure> {
 /// Runs the comparison and prints the results.
 ///
 /// # Errors
-/// An argument is invalid. Turns that fail are reported and left out.
+/// An argument is invalid. Failed turns are reported and omitted from the results.
 pub fn run(args: Args) -> Result<(), Failure> {
     let mut plan = Plan::read(args)?;
     if plan.candidates.iter().any(|candidate| candidate.id == "nats")

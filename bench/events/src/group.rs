@@ -9,11 +9,11 @@ use harness::process::Process;
 use crate::candidates::Candidate;
 use crate::workload::Workload;
 
-/// The time for all processes to find each other.
+/// Timeout for all processes to discover each other.
 const FIND: Duration = Duration::from_secs(10);
-/// The time without an event after which the missing ones are lost.
+/// Idle time after which missing events count as lost.
 const QUIET: Duration = Duration::from_secs(1);
-/// The time between two looks at the counts.
+/// Polling interval for the counts.
 const LOOK: Duration = Duration::from_millis(10);
 
 /// A publisher and its subscribers, all connected.
@@ -26,21 +26,21 @@ pub struct Group {
     pub meter: Meter,
 }
 
-/// The number of events that a subscriber has received at some time.
+/// A snapshot of one subscriber's event counters.
 #[derive(Clone, Copy, Debug)]
 pub struct Count {
-    /// The number of the first event.
+    /// The sequence number of the first event.
     pub first: f64,
-    /// Events in order.
+    /// Events received in order.
     pub in_order: f64,
-    /// Events out of order.
+    /// Events received out of order.
     pub out_of_order: f64,
-    /// The time in seconds, by the clock of the subscriber.
+    /// Timestamp in seconds, on the subscriber's clock.
     pub at: f64,
 }
 
 impl Count {
-    /// All events.
+    /// The total number of events received.
     pub fn all(&self) -> f64 {
         self.in_order + self.out_of_order
     }
@@ -50,7 +50,7 @@ impl Group {
     /// Starts the processes, and waits until each subscriber receives what the publisher publishes.
     ///
     /// # Errors
-    /// A process ends, or they do not find each other in time.
+    /// A process exits, or discovery times out.
     pub fn start(candidate: &Candidate, workload: &Workload) -> Result<Self, Failure> {
         let (traffic, bytes) = (workload.traffic().word(), workload.bytes.to_string());
         let mut publisher = Process::start(&["publish", candidate.id, traffic, &bytes])?;
@@ -96,7 +96,8 @@ impl Group {
         counts.collect()
     }
 
-    /// Waits until each subscriber has received all events up to this number, or nothing more comes.
+    /// Waits until each subscriber has received all events up to `published`, or events stop
+    /// arriving.
     ///
     /// # Errors
     /// A subscriber has failed.

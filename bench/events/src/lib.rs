@@ -1,8 +1,9 @@
-//! Benchmark of publish and subscribe: nebula, NATS and zenoh in the same run.
+//! Pub/sub benchmark: nebula, NATS and zenoh in the same run.
 //!
-//! The main process starts one publisher process and one or four subscriber processes for each turn
-//! of a candidate, sends them [`orders`](harness::orders), and prints the medians of all turns. All connections are
-//! on the loopback interface.
+//! A turn is one measurement of one candidate. For each turn, the main process starts one publisher
+//! process and one or four subscriber processes, and sends them commands
+//! ([`orders`](harness::orders)). It prints the medians over all turns. All connections use the
+//! loopback interface.
 
 pub mod candidates;
 pub mod compare;

@@ -13,7 +13,7 @@ fn main() -> Result<(), Failure> {
         println!("{USAGE}");
         return Ok(());
     }
-    // The main process starts this program again with one of these words.
+    // The main process re-executes this binary with one of these subcommands.
     if args.flag("publish") {
         return publisher::run(args);
     }

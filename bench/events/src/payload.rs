@@ -1,9 +1,9 @@
-//! Payloads that begin with a number, so that a subscriber notices lost events and wrong order.
+//! Payloads with a leading sequence number, so that a subscriber can detect loss and reordering.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use harness::Failure;
 
-/// The memory that is allocated at once for many payloads, in bytes.
+/// Size in bytes of one allocation, which many payloads share.
 const CHUNK: usize = 64 << 10;
 
 /// Creates payloads of one size.
@@ -19,7 +19,7 @@ impl Payloads {
         Self { size: size.max(size_of::<u64>()), buffer: BytesMut::new() }
     }
 
-    /// Creates a payload with this number.
+    /// Creates a payload with this sequence number.
     pub fn create(&mut self, number: u64) -> Bytes {
         if self.buffer.capacity() < self.size {
             self.buffer.reserve(CHUNK.max(self.size));
@@ -30,10 +30,10 @@ impl Payloads {
     }
 }
 
-/// Reads the number at the beginning of a payload.
+/// Reads the leading sequence number of a payload.
 ///
 /// # Errors
-/// The payload is shorter than a number.
+/// The payload is too short to contain a sequence number.
 pub fn number(payload: &[u8]) -> Result<u64, Failure> {
     let first = payload.first_chunk().ok_or("an event without a number")?;
     Ok(u64::from_be_bytes(*first))

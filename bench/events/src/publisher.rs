@@ -14,19 +14,19 @@ use crate::payload::Payloads;
 use crate::round_trips::{self, RoundTrip};
 use crate::workload::Traffic;
 
-/// `publish CANDIDATE TRAFFIC BYTES`: publishes as the orders in its input say.
+/// `publish CANDIDATE TRAFFIC BYTES`: runs a publisher that executes commands from stdin.
 ///
-/// | order | answer |
+/// | command | action: reply |
 /// |---|---|
 /// | `one` | publishes one event: the number of events so far |
-/// | `start` | starts a stream of events: nothing |
+/// | `start` | starts a stream of events: empty |
 /// | `count` | the number of events so far, and the time in seconds |
-/// | `stop` | ends the stream: the number of events |
-/// | `round-trips WARM-UP SLICE` | events with answers, for so many ms: [`round_trips::Measured`] |
+/// | `stop` | stops the stream: the number of events |
+/// | `round-trips WARM-UP SLICE` | events with replies, durations in ms: [`round_trips::Measured`] |
 /// | `calls WARM-UP SLICE` | the same for calls |
 ///
 /// # Errors
-/// The candidate does not start, or the output is closed.
+/// The candidate fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let id = args.next().ok_or("which candidate?")?;
     let traffic = args.next().ok_or("which traffic?")?.parse()?;
@@ -39,7 +39,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         let mut process = Process { runtime, connection, began, state: State::Idle(source) };
         orders::ready(&addr, &helpers)?;
         orders::carry_out(|order, words| process.carry_out(order, words))?;
-        // This ends the helpers, whatever the tasks of the runtime do.
+        // Terminates the helper processes, regardless of what the runtime's tasks are doing.
         drop(process.connection);
         process.runtime.shutdown_background();
         Ok(())
@@ -56,7 +56,7 @@ struct Process<C: Connection> {
 enum State<C: Connection> {
     Idle(Source<C>),
     Streaming(Stream<C>),
-    /// An order failed.
+    /// A command failed.
     Broken,
 }
 
@@ -64,9 +64,9 @@ enum State<C: Connection> {
 struct Source<C: Connection> {
     publisher: C::Publisher,
     payloads: Payloads,
-    /// The number of events so far, and of the next one.
+    /// The number of events published, which is also the next sequence number.
     published: u64,
-    /// The answers, for round trips.
+    /// The subscription to replies, for round trips.
     answers: Option<C::Subscriber>,
 }
 
@@ -146,7 +146,7 @@ impl<C: Connection> Process<C> {
         Ok(measured)
     }
 
-    /// Measures in a task, because a task of the runtime is woken faster than this thread.
+    /// Measures in a spawned task, because a runtime task wakes up faster than this thread.
     fn measure<R: RoundTrip>(
         &self,
         mut round_trip: R,
@@ -195,7 +195,7 @@ impl<C: Connection> RoundTrip for Source<C> {
         let number = self.published;
         self.publish().await?;
         let answers = self.answers.as_mut().ok_or("nobody listens to the answers")?;
-        // Answers to earlier events come late while the processes find each other.
+        // Late replies to earlier events arrive while the processes discover each other.
         while answers.next().await? != number {}
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Writes the results as tables in Markdown.
+//! Formats the results as Markdown tables.
 
 use std::fmt::Write;
 
@@ -9,10 +9,10 @@ use crate::sample::{Sample, median, spread};
 use crate::versions;
 use crate::workload::{Measure, TargetLimit, Workload};
 
-/// The size of events from which on MB/s are shown too.
+/// Minimum event size for which MB/s are also shown.
 const LARGE: usize = 4 << 10;
 
-/// The heading of a column, and its text for the samples of a candidate.
+/// A column heading, and a function that formats a candidate's samples as a cell.
 type Column = (&'static str, Box<dyn Fn(&[Sample]) -> String>);
 
 /// The settings, the versions and a table for each workload.
@@ -27,7 +27,7 @@ pub fn text(plan: &Plan, results: &[Results]) -> String {
     text
 }
 
-/// The target of a workload, and beside the value of nebula those of the others.
+/// The target row of a workload, with nebula's value next to those of the other candidates.
 fn target(results: &Results) -> Option<TargetRow> {
     let subscribers = results.workload.subscribers as f64;
     let rate = |samples: &[Sample]| median(samples, |one| one.delivered) / subscribers;
@@ -65,12 +65,12 @@ fn target(results: &Results) -> Option<TargetRow> {
     })
 }
 
-/// The 99th percentile of calls beside events, divided by that of calls alone.
+/// The ratio of call p99 with concurrent events to call p99 without events.
 fn times_beside(samples: &[Sample]) -> f64 {
     median(samples, |one| one.p99_beside) / median(samples, |one| one.p99)
 }
 
-/// The settings, and the load of other programs.
+/// The settings, and the background load from other programs.
 fn settings(plan: &Plan, results: &[Results]) -> String {
     let (rounds, slice) = (plan.rounds, plan.times.slice.as_millis());
     let rows = results.iter().flat_map(|results| &results.rows);
@@ -137,7 +137,7 @@ fn column(head: &'static str, cell: impl Fn(&[Sample]) -> String + 'static) -> C
     (head, Box::new(cell))
 }
 
-/// The number of events of all turns together, and their share if there are any.
+/// The event count summed over all turns, with its share of the expected events if nonzero.
 fn share(samples: &[Sample], value: impl Fn(&Sample) -> f64) -> String {
     let count: f64 = samples.iter().map(value).sum();
     let expected: f64 = samples.iter().map(|sample| sample.expected).sum();
@@ -147,7 +147,7 @@ fn share(samples: &[Sample], value: impl Fn(&Sample) -> f64) -> String {
     }
 }
 
-/// Three digits, or all before the point.
+/// Formats with three digits, or the whole integer part if that is longer.
 fn figure(value: f64) -> String {
     match value {
         ..10.0 => format!("{value:.2}"),
@@ -156,7 +156,7 @@ fn figure(value: f64) -> String {
     }
 }
 
-/// A whole number with commas.
+/// Formats an integer with thousands separators.
 fn thousands(value: f64) -> String {
     let digits = format!("{value:.0}");
     let groups: Vec<_> = digits.as_bytes().rchunks(3).rev().map(String::from_utf8_lossy).collect();

@@ -1,20 +1,20 @@
-//! Repeats a round trip, one at a time, and measures each.
+//! Measures the latency of sequential round trips.
 
 use std::time::{Duration, Instant};
 
 use harness::Failure;
 use tokio::time::timeout;
 
-/// The time until a first answer is given up, because the other process does not listen yet.
+/// Timeout of one attempt to get the first reply. The other process may not be listening yet.
 const FIRST: Duration = Duration::from_millis(100);
-/// The number of attempts to get a first answer.
+/// The number of attempts to get the first reply.
 const ATTEMPTS: usize = 100;
-/// The time after which a measurement without an answer has failed.
+/// Timeout after which a measurement without a reply fails.
 const STUCK: Duration = Duration::from_secs(10);
 
-/// Something that another process answers.
+/// A request/reply exchange with another process.
 pub trait RoundTrip: Send + 'static {
-    /// Sends something and waits for its answer.
+    /// Sends a request and waits for the reply.
     fn run(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
 }
 
@@ -31,10 +31,10 @@ pub struct Measured {
     pub p99: f64,
 }
 
-/// Makes round trips for the time of the warm-up, and then measures them for a slice.
+/// Runs round trips for `warm_up`, and then measures them for `slice`.
 ///
 /// # Errors
-/// A round trip failed, or had no answer.
+/// A round trip failed or timed out.
 pub async fn measure(
     round_trip: &mut impl RoundTrip,
     warm_up: Duration,
@@ -78,7 +78,7 @@ async fn repeat(
     Ok(times)
 }
 
-/// A percentile of sorted times, in microseconds; zero if there are none.
+/// A percentile of sorted durations, in microseconds; zero if there are none.
 fn percentile(times: &[Duration], of_hundred: usize) -> f64 {
     let at = times.len() * of_hundred / 100;
     times.get(at).map_or(0.0, |time| time.as_secs_f64() * 1e6)

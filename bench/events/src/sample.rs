@@ -1,31 +1,31 @@
 //! The results of turns.
 
-/// The results of one turn; zero where the workload does not measure it.
+/// The results of one turn. Fields that the workload does not measure are zero.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sample {
     /// Published events per second.
     pub published: f64,
-    /// Delivered events per second, of all subscribers together.
+    /// Delivered events per second, summed over all subscribers.
     pub delivered: f64,
     /// The median latency in microseconds: of one delivery, or of a call.
     pub p50: f64,
-    /// The 99th percentile of the same.
+    /// The 99th percentile of the same latency.
     pub p99: f64,
-    /// The 99th percentile of calls beside a stream of events, in microseconds.
+    /// The 99th percentile of call latency during a stream of events, in microseconds.
     pub p99_beside: f64,
-    /// CPU time of all processes for one delivered event, in microseconds.
+    /// CPU time of all processes per delivered event, in microseconds.
     pub cpu: f64,
     /// The number of events that should have been delivered in the whole turn.
     pub expected: f64,
-    /// Those that were not.
+    /// Expected events that were not delivered.
     pub lost: f64,
-    /// Events that came after one with a higher number.
+    /// Events that arrived after an event with a higher sequence number.
     pub out_of_order: f64,
     /// The number of cores that other programs kept busy.
     pub others: f64,
 }
 
-/// The median of one value, the upper one of two; zero without samples.
+/// The median of one metric (the upper median for an even count); zero without samples.
 pub fn median(samples: &[Sample], value: impl Fn(&Sample) -> f64) -> f64 {
     let mut values: Vec<_> = samples.iter().map(value).collect();
     values.sort_by(f64::total_cmp);

@@ -12,25 +12,25 @@ use crate::candidates::{Connection, Publisher, Subscriber, Topic, with_connectio
 use crate::payload::Payloads;
 use crate::workload::Traffic;
 
-/// Counts the events that a subscriber has received. Only one task writes it.
+/// Counters of the events that a subscriber has received. Only one task writes them.
 #[derive(Debug, Default)]
 struct Received {
-    /// The number of the first event.
+    /// The sequence number of the first event.
     first: AtomicU64,
-    /// The events with a higher number than all before them.
+    /// Events with a higher sequence number than all earlier events.
     in_order: AtomicU64,
-    /// All others.
+    /// All other events.
     out_of_order: AtomicU64,
 }
 
-/// `subscribe CANDIDATE TRAFFIC BYTES ADDRESS`: receives events until its input ends. If the traffic
-/// is round trips, it answers each with an event of this size.
+/// `subscribe CANDIDATE TRAFFIC BYTES ADDRESS`: receives events until stdin is closed. For
+/// round-trip traffic, replies to each event with an event of `BYTES` bytes.
 ///
-/// The order `count` returns the number of the first event, the numbers of events in order and out
-/// of order, and the time in seconds.
+/// The `count` command returns the first sequence number, the counts of in-order and out-of-order
+/// events, and the time in seconds.
 ///
 /// # Errors
-/// The candidate does not start, or the output is closed.
+/// The candidate fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let id = args.next().ok_or("which candidate?")?;
     let traffic = args.next().ok_or("which traffic?")?.parse()?;
@@ -52,7 +52,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         orders::ready(&addr, &[])?;
         orders::carry_out(|order, _| match order {
             "count" => {
-                // Only an error ends the task.
+                // The task exits only on error.
                 if task.is_finished() {
                     runtime.block_on(&mut task)??;
                 }
@@ -75,7 +75,7 @@ impl Received {
     }
 }
 
-/// Counts events until one cannot be received.
+/// Counts events until receiving fails.
 async fn count(mut events: impl Subscriber, received: Arc<Received>) -> Result<(), Failure> {
     let first = events.next().await?;
     received.first.store(first, Ordering::Relaxed);
@@ -93,7 +93,7 @@ async fn count(mut events: impl Subscriber, received: Arc<Received>) -> Result<(
     }
 }
 
-/// Answers each event with one of the same number.
+/// Replies to each event with an event that has the same sequence number.
 async fn answer(
     mut events: impl Subscriber,
     mut answers: impl Publisher,

@@ -1,4 +1,4 @@
-//! One turn of one candidate.
+//! A turn: one measurement of one candidate.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use crate::group::{Count, Group};
 use crate::sample::Sample;
 use crate::workload::{Measure, Workload};
 
-/// The times of a turn.
+/// The durations of a turn's phases.
 #[derive(Clone, Copy, Debug)]
 pub struct Times {
-    /// The time before the measurement.
+    /// The warm-up time before the measurement.
     pub warm_up: Duration,
-    /// The time of the measurement.
+    /// The duration of the measurement.
     pub slice: Duration,
 }
 
-/// Starts the processes of a candidate, measures and ends them.
+/// Starts a candidate's processes, measures the workload, and stops the processes.
 ///
 /// # Errors
 /// A process fails.
@@ -86,7 +86,7 @@ fn calls(mut group: Group, times: Times) -> Result<Sample, Failure> {
     Ok(Sample { delivered, p50, p99, p99_beside, others, ..Sample::default() })
 }
 
-/// The events per second that all subscribers together received between two counts.
+/// Events received per second between two snapshots, summed over all subscribers.
 fn rate(from: &[Count], to: &[Count]) -> f64 {
     from.iter().zip(to).map(|(from, to)| (to.all() - from.all()) / (to.at - from.at)).sum()
 }

@@ -4,7 +4,7 @@ use harness::versions::locked;
 
 use crate::candidates::nats;
 
-/// The version of a candidate, with that of its broker.
+/// The version of a candidate, including the version of its broker.
 pub fn of(candidate: &str) -> String {
     if candidate != "nats" {
         return locked(candidate);

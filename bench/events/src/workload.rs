@@ -7,14 +7,14 @@ use harness::Failure;
 /// The pattern in which a publisher sends events.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Traffic {
-    /// As fast as possible, without answers.
+    /// As fast as possible, without replies.
     Stream,
-    /// One at a time; the next one is sent when the last one is answered.
+    /// One at a time: the next event is sent after the reply to the previous event.
     RoundTrips,
 }
 
 impl Traffic {
-    /// The word for it in the arguments of a process.
+    /// The command-line argument that selects this pattern.
     pub fn word(self) -> &'static str {
         match self {
             Self::Stream => "stream",
@@ -38,16 +38,16 @@ impl FromStr for Traffic {
 pub enum Measure {
     /// Events that are published as fast as possible.
     Throughput,
-    /// The time of one delivery.
+    /// The latency of one delivery.
     Latency,
-    /// Calls to the subscriber, alone and beside a stream of events to it.
+    /// Calls to the subscriber, with and without a concurrent stream of events to it.
     Calls,
 }
 
 /// A workload for all candidates.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// The heading of its table.
+    /// The heading of the workload's table.
     pub title: &'static str,
     /// The quantity that this workload measures.
     pub measure: Measure,
@@ -62,11 +62,11 @@ pub struct Workload {
 /// The target of a workload.
 #[derive(Clone, Copy, Debug)]
 pub enum TargetLimit {
-    /// At least so many events per second for each subscriber.
+    /// Minimum events per second for each subscriber.
     PerSecond(f64),
-    /// At most so many microseconds at the median, and at the 99th percentile.
+    /// Maximum latency in microseconds, at p50 and p99.
     Micros([f64; 2]),
-    /// Calls beside events take at most so many times as long as alone, at the 99th percentile.
+    /// Maximum ratio of call p99 with concurrent events to call p99 without events.
     Times(f64),
 }
 

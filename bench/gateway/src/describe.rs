@@ -1,4 +1,4 @@
-//! What the schemas of a large service cost: the time to find them, and the size of the program.
+//! The cost of a large service's schemas: generation time and binary size.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::TURNS;
 
 const MAX_TIME: Duration = Duration::from_millis(50);
 
-// Each method has these six types with a number of its own, which makes them other types.
+// Each method instantiates these six types with its own number, so the types are distinct.
 
 #[derive(Deserialize, Serialize)]
 struct NewOrder<const N: usize> {
@@ -118,7 +118,8 @@ pub async fn targets() -> Result<Vec<TargetRow>, Failure> {
     Ok(vec![described, size])
 }
 
-/// The bytes of this program that are executable. Its file also has symbols and line numbers.
+/// Size of this program's executable code in bytes, without the symbols and line numbers in its
+/// file.
 fn code_size() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let size = status.lines().find_map(|line| line.strip_prefix("VmExe:"))?;

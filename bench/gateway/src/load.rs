@@ -1,4 +1,4 @@
-//! Sends requests, one after the other on each connection.
+//! Load generator: sends requests sequentially on each connection.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 
 const BODY: &str = r#"{"id":42}"#;
-/// The last bytes of each answer.
+/// The last bytes of each response.
 const END: &[u8] = br#""name":"Ada Lovelace"}"#;
 
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ pub struct Load<'a> {
 }
 
 impl Load<'_> {
-    /// Sends requests for this time, and returns how long each took.
+    /// Sends requests for `time`, and returns the latency of each request.
     pub fn run(&self, time: Duration) -> Result<Vec<Duration>, Failure> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let request = format!(

@@ -1,7 +1,7 @@
-//! Measures what a request to the HTTP gateway costs, and beside it the same request to a plain axum handler.
+//! Measures the cost of a request to the HTTP gateway, with a plain axum handler as the baseline.
 //!
-//! The gateway is a process, the service it calls another one, and this one sends the requests. With the argument
-//! `describe`, it measures the schemas of a large service instead.
+//! The gateway, the service that it calls and the load generator (this process) are separate
+//! processes. The argument `describe` measures the schemas of a large service instead.
 
 mod describe;
 mod load;
@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 
 use crate::load::Load;
 
-/// The number of turns. The table has the median of each figure.
+/// The number of turns. The table shows the median of each metric.
 const TURNS: usize = 5;
 const TURN: Duration = Duration::from_secs(2);
 
@@ -29,25 +29,25 @@ const HANDLERS: [(&str, &str); 3] = [
     ("gateway, service in another process", "/Remote/find"),
 ];
 
-/// The most CPU time of a request beyond that of a plain handler, in microseconds.
+/// Maximum CPU overhead per request relative to a plain handler, in microseconds.
 const MAX_CPU: f64 = 60.0;
-/// The least requests per second of many connections.
+/// Minimum requests per second with many connections.
 const MIN_RATE: f64 = 20_000.0;
 
 /// One turn of one handler.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     per_second: f64,
-    /// CPU time of the process with the gateway for each request, in microseconds.
+    /// CPU time of the gateway process per request, in microseconds.
     cpu: f64,
     p50: Duration,
     p99: Duration,
 }
 
-/// A process that ends when this is dropped.
+/// A child process, terminated on drop.
 struct Server {
     child: Child,
-    /// The first line of its output.
+    /// The first line of the process's output.
     line: String,
 }
 
@@ -94,7 +94,7 @@ fn main() -> Result<(), Failure> {
     let mut targets = Vec::new();
     for connections in [1, 64] {
         let mut samples = [const { Vec::new() }; HANDLERS.len()];
-        // The turns alternate, so that a change of the machine affects all handlers.
+        // Turns are interleaved, so that changing machine conditions affect all handlers.
         for _ in 0..TURNS {
             for ((_, path), samples) in HANDLERS.iter().zip(&mut samples) {
                 samples.push(measure(&gateway, path, connections)?);
@@ -120,7 +120,7 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// The targets of the gateway, with the CPU time of a request beyond that of a plain handler.
+/// The gateway's target rows. CPU time is the overhead per request relative to a plain handler.
 fn limits(connections: usize, name: &str, cpu: f64, rate: f64) -> Vec<TargetRow> {
     let target = |figure: &str, limit: String, measured: String, met: bool| TargetRow {
         what: format!("{name}, {connections} connections: {figure}"),
@@ -139,7 +139,7 @@ fn limits(connections: usize, name: &str, cpu: f64, rate: f64) -> Vec<TargetRow>
 
 fn measure(gateway: &Server, path: &str, connections: usize) -> Result<Sample, Failure> {
     let load = Load { address: gateway.line.parse()?, path, connections };
-    // New connections, and a description that is fetched, are not part of the figures.
+    // Warm-up: connection setup and fetching a description are not measured.
     load.run(TURN / 10)?;
     let (began, cpu) = (Instant::now(), gateway.cpu_time()?);
     let mut times = load.run(TURN)?;

@@ -1,4 +1,4 @@
-//! The processes that answer.
+//! The server processes.
 
 use axum::routing::post;
 use axum::{Json, Router};

@@ -2,7 +2,7 @@ use std::collections::VecDeque;
 
 use crate::Failure;
 
-/// The arguments of a command line, taken one by one.
+/// Command-line arguments, consumed one by one.
 #[derive(Debug)]
 pub struct Args(VecDeque<String>);
 
@@ -19,7 +19,7 @@ impl Args {
         self.0.remove(at)
     }
 
-    /// Takes a flag at any position. Returns whether it was there.
+    /// Takes a flag at any position. Returns whether the flag was present.
     pub fn flag(&mut self, name: &str) -> bool {
         let at = self.0.iter().position(|word| word == name);
         at.and_then(|at| self.0.remove(at)).is_some()

@@ -1,4 +1,4 @@
-//! The time from a change until another process has heard of it.
+//! Propagation delay: the time from a change until another process observes it.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ use crate::Failure;
 
 /// The number of changes in a round.
 pub const ROUND: usize = 100;
-/// The time between two changes.
+/// The interval between changes.
 pub const GAP: Duration = Duration::from_millis(20);
-/// The time in which each change must arrive.
+/// Timeout for each change to arrive.
 pub const LIMIT: Duration = Duration::from_secs(10);
 
-/// The time by a clock that all processes share, in nanoseconds.
+/// The current time in nanoseconds, on a monotonic clock that all processes share.
 ///
 /// # Errors
 /// The kernel has no such clock.
@@ -22,10 +22,10 @@ pub fn now() -> Result<u64, Failure> {
     Ok(u64::try_from(time.as_nanos())?)
 }
 
-/// The milliseconds since a change that was made at this time.
+/// The milliseconds elapsed since the timestamp `changed`.
 ///
 /// # Errors
-/// The kernel has no clock.
+/// The kernel has no monotonic clock.
 pub fn since(changed: u64) -> Result<f64, Failure> {
     Ok(now()?.saturating_sub(changed) as f64 / 1e6)
 }

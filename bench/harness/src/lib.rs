@@ -1,4 +1,4 @@
-//! What all benchmarks share: arguments, child processes, meters and tables.
+//! Shared benchmark harness: arguments, child processes, resource meters and tables.
 
 pub mod args;
 pub mod delays;
@@ -12,5 +12,5 @@ pub mod targets;
 pub mod tls;
 pub mod versions;
 
-/// An error that ends the program; its message is sufficient.
+/// A fatal error. Only its message matters.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

@@ -5,7 +5,8 @@ use nix::sys::resource::{UsageWho, getrusage};
 use crate::Failure;
 use crate::meter::{Mark, Meter};
 
-/// Measures the load of other programs during a step, whose processes have all ended afterwards.
+/// Measures the load of other programs during a step. All processes of the step have exited when it
+/// is read.
 #[derive(Debug)]
 pub struct Load {
     meter: Meter,
@@ -14,10 +15,10 @@ pub struct Load {
 }
 
 impl Load {
-    /// Begins to measure.
+    /// Starts the measurement.
     ///
     /// # Errors
-    /// The kernel does not say.
+    /// The kernel counters cannot be read.
     pub fn begin() -> Result<Self, Failure> {
         let meter = Meter::with(&[]);
         let mark = meter.mark()?;
@@ -27,7 +28,7 @@ impl Load {
     /// The number of cores that other programs kept busy.
     ///
     /// # Errors
-    /// The kernel does not say.
+    /// The kernel counters cannot be read.
     pub fn others(&self) -> Result<f64, Failure> {
         let used = self.meter.since(self.mark)?;
         let children = (children()? - self.children) / used.lasted.as_secs_f64();
@@ -35,7 +36,7 @@ impl Load {
     }
 }
 
-/// The CPU time of all child processes that have ended, in seconds.
+/// The CPU time of all child processes that have exited, in seconds.
 fn children() -> Result<f64, Failure> {
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
     let times = [usage.user_time(), usage.system_time()];

@@ -1,4 +1,4 @@
-//! Measures the resources that processes use, from the counters of the kernel.
+//! Measures the resource usage of processes from kernel counters.
 
 use std::time::{Duration, Instant};
 
@@ -48,7 +48,7 @@ impl Meter {
     /// Starts a measurement.
     ///
     /// # Errors
-    /// One of the processes has ended.
+    /// One of the processes has exited.
     pub fn mark(&self) -> Result<Mark, Failure> {
         Ok(Mark { at: Instant::now(), used: self.used()?, machine: machine()? })
     }
@@ -56,7 +56,7 @@ impl Meter {
     /// The resources used since the mark.
     ///
     /// # Errors
-    /// One of the processes has ended.
+    /// One of the processes has exited.
     pub fn since(&self, mark: Mark) -> Result<Used, Failure> {
         let (lasted, cpu) = (mark.at.elapsed(), self.used()?.saturating_sub(mark.used));
         let machine = machine()?.saturating_sub(mark.machine);
@@ -72,7 +72,7 @@ impl Meter {
 /// The total CPU time of a process.
 ///
 /// # Errors
-/// The process has ended.
+/// The process has exited.
 pub fn cpu_time(process: u32) -> Result<Duration, Failure> {
     let clock = clock_getcpuclockid(Pid::from_raw(process.cast_signed()))?;
     Ok(clock_gettime(clock)?.into())
@@ -81,19 +81,19 @@ pub fn cpu_time(process: u32) -> Result<Duration, Failure> {
 /// The resident memory of a process, in bytes.
 ///
 /// # Errors
-/// The process has ended.
+/// The process has exited.
 pub fn resident(process: u32) -> Result<u64, Failure> {
     let text = std::fs::read_to_string(format!("/proc/{process}/statm"))?;
     let pages: u64 = text.split_whitespace().nth(1).ok_or("an unreadable statm file")?.parse()?;
     Ok(pages * PAGE)
 }
 
-/// The busy time of all cores since the machine was started, in ticks of 10 ms.
+/// The busy time of all cores since boot, with a resolution of 10 ms.
 fn machine() -> Result<Duration, Failure> {
     let stat = std::fs::read_to_string("/proc/stat")?;
     let first = stat.lines().next().ok_or("an empty stat file")?;
-    // User, nice, system, idle, iowait, irq, softirq; the next field is time of other virtual
-    // machines.
+    // User, nice, system, idle, iowait, irq, softirq. The next field is steal time, used by other
+    // virtual machines.
     let fields = first.split_whitespace().skip(1).take(7).enumerate();
     let busy = fields.filter(|(at, _)| !matches!(at, 3 | 4));
     let ticks = busy.map(|(_, text)| text.parse::<f64>()).sum::<Result<f64, _>>()?;

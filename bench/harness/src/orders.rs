@@ -1,25 +1,25 @@
-//! The protocol between the main process and its child processes: an order is one line, and its answer is
-//! one line of numbers.
+//! Line-based protocol between the main process and its child processes. A command (an "order") is
+//! one line, and its reply is one line of numbers.
 
 use std::io::{BufRead, Write};
 
 use crate::Failure;
 use crate::args::Args;
 
-/// Reports that this process is ready, with its address and other processes that belong to it.
+/// Reports that this process is ready, with its address and the PIDs of its helper processes.
 ///
 /// # Errors
-/// The output is closed.
+/// Stdout is closed.
 pub fn ready(addr: &str, helpers: &[u32]) -> Result<(), Failure> {
     let helpers: Vec<_> = helpers.iter().map(u32::to_string).collect();
     print(&format!("{addr} {}", helpers.join(" ")))
 }
 
-/// Carries out orders until the main process closes the input. It blocks the thread, so that the
-/// runtime has nothing to do but publish and receive.
+/// Executes commands until the main process closes stdin. Blocks the calling thread, so that the
+/// runtime only has to publish and receive.
 ///
 /// # Errors
-/// The output is closed. Orders that fail are reported to the main process.
+/// Stdout is closed. Failed commands are reported to the main process.
 pub fn carry_out(
     mut order: impl FnMut(&str, Args) -> Result<Vec<f64>, Failure>,
 ) -> Result<(), Failure> {

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use crate::Failure;
 
-/// The time for a child process to end by itself, in steps of 10 ms.
+/// Grace period for a child process to exit, in steps of 10 ms.
 const STEPS: usize = 200;
 
-/// A child process, which ends when this is dropped.
+/// A child process, terminated on drop.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// Closed first, so that the process can end its own child processes.
+    /// Closed first, so that the process can stop its own child processes.
     orders: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
 }
@@ -35,7 +35,7 @@ impl Process {
     /// Reads the next line of output.
     ///
     /// # Errors
-    /// The process has ended; the reason is in its error output, which this process shares.
+    /// The process has exited. The cause is on its stderr, which it inherits from this process.
     pub fn line(&mut self) -> Result<String, Failure> {
         let mut line = String::new();
         match self.output.read_line(&mut line)? {
@@ -44,10 +44,10 @@ impl Process {
         }
     }
 
-    /// Sends an order and waits for the numbers that answer it.
+    /// Sends a command and waits for the numbers in its reply.
     ///
     /// # Errors
-    /// The order failed, or the answer has another number of numbers.
+    /// The command failed, or the reply does not contain exactly `N` numbers.
     pub fn order<const N: usize>(&mut self, order: &str) -> Result<[f64; N], Failure> {
         let orders = self.orders.as_mut().ok_or("a process that takes no orders")?;
         writeln!(orders, "{order}")?;
@@ -59,7 +59,7 @@ impl Process {
         numbers.try_into().map_err(|_| format!("`{order}`: unexpected answer `{line}`").into())
     }
 
-    /// The id of the process.
+    /// The process id.
     pub fn id(&self) -> u32 {
         self.child.id()
     }

@@ -1,4 +1,4 @@
-//! The table of figures and targets, in Markdown.
+//! The Markdown table of metrics and targets.
 
 use crate::targets::{self, TargetRow};
 
@@ -10,9 +10,9 @@ pub struct Row {
     values: Vec<f64>,
     /// The values of other products, with their names.
     others: Vec<(String, Vec<f64>)>,
-    /// The most that each of the values may be, if there is a target.
+    /// The upper bound for each value, if there is a target.
     targets: Vec<f64>,
-    /// The targets are the least that the values may be.
+    /// Whether the targets are lower bounds instead.
     is_minimum: bool,
 }
 
@@ -27,13 +27,13 @@ impl Row {
         Self { figure, unit, values, others: Vec::new(), targets: Vec::new(), is_minimum: false }
     }
 
-    /// Sets the most that each value may be.
+    /// Sets an upper bound for each value.
     pub fn at_most(mut self, targets: impl IntoIterator<Item = f64>) -> Self {
         self.targets = targets.into_iter().collect();
         self
     }
 
-    /// Sets the least that each value may be.
+    /// Sets a lower bound for each value.
     pub fn at_least(self, targets: impl IntoIterator<Item = f64>) -> Self {
         Self { is_minimum: true, ..self.at_most(targets) }
     }
@@ -67,7 +67,7 @@ impl Row {
     }
 }
 
-/// The whole table.
+/// Formats the whole table.
 pub fn text(rows: &[Row]) -> String {
     targets::table(&rows.iter().map(Row::target).collect::<Vec<_>>())
 }
@@ -77,7 +77,8 @@ fn list(values: &[f64], unit: &str) -> String {
     values.join(", ")
 }
 
-/// Three digits, or all before the point; none behind it if they are zeros.
+/// Formats with three digits, or the whole integer part if that is longer. Integers get no
+/// decimals.
 fn digits(value: f64) -> String {
     match value {
         _ if value.fract() == 0.0 => format!("{value:.0}"),

@@ -1,5 +1,5 @@
-//! The table of targets, which all benchmarks print in the same form. The command `all` puts the
-//! tables of all of them together.
+//! The table of targets, which all benchmarks print in the same format. The `all` command merges
+//! their tables.
 
 use std::fmt::Write;
 
@@ -9,9 +9,9 @@ pub const HEADING: &str = "| what | target | measured | |\n|---|---|---|---|\n";
 /// A row of the table.
 #[derive(Clone, Debug, Default)]
 pub struct TargetRow {
-    /// The name of the figure.
+    /// The name of the metric.
     pub what: String,
-    /// The target with its sign and unit; empty for figures without one.
+    /// The target with its comparison operator and unit; empty for metrics without a target.
     pub limit: String,
     /// The measured value, or why it is missing.
     pub measured: String,

@@ -19,7 +19,7 @@ use rustls::{
 
 use crate::Failure;
 
-/// The configuration of the accepting side.
+/// The server configuration.
 ///
 /// # Errors
 /// The provider does not support the configuration.
@@ -33,7 +33,7 @@ pub fn server() -> Result<rustls::ServerConfig, Failure> {
     Ok(config)
 }
 
-/// The configuration of the dialing side.
+/// The client configuration.
 ///
 /// # Errors
 /// The provider does not support the configuration.

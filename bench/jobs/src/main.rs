@@ -1,7 +1,7 @@
-//! Benchmark of stored jobs: how many run in a second, how soon they begin, and apalis in the same run.
+//! Background job benchmark: throughput and start latency, with apalis in the same run.
 //!
-//! It starts a Postgres with default settings in a temporary folder, on the loopback interface. Each
-//! candidate has a database of its own there. `--jobs N` and `--turns N` shorten it.
+//! The benchmark starts Postgres with default settings in a temporary directory, on the loopback
+//! interface. Each candidate gets its own database. `--jobs N` and `--turns N` shorten the run.
 
 mod of_apalis;
 mod of_nebula;
@@ -52,7 +52,7 @@ async fn main() -> Result<(), Failure> {
     let port = server.start_on_loopback();
     let mut databases = 0;
     let mut fresh = || {
-        // What the last candidate has left must not be written or vacuumed during the next one.
+        // The previous candidate's data must not be flushed or vacuumed while the next one runs.
         server.sql("postgres", &format!("drop database if exists d{databases} with (force)"));
         databases += 1;
         server.database(&format!("d{databases}"));

@@ -1,4 +1,5 @@
-//! apalis with one worker, `LISTEN` and no middleware but a limit, in several settings.
+//! apalis in several configurations, with one worker, `LISTEN` and no middleware except a
+//! concurrency limit.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -11,14 +12,14 @@ use crate::probe::{Probe, connect, text};
 
 #[derive(Clone, Copy)]
 pub struct Setting {
-    /// The jobs that it fetches at once, and runs at most at once.
+    /// The number of jobs per fetch, and the concurrency limit.
     pub batch: usize,
-    /// Whether it writes that a job has begun.
+    /// Whether apalis records that a job has started.
     lock_tasks: bool,
 }
 
 impl Setting {
-    /// Its default, the most jobs that a runner of nebula has by default, and more.
+    /// Batch sizes: the apalis default, the default job limit of a nebula runner, and a larger one.
     pub const ALL: [Self; 4] = [
         Self { batch: 10, lock_tasks: true },
         Self { batch: 256, lock_tasks: true },

@@ -63,7 +63,7 @@ pub async fn adding(url: &str, jobs: u64) -> Result<f64, Failure> {
     Ok(rate)
 }
 
-/// How a job is added.
+/// How a job is enqueued.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Way {
     SameNode,

@@ -1,4 +1,4 @@
-//! The reference: a plain table, and a transaction for each job on each of 16 connections.
+//! The baseline: a plain table and 16 connections, with one transaction per job.
 
 use std::time::Instant;
 
@@ -13,7 +13,7 @@ const TABLE: &str = "
     );
     create index on jobs (due)";
 
-/// How many rows are inserted in a second, and how many are taken and deleted.
+/// Rows inserted per second, and rows claimed and deleted per second.
 pub async fn rates(url: &str, jobs: u64) -> Result<[f64; 2], Failure> {
     let mut clients = try_join_all((0..CALLERS).map(|_| connect(url))).await?;
     clients[0].batch_execute(TABLE).await?;

@@ -1,4 +1,4 @@
-//! What the handlers of all candidates do, and how the benchmark waits for them.
+//! The job handler that all candidates share, and the means to wait for its runs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,11 +8,11 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_postgres::{Client, NoTls};
 
-/// The callers that add at the same time.
+/// The number of callers that enqueue concurrently.
 pub const CALLERS: u64 = 16;
-/// The pause between two samples of the delay, in which the candidate becomes idle.
+/// The interval between latency samples, which lets the candidate become idle.
 const GAP: Duration = Duration::from_millis(5);
-/// The first samples open connections, and do not count.
+/// The number of initial samples that are discarded, because they open connections.
 const WARM_UP: u64 = 10;
 const PATIENCE: Duration = Duration::from_secs(600);
 
@@ -21,7 +21,7 @@ pub fn text(number: u64) -> String {
     format!("customer-{number}@example.org")
 }
 
-/// Counts the handlers that have begun, and has the time of the one that is waited for.
+/// Counts started handlers, and records the start time of the awaited handler.
 #[derive(Clone)]
 pub struct Probe(Arc<watch::Sender<Progress>>);
 
@@ -53,7 +53,8 @@ impl Probe {
         Ok(timeout(PATIENCE, reached).await??.at)
     }
 
-    /// The jobs in a second from `began` until all have run and `unfinished` finds no row.
+    /// Jobs per second, from `began` until all jobs have run and the `unfinished` query returns no
+    /// row.
     pub async fn rate(
         &self,
         began: Instant,
@@ -62,7 +63,7 @@ impl Probe {
     ) -> Result<f64, Failure> {
         self.wanted().await?;
         loop {
-            // The time of the query is not that of the candidate.
+            // The query's duration does not count against the candidate.
             let took = began.elapsed();
             if db.query(unfinished, &[]).await?.is_empty() {
                 return Ok(self.0.borrow().wanted as f64 / took.as_secs_f64());
@@ -74,7 +75,8 @@ impl Probe {
         }
     }
 
-    /// The p50 and p99, in milliseconds, until the handler starts. `add` returns when its sample began.
+    /// The p50 and p99 delay until the handler starts, in milliseconds. `add` returns the start
+    /// time of its sample.
     pub async fn delays(
         &self,
         samples: u64,

@@ -1,4 +1,4 @@
-//! The disk, on which the time of a lock depends.
+//! Disk sync latency, on which lock latency depends.
 
 use std::io::Write;
 use std::time::Instant;
@@ -6,14 +6,14 @@ use std::time::Instant;
 use harness::Failure;
 use harness::delays::p50_p99;
 
-/// The number of writes, and the bytes of each: about those of a lock.
+/// The number of writes, and the size of each in bytes: roughly what a lock writes.
 const WRITES: usize = 500;
 const BYTES: usize = 200;
 
-/// How long it takes to append some bytes to a file and to wait for the disk: p50 and p99 in ms.
+/// The latency of a small append followed by a sync to disk: p50 and p99 in ms.
 ///
 /// # Errors
-/// There is no room for a temporary file.
+/// There is no space for a temporary file.
 pub fn sync_times() -> Result<[f64; 2], Failure> {
     let mut file = tempfile::tempfile()?;
     let mut times = Vec::new();

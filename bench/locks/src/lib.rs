@@ -1,7 +1,8 @@
-//! Benchmark of locks: what taking one costs, how soon others have it after a failure, and etcd in the same run.
+//! Lock benchmark: acquisition cost and failover time, with etcd in the same run.
 //!
-//! The main process starts [servers] and [clients](client) as processes of their own, and sends them [`orders`](harness::orders).
-//! All connections are on the loopback interface, and all files in temporary directories.
+//! The main process starts [servers] and [clients](client) as separate processes, and sends them
+//! commands ([`orders`](harness::orders)). All connections use the loopback interface, and all
+//! files are in temporary directories.
 
 pub mod client;
 pub mod disk;

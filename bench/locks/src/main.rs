@@ -6,7 +6,7 @@ use locks::{client, steps, voter};
 
 fn main() -> Result<(), Failure> {
     let mut args = Args::new(std::env::args().skip(1));
-    // The main process starts this program again with one of these words.
+    // The main process re-executes this binary with one of these subcommands.
     if args.flag("voter") {
         return voter::run(args);
     }

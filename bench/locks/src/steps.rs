@@ -1,4 +1,4 @@
-//! The main process: measures one figure after another.
+//! The main process: measures the metrics in sequence.
 
 use std::time::Instant;
 
@@ -25,7 +25,7 @@ const STEPS: &[(&str, Step)] = &[
 /// Runs all steps and prints the table.
 ///
 /// # Errors
-/// Some steps have failed. The table has the others.
+/// Some steps failed. The table still shows the other steps.
 pub fn run() -> Result<(), Failure> {
     if servers::etcd::version().is_none() {
         eprintln!("etcd is left out: there is no `etcd` on the path");

@@ -1,4 +1,4 @@
-//! A process with a voter, and the nodes of all processes.
+//! The Raft voter process, and the node setup that all processes share.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -11,12 +11,12 @@ use tokio::runtime::Runtime;
 
 /// The names of the voters.
 pub const NAMES: [&str; 3] = ["voter-1", "voter-2", "voter-3"];
-/// The longest time until the voters can grant locks.
+/// Timeout for the voters to become ready to grant locks.
 const READY: Duration = Duration::from_secs(30);
-/// The longest time for calls that still run when the process ends.
+/// Grace period for in-flight calls when the process exits.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Starts a node on the loopback interface. Without a seed, it is the first one of its cluster.
+/// Starts a node on the loopback interface. Without a seed, the node starts a new cluster.
 ///
 /// # Errors
 /// The node does not start.
@@ -35,15 +35,15 @@ pub async fn start_node(name: &str, seed: Option<String>) -> Result<Node, Failur
     Ok(node.start().await?)
 }
 
-/// `voter NAME DIRECTORY [SEED]`: starts one of the voters, and does what the orders in its input say.
+/// `voter NAME DIRECTORY [SEED]`: starts a voter and executes commands from stdin.
 ///
-/// | order | answer |
+/// | command | action: reply |
 /// |---|---|
-/// | `ready` | waits until the voters can grant locks: nothing |
-/// | `leads` | 1 if this voter leads, or else 0 |
+/// | `ready` | waits until the voters can grant locks: empty |
+/// | `leads` | 1 if this voter is the leader, otherwise 0 |
 ///
 /// # Errors
-/// The voter does not start, or the output is closed.
+/// The voter fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let runtime = Runtime::new()?;
     let name = args.next().ok_or("the name of the voter is missing")?;

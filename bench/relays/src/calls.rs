@@ -1,4 +1,4 @@
-//! Calls through a relay. The candidates take turns, each time with new processes.
+//! Calls through a relay. The candidates are interleaved, with new processes for each turn.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use crate::candidates::nebula::BYTES_PER_SECOND;
 use crate::network::Firewall::{self, Tcp443, UdpToRelay};
 use crate::network::{self, CALLER, RELAY, SERVER};
 
-/// The time that the server has run when the caller starts.
+/// How long the server runs before the caller starts.
 const HEAD_START: Duration = Duration::from_secs(1);
 const MAX_FIRST_REPLY_SECONDS: f64 = 1.5;
-/// The most that a call over TCP may take, in calls that are relayed over UDP.
+/// Maximum latency of a call over TCP, as a multiple of a call relayed over UDP.
 const MAX_SMALL_RATIO: f64 = 1.3;
 const MAX_LARGE_RATIO: f64 = 2.0;
 
@@ -26,7 +26,7 @@ struct Candidate {
     server: Firewall,
 }
 
-/// The relay of iroh has no way over UDP.
+/// iroh's relay has no UDP path.
 const CANDIDATES: [Candidate; 4] = [
     Candidate { name: "nebula, UDP", product: "nebula", caller: UdpToRelay, server: UdpToRelay },
     Candidate {
@@ -44,7 +44,7 @@ const CANDIDATES: [Candidate; 4] = [
     Candidate { name: "iroh, TCP on both sides", product: "iroh", caller: Tcp443, server: Tcp443 },
 ];
 
-/// The figures of one turn.
+/// The metrics of one turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Turn {
     first_reply_seconds: f64,
@@ -54,10 +54,10 @@ pub struct Turn {
     calls_per_second: f64,
 }
 
-/// For each candidate, the turns that have succeeded.
+/// The successful turns of each candidate.
 pub type Turns = [Vec<Turn>; 4];
 
-/// A figure of a turn, and how it is written.
+/// A metric of a turn, and its formatting.
 #[derive(Clone, Copy, Debug)]
 struct Figure {
     name: &'static str,
@@ -92,10 +92,10 @@ impl Figure {
     }
 }
 
-/// Measures so many turns of each candidate, with this time for each workload.
+/// Measures `count` turns of each candidate, running each workload for `time`.
 ///
 /// # Errors
-/// A firewall cannot be set.
+/// A firewall cannot be configured.
 pub fn measure(count: usize, time: Duration) -> Result<Turns, Failure> {
     let mut all = Turns::default();
     for number in 1..=count {
@@ -120,7 +120,7 @@ fn turn(product: &str, time: Duration) -> Result<Turn, Failure> {
     let (mut caller, _) = network::start(CALLER, &["caller", product, &relay, &server])?;
     let first_reply_seconds = began.elapsed().as_secs_f64();
     let mut calls = |bytes: usize, callers: usize| {
-        // The first calls fill caches and open the window of QUIC.
+        // Warm-up: fills caches and grows the QUIC window.
         caller.order::<3>(&format!("calls {bytes} {callers} {}", time.as_millis() / 4))?;
         caller.order::<3>(&format!("calls {bytes} {callers} {}", time.as_millis()))
     };
@@ -162,7 +162,7 @@ pub fn targets([udp, one_side, both_sides, iroh]: &Turns) -> Vec<TargetRow> {
     rows
 }
 
-/// The table of all figures.
+/// The table of all metrics.
 pub fn table(all: &Turns, count: usize, time: Duration) -> String {
     let row = |name: &str, cells: [String; 4]| format!("| {name} | {} |\n", cells.join(" | "));
     let mut text = format!(

@@ -1,4 +1,4 @@
-//! The main process, inside the network.
+//! The main process, which runs inside the test network.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::{calls, idle};
 struct Plan {
     /// The number of turns of each candidate.
     turns: usize,
-    /// The time of each workload in a turn.
+    /// The duration of each workload in a turn.
     workload: Duration,
-    /// The numbers of idle nodes.
+    /// The number of idle nodes at each stage.
     stages: &'static str,
-    /// The time for which nodes are idle before the relay is measured.
+    /// How long the nodes are idle before the relay is measured.
     rest: Duration,
-    /// The clocks of nebula's idle nodes and their relay run so many times more slowly.
+    /// Slowdown factor for the clocks of nebula's idle nodes and their relay.
     slow: u32,
 }
 
@@ -41,8 +41,8 @@ const FULL: Plan = Plan {
 /// Measures the parts, and prints the targets and a table for each part.
 ///
 /// # Errors
-/// An argument is invalid, or a firewall cannot be set. Turns and stages that fail are reported in
-/// the tables.
+/// An argument is invalid, or a firewall cannot be configured. Failed turns and stages are reported
+/// in the tables.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let plan = if args.flag("--quick") { QUICK } else { FULL };
     let parts = args.option("--part").unwrap_or_else(|| "calls,idle".to_owned());
@@ -64,7 +64,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         rows.extend(calls::targets(&turns));
         tables += &calls::table(&turns, plan.turns, plan.workload);
     }
-    // The last part, since it leaves the machine of the caller without UDP.
+    // This part runs last, because it leaves the caller's machine without UDP.
     if parts.contains(&"idle") {
         let load = Load::begin()?;
         let [nebula, iroh] = idle::measure(&stages, plan.rest, slow)?;

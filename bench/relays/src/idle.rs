@@ -1,7 +1,8 @@
-//! The memory of a relay with idle nodes that have only TCP. Their number grows in stages, until the
+//! Memory usage of a relay with idle TCP-only nodes. The number of nodes grows in stages, until the
 //! machine cannot run more.
 //!
-//! A thousand members gossip more than two cores can handle. With slower clocks they do the same work in more time.
+//! A thousand members generate more gossip than two cores can handle. Slowing their clocks spreads
+//! the same work over more time.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -16,10 +17,10 @@ use crate::network::{self, CALLER, Firewall, RELAY};
 const TARGET_NODES: usize = 1000;
 const MAX_MIB: f64 = 100.0;
 
-/// The memory of a relay as its nodes become more.
+/// Memory usage of a relay as the number of nodes grows.
 #[derive(Debug, Default)]
 pub struct Growth {
-    /// The stages at which all nodes were connected. The first one has no nodes.
+    /// The stages at which all nodes were connected. The first stage has no nodes.
     stages: Vec<Stage>,
     /// Why the next stage was not reached.
     failure: Option<String>,
@@ -33,11 +34,11 @@ struct Stage {
     busy_cores: f64,
 }
 
-/// Measures nebula and iroh with these numbers of nodes, each after this time of rest. The clocks of nebula
-/// run `slow` times more slowly, and its rest is as much longer.
+/// Measures nebula and iroh at these node counts, each after idling for `rest`. For nebula, clocks
+/// are slowed by the factor `slow`, and `rest` is extended by the same factor.
 ///
 /// # Errors
-/// A firewall cannot be set.
+/// A firewall cannot be configured.
 pub fn measure(counts: &[usize], rest: Duration, slow: u32) -> Result<[Growth; 2], Failure> {
     Firewall::Tcp443.put_before(CALLER)?;
     network::isolate_nodes_of(CALLER)?;
@@ -80,7 +81,7 @@ fn resident_mib(process: &Process) -> Result<f64, Failure> {
 }
 
 impl Growth {
-    /// The last stage with nodes, up to those of the target.
+    /// The last stage with between 1 and `TARGET_NODES` nodes.
     fn largest(&self) -> Option<&Stage> {
         self.stages.iter().rfind(|stage| (1..=TARGET_NODES).contains(&stage.nodes))
     }
@@ -98,7 +99,8 @@ impl Growth {
     }
 }
 
-/// The row for the table of targets. Fewer nodes can miss the target, but not meet it.
+/// The row for the table of targets. A run with fewer nodes can miss the target, but cannot meet
+/// it.
 pub fn target(nebula: &Growth, iroh: &Growth) -> TargetRow {
     let decisive = |stage: &&Stage| stage.nodes == TARGET_NODES || stage.resident_mib > MAX_MIB;
     TargetRow {

@@ -1,8 +1,8 @@
-//! Benchmark of relays: calls over TCP beside those that are relayed over UDP, and iroh in the same
-//! run.
+//! Relay benchmark: calls relayed over TCP compared with UDP, and iroh in the same run.
 //!
-//! The main process makes a [network] of namespaces, starts a process for each of the [roles] on its
-//! machines, and sends them [`orders`](harness::orders). No packet can leave that network.
+//! The main process builds a [network] from network namespaces, starts a process for each of the
+//! [roles] on its machines, and sends them commands ([`orders`](harness::orders)). No packet can
+//! leave that network.
 
 pub mod calls;
 pub mod candidates;

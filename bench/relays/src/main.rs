@@ -17,7 +17,7 @@ fn main() -> Result<(), Failure> {
         println!("{USAGE}");
         return Ok(());
     }
-    // This program starts itself again with one of these words.
+    // This binary re-executes itself with one of these subcommands.
     if let Some(machine) = args.option("on") {
         return network::move_to(&machine, args);
     }

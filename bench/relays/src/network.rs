@@ -10,7 +10,7 @@ use harness::args::Args;
 use harness::process::Process;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/support/wide-network");
-/// No proxy is in that network.
+/// The test network has no proxy.
 const PROXY_VARIABLES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
 
 /// The address of [`RELAY`].
@@ -22,7 +22,8 @@ pub const CALLER: &str = "a";
 /// The machine of the server.
 pub const SERVER: &str = "b";
 
-/// What a firewall lets out. Both leave a node only one way, so that it is known what is measured.
+/// The outbound traffic that a firewall allows. Each variant leaves only one path, so the measured
+/// path is known.
 #[derive(Clone, Copy, Debug)]
 pub enum Firewall {
     /// UDP to the relay.
@@ -47,8 +48,8 @@ impl Firewall {
     }
 }
 
-/// Drops all UDP within a machine from now on, so that its nodes meet only through the relay, as if
-/// each had a network of its own.
+/// Drops all further UDP within a machine, so that its nodes reach each other only through the
+/// relay, as if each were in a separate network.
 ///
 /// # Errors
 /// `nft` fails.
@@ -63,10 +64,10 @@ fn nft(machine: &str, rules: &str) -> Result<(), Failure> {
     if status.success() { Ok(()) } else { Err(format!("`nft {rules}`: {status}").into()) }
 }
 
-/// Makes the network, and runs this program in it with `inside` and these arguments.
+/// Creates the network, and runs this program in it with `inside` and these arguments.
 ///
 /// # Errors
-/// The network cannot be made, or the program fails.
+/// The network cannot be created, or the program fails.
 pub fn run_inside(args: Args) -> Result<(), Failure> {
     let trial = Command::new(SCRIPT).args(["easy", "easy", "true"]).output()?;
     if !trial.status.success() {
@@ -75,7 +76,7 @@ pub fn run_inside(args: Args) -> Result<(), Failure> {
         return Err(format!("nothing was measured: {needs} ({})", why.trim()).into());
     }
     let words: Vec<_> = args.collect();
-    // Each idle node is an open file of the relay.
+    // Each idle node uses a file descriptor in the relay.
     let inside = r#"ulimit -n hard; set -f; exec "$PROGRAM" inside $WORDS"#;
     let mut command = Command::new(SCRIPT);
     command.args(["easy", "easy", inside]);
@@ -86,8 +87,8 @@ pub fn run_inside(args: Args) -> Result<(), Failure> {
     Err(command.exec().into())
 }
 
-/// Starts this program on a machine, with a role and its arguments. Returns when it is ready, with
-/// what others need to reach it.
+/// Starts this program on a machine, with a role and its arguments. Returns the process and its
+/// contact once the process is ready.
 ///
 /// # Errors
 /// The process does not start.
@@ -95,7 +96,7 @@ pub fn start(machine: &str, role: &[&str]) -> Result<(Process, String), Failure>
     start_slowed(machine, 1, role)
 }
 
-/// Like [`start`], with clocks that run so many times more slowly.
+/// Like [`start`], with clocks slowed by the factor `slow`.
 ///
 /// # Errors
 /// The process does not start.
@@ -106,10 +107,10 @@ pub fn start_slowed(machine: &str, slow: u32, role: &[&str]) -> Result<(Process,
     Ok((process, contact))
 }
 
-/// Replaces this process by the same program on a machine.
+/// Re-executes this program on a machine, replacing the current process.
 ///
 /// # Errors
-/// It returns only if that fails.
+/// The `exec` fails. On success, this function does not return.
 pub fn move_to(machine: &str, mut args: Args) -> Result<(), Failure> {
     let mut command = Command::new("ip");
     let slow: u32 = args.option("slow").map_or(Ok(1), |slow| slow.parse())?;
@@ -121,7 +122,8 @@ pub fn move_to(machine: &str, mut args: Args) -> Result<(), Failure> {
     Err(command.exec().into())
 }
 
-/// The program `faketime` would start another process, and the wrong one would be measured.
+/// Finds the preload library. The `faketime` program would spawn a child, so the wrong process
+/// would be measured.
 fn faketime_library() -> Result<String, Failure> {
     let asked = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
     let asked = asked.map_err(|error| format!("slow clocks need `faketime`: {error}"))?;

@@ -1,4 +1,4 @@
-//! The processes that the main process starts. Each ends when its input is closed.
+//! The child processes. Each exits when its stdin is closed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,21 +14,21 @@ use crate::candidates::Product;
 use crate::candidates::iroh::Iroh;
 use crate::candidates::nebula::Nebula;
 
-/// The time for a start, and for the last calls of a workload.
+/// Timeout for startup, and for the last calls of a workload.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The number of idle nodes that start at the same time.
+/// The number of idle nodes that start concurrently.
 const GROUP: usize = 25;
 
-/// `ROLE PRODUCT [RELAY [SERVER]]`, with the contacts of the last two.
+/// `ROLE PRODUCT [RELAY [SERVER]]`, where `RELAY` and `SERVER` are contacts.
 ///
-/// | role | ready when | orders |
+/// | role | ready | commands |
 /// |---|---|---|
-/// | `relay`, `server` | it runs | |
-/// | `caller` | it has its first reply | `calls BYTES CALLERS MILLISECONDS`: p50 and p99 in µs, and calls per second |
-/// | `idle` | at once | `grow NODES`: starts nodes until there are so many; `connected`: how many have a connection to the relay |
+/// | `relay`, `server` | when running | |
+/// | `caller` | after the first reply | `calls BYTES CALLERS MILLISECONDS`: p50 and p99 in µs, and calls per second |
+/// | `idle` | immediately | `grow NODES`: starts nodes until there are `NODES`; `connected`: how many are connected to the relay |
 ///
 /// # Errors
-/// An argument is invalid, or the start fails.
+/// An argument is invalid, or startup fails.
 pub fn run(role: &str, mut args: Args) -> Result<(), Failure> {
     match args.next().as_deref() {
         Some("nebula") => play::<Nebula>(role, args),
@@ -49,7 +49,7 @@ fn play<P: Product>(role: &str, mut args: Args) -> Result<(), Failure> {
     }
 }
 
-/// Runs some work, which fails if it takes longer than this.
+/// Runs `work` with the timeout `time`.
 fn finish<T>(
     runtime: &Runtime,
     time: Duration,
@@ -95,7 +95,7 @@ fn caller<P: Product>(runtime: &Runtime, relay: &str, server: &str) -> Result<()
     })
 }
 
-/// Makes one call after another, at least one. Returns the microseconds of each.
+/// Makes sequential calls, at least one. Returns each latency in microseconds.
 async fn call_until<P: Product>(
     end: Instant,
     client: Arc<P::Client>,
@@ -132,7 +132,8 @@ fn idle_nodes<P: Product>(runtime: &Runtime, relay: &str) -> Result<(), Failure>
     })
 }
 
-/// Starts an idle node, and waits for its connection: on a busy machine the start ends before that.
+/// Starts an idle node and waits until it is connected. On a busy machine, startup finishes before
+/// that.
 async fn connected_node<P: Product>(relay: &str, number: usize) -> Result<P::IdleNode, Failure> {
     let node = P::idle_node(relay, number).await?;
     while !P::is_connected(&node) {

@@ -3,10 +3,10 @@
 use harness::Failure;
 use harness::process::Process;
 
-/// A node that the others join, in a process of its own.
+/// The seed node, in its own process.
 #[derive(Debug)]
 pub struct FirstNode {
-    /// Its process.
+    /// The node's process.
     pub process: Process,
     addr: String,
 }
@@ -22,7 +22,7 @@ impl FirstNode {
         Ok(Self { process, addr })
     }
 
-    /// Starts a process with a node that joins this one.
+    /// Starts a process whose node joins through this seed.
     ///
     /// # Errors
     /// The node does not start.

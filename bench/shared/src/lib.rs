@@ -1,7 +1,9 @@
-//! Benchmark of shared state: what a change, a newcomer and an idle node cost, and Redis in the same run.
+//! CRDT (shared state) benchmark: the cost of a change, a joining node and an idle node, with Redis
+//! in the same run.
 //!
-//! The main process starts other processes, each with one node, and sends them [`orders`](harness::orders). All connections
-//! are on the loopback interface. Only idle nodes are measured on a network in memory.
+//! The main process starts child processes with one node each, and sends them commands
+//! ([`orders`](harness::orders)). All connections use the loopback interface. Only idle nodes are
+//! measured on an in-memory network.
 
 pub mod cluster;
 pub mod figures;

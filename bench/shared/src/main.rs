@@ -12,7 +12,7 @@ static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 fn main() -> Result<(), Failure> {
     let mut args = Args::new(std::env::args().skip(1));
-    // The main process starts this program again with one of these words.
+    // The main process re-executes this binary with one of these subcommands.
     if args.flag("node") {
         return node::run(args, HEAP);
     }

@@ -1,4 +1,4 @@
-//! Redis: a server of its own on a free port of the loopback interface, without persistence, and two clients.
+//! Redis: a dedicated server on a free loopback port, without persistence, and two clients.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -9,24 +9,24 @@ use harness::delays::{GAP, LIMIT, ROUND, now, since};
 use harness::{Failure, orders};
 
 const PROGRAM: &str = "redis-server";
-/// The text in the log of a server that is ready.
+/// The log message of a server that is ready.
 const READY: &str = "Ready to accept connections";
-/// The lines that answer `SUBSCRIBE`, and those of a message, of which the last is the text.
+/// Line counts of the reply to `SUBSCRIBE`, and of a message, whose last line is the payload.
 const SUBSCRIBED_LINES: usize = 6;
 const MESSAGE_LINES: usize = 7;
 
-/// The version of the server, or nothing if it is not installed.
+/// The server version, or `None` if Redis is not installed.
 pub fn version() -> Option<String> {
     let output = Command::new(PROGRAM).arg("--version").output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     text.split_whitespace().find_map(|word| word.strip_prefix("v=")).map(str::to_owned)
 }
 
-/// `redis`: starts a server and two clients. The order `change` makes a round of changes, and returns how
-/// long each took until the subscriber had heard of it, in ms.
+/// `redis`: starts a server and two clients. The `change` command makes a round of changes, and
+/// returns the delay until the subscriber received each change, in ms.
 ///
 /// # Errors
-/// The server does not start, or the output is closed.
+/// The server fails to start, or stdout is closed.
 pub fn run() -> Result<(), Failure> {
     let server = RedisServer::start()?;
     let delays = subscribe(server.addr)?;
@@ -45,7 +45,7 @@ pub fn run() -> Result<(), Failure> {
     })
 }
 
-/// A server, which ends when this is dropped.
+/// A server process, terminated on drop.
 struct RedisServer {
     process: Child,
     addr: SocketAddr,
@@ -53,7 +53,7 @@ struct RedisServer {
 
 impl RedisServer {
     fn start() -> Result<Self, Failure> {
-        // The port is free again when the server starts.
+        // The port is released before the server starts.
         let addr = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let process = Command::new(PROGRAM)
             .args(["--bind", "127.0.0.1", "--port", &addr.port().to_string()])
@@ -66,7 +66,7 @@ impl RedisServer {
         let mut lines = BufReader::new(log).lines();
         while let Some(line) = lines.next().transpose()? {
             if line.contains(READY) {
-                // The log must be read as long as the server runs.
+                // The log must be drained for as long as the server runs.
                 std::thread::spawn(move || lines.for_each(drop));
                 return Ok(server);
             }
@@ -96,7 +96,8 @@ impl Publisher {
         Ok(Self { answers: BufReader::new(connection.try_clone()?), connection })
     }
 
-    /// Adds a member to a set and publishes it, both in one packet. The member is the time.
+    /// Adds a member to a set and publishes it, both in one packet. The member is the current
+    /// timestamp.
     fn change(&mut self) -> Result<(), Failure> {
         let now = now()?;
         let commands = format!("SADD online {now}\r\nPUBLISH online {now}\r\n");
@@ -111,7 +112,7 @@ impl Publisher {
     }
 }
 
-/// Starts the client that subscribes. Returns how long each message took.
+/// Starts the subscriber. Returns a channel with the delay of each message.
 fn subscribe(addr: SocketAddr) -> Result<Receiver<f64>, Failure> {
     let mut connection = TcpStream::connect(addr)?;
     connection.write_all(b"SUBSCRIBE online\r\n")?;
@@ -122,7 +123,7 @@ fn subscribe(addr: SocketAddr) -> Result<Receiver<f64>, Failure> {
     Ok(receiver)
 }
 
-/// Receives messages until the connection ends.
+/// Receives messages until the connection closes.
 fn hear(mut messages: impl BufRead, delays: &Sender<f64>) -> Result<(), Failure> {
     loop {
         let published = last_of(&mut messages, MESSAGE_LINES)?.parse()?;
@@ -130,7 +131,7 @@ fn hear(mut messages: impl BufRead, delays: &Sender<f64>) -> Result<(), Failure>
     }
 }
 
-/// Reads so many lines, and returns the last.
+/// Reads `lines` lines, and returns the last.
 fn last_of(input: &mut impl BufRead, lines: usize) -> Result<String, Failure> {
     (1..lines).try_for_each(|_| line(input).map(drop))?;
     line(input)

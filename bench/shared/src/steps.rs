@@ -1,4 +1,4 @@
-//! The main process: measures one figure after another.
+//! The main process: measures the metrics in sequence.
 
 use std::time::Instant;
 
@@ -24,7 +24,7 @@ const STEPS: &[(&str, Step)] = &[
 /// Runs all steps and prints the table.
 ///
 /// # Errors
-/// Some steps have failed. The table has the others.
+/// Some steps failed. The table still shows the other steps.
 pub fn run() -> Result<(), Failure> {
     if redis::version().is_none() {
         eprintln!("Redis is left out: there is no `redis-server` on the path");

@@ -1,5 +1,5 @@
-//! Runs each workload with all candidates in turn, so that other load on the machine affects all of
-//! them equally.
+//! Runs each workload with the candidates interleaved, so that background load affects all
+//! candidates equally.
 
 use harness::Failure;
 
@@ -18,10 +18,11 @@ struct Pair {
     _server: Server,
 }
 
-/// Runs the workloads that use a single core, or all others.
+/// Runs the workloads pinned to a single core if `core` is set, otherwise all other workloads.
 ///
 /// # Errors
-/// No candidate starts. Failures of a single candidate are printed, and its results left out.
+/// No candidate starts. If a single candidate fails, the error is printed and its results are
+/// omitted.
 pub fn run(plan: &Plan, results: &mut Results, core: Option<usize>) -> Result<(), Failure> {
     let mut pairs = Vec::new();
     for candidate in &plan.candidates {

@@ -1,5 +1,5 @@
-//! Five servers: calls to one of them, to the one that the policy chooses, to all, and to all until
-//! three have responded.
+//! Fan-out to five servers: calls to a fixed server, to a load-balanced server, to all servers, and
+//! to all servers with a quorum of three.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ const CALLERS: usize = 16;
 pub struct Fanout {
     /// Always the same node, so that its calls share packets like those of the other kinds.
     pub one: Series,
-    /// One node, chosen by the policy.
+    /// One node, chosen by the load-balancing policy.
     pub spread: Series,
     /// All five nodes.
     pub all: Series,
@@ -35,7 +35,7 @@ pub struct Fanout {
     pub quorum: Series,
 }
 
-/// Measures all kinds of calls in turn.
+/// Measures all kinds of calls, interleaved.
 ///
 /// # Errors
 /// A process fails.
@@ -156,7 +156,7 @@ impl Peer for All {
     }
 }
 
-/// Calls to five nodes that need three responses.
+/// Calls to five nodes with a quorum of three.
 #[derive(Clone)]
 struct Quorum(Nebula);
 

@@ -1,6 +1,7 @@
-//! Calls over a link that loses one datagram in a hundred, with a round-trip time of 20 ms, in
-//! virtual time. Compares the streams that nodes share between calls with one stream for each call,
-//! where a lost packet delays only that call.
+//! Calls over a link with 1% datagram loss and a 20 ms round-trip time, in virtual time.
+//!
+//! Measures head-of-line blocking: compares the streams on which nodes multiplex calls with one
+//! stream per call, where a lost packet delays only that call.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::sample::median;
 
 const LOSS: f64 = 0.01;
 const ONE_WAY: Duration = Duration::from_millis(10);
-/// The seeds of the networks; the results are medians over them.
+/// The random seeds of the networks; the results are medians over all seeds.
 const SEEDS: std::ops::Range<u64> = 1..6;
 /// The duration of each measurement, in virtual time.
 const LASTS: Duration = Duration::from_secs(10);
@@ -44,7 +45,7 @@ pub struct Lossy {
     pub one: Tail,
 }
 
-/// Measures all of them.
+/// Measures all transports.
 ///
 /// # Errors
 /// A call fails.

@@ -1,5 +1,5 @@
-//! `-- compare`: runs all workloads with all candidates in turn, and measurements that only apply
-//! to nodes.
+//! `-- compare`: runs all workloads with the candidates interleaved, plus the measurements that
+//! only apply to nodes.
 
 pub mod calls;
 pub mod fanout;
@@ -38,8 +38,8 @@ pub struct Plan {
     pub parts: Vec<String>,
     /// The number of idle connections.
     pub idle: usize,
-    /// The number of idle nodes, for candidates whose peers are nodes. Each of them gossips with
-    /// all others, so far fewer of them fit into one process.
+    /// The number of idle nodes, for candidates whose peers are nodes. Each node gossips with all
+    /// others, so far fewer fit into one process.
     pub idle_nodes: usize,
     /// The file for the chart.
     pub chart: Option<String>,

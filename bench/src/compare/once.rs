@@ -1,4 +1,4 @@
-//! Measurements of the setup of connections and nodes.
+//! Measures connection setup and node startup.
 
 use harness::Failure;
 
@@ -13,7 +13,7 @@ const STARTS: usize = 9;
 /// Measures new connections with their first call.
 ///
 /// # Errors
-/// None: failures of a single candidate are printed, and its results left out.
+/// Never fails. If a candidate fails, the error is printed and its results are omitted.
 pub fn connect(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     let nodes = MANY.to_string();
     let pair = |id| {
@@ -39,10 +39,10 @@ pub fn connect(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Measures the memory of a server for each peer that stays connected without calls.
+/// Measures a server's memory per idle connected peer.
 ///
 /// # Errors
-/// None: failures of a single candidate are printed, and its results left out.
+/// Never fails. If a candidate fails, the error is printed and its results are omitted.
 pub fn idle(plan: &Plan, results: &mut Results) -> Result<(), Failure> {
     for candidate in plan.candidates.iter().filter(|one| one.many) {
         let peers = if candidate.nodes { plan.idle_nodes } else { plan.idle };

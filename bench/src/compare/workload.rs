@@ -1,17 +1,17 @@
 use super::super::peers::Candidate;
 
-/// A load that all candidates run in turn.
+/// A workload that all candidates run, interleaved.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// Its name in results.
+    /// The name in results.
     pub id: &'static str,
-    /// Its name in tables.
+    /// The name in tables.
     pub title: &'static str,
     /// Concurrent callers, each with one call at a time.
     pub callers: usize,
     /// Bytes of each request and each reply.
     pub bytes: usize,
-    /// The size of bodies that are transferred in parallel, two at a time.
+    /// The body size of a concurrent bulk transfer, which sends two bodies at a time.
     pub beside: Option<usize>,
     /// Server and client share one core.
     pub pinned: bool,
@@ -19,7 +19,8 @@ pub struct Workload {
 
 /// The largest body: it fits into 16 MiB together with all headers.
 const LARGE: usize = (16 << 20) - 1024;
-/// The size of a body that is transferred beside small calls, below the limits of all candidates.
+/// The body size of the bulk transfer that accompanies small calls. Below the limits of all
+/// candidates.
 const BULK: usize = 512 << 10;
 
 /// All workloads.

@@ -11,7 +11,7 @@ use crate::load::Times;
 /// The payload of the call on a new connection.
 pub const PAYLOAD: Bytes = Bytes::from_static(&[7; 64]);
 
-/// Creates clients one after the other, each with one call.
+/// Creates clients sequentially, and makes one call with each.
 ///
 /// # Errors
 /// A connection or a call fails.

@@ -1,4 +1,4 @@
-//! Calls of living objects of a keyed service, and the sticky calls that they are compared with.
+//! Calls to the active actors of a keyed service, with sticky calls as the baseline.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl KeyedEchoer for Counted {
     }
 }
 
-/// Calls `KEYS` keys in turn. Without `IS_KEYED` they are sticky calls that have the key in a header.
+/// Calls `KEYS` keys round-robin. Without `IS_KEYED`, makes sticky calls with the key in a header.
 #[derive(Clone)]
 pub struct Keys<const IS_KEYED: bool, const KEYS: usize> {
     keyed: KeyedEchoerClient,
@@ -48,7 +48,7 @@ fn server() -> NodeBuilder {
 }
 
 impl<const IS_KEYED: bool, const KEYS: usize> Keys<IS_KEYED, KEYS> {
-    /// Starts a server and a client on a network in memory.
+    /// Starts a server and a client on an in-memory network.
     ///
     /// # Errors
     /// A node does not start.
@@ -60,7 +60,7 @@ impl<const IS_KEYED: bool, const KEYS: usize> Keys<IS_KEYED, KEYS> {
         Ok((server, Self::start(client, &addr(1).to_string()).await?))
     }
 
-    /// Starts the client, and calls each key once, so that its object lives.
+    /// Starts the client, and calls each key once to activate its actor.
     async fn start(node: NodeBuilder, seed: &str) -> Result<Self, Failure> {
         let node = node.cookie(COOKIE).local_discovery(false).seed(seed).start().await?;
         let client = Self {

@@ -25,8 +25,8 @@ const METHOD: u64 = 0x6563_686f;
 const KEY: [u8; 8] = *b"payload!";
 /// The timeout of calls.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The time after a node has joined in which the others receive its record, before connections from
-/// it are measured.
+/// The time allowed for a joining node's record to reach the other nodes, before its connections
+/// are measured.
 pub const SETTLES: Duration = Duration::from_millis(200);
 /// The timeout for the discovery of all nodes.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -53,7 +53,7 @@ fn mesh(name: String) -> Result<MeshBuilder, Failure> {
     Ok(Mesh::builder(name).cookie(Cookie::new(COOKIE)?).local_discovery(false))
 }
 
-/// The services of a node. All methods do the same; the last one is `METHOD`.
+/// The services of a node. All methods behave identically; the last method is `METHOD`.
 fn services(place: &Place) -> impl Iterator<Item = Service> {
     // The same limits as for a service of nebula.
     let gate = Gate::new(1024, 1024);

@@ -1,4 +1,4 @@
-//! The candidates: libraries for calls that return their payload from another process. Each is used
+//! The RPC libraries under test, each of which echoes a payload from another process. Each is used
 //! as its documentation recommends, over loopback, on tokio's default runtime.
 
 pub mod connects;
@@ -25,7 +25,7 @@ use crate::load::Times;
 
 /// A client of one candidate; clones share its connection.
 pub trait Peer: Clone + Send + Sync + 'static {
-    /// Starts a server in this process. It ends when the returned value is dropped.
+    /// Starts a server in this process. The server stops when the returned value is dropped.
     fn serve(place: Place) -> impl Future<Output = Result<Served, Failure>> + Send;
 
     /// Connects to a server, with one connection for all callers.
@@ -39,7 +39,7 @@ pub trait Peer: Clone + Send + Sync + 'static {
         async move { drop(self) }
     }
 
-    /// Creates new connections for this duration, one after the other, each with one call.
+    /// Opens new connections sequentially for `lasts`, and makes one call on each.
     fn connects(
         &self,
         addr: &str,
@@ -56,7 +56,8 @@ pub struct Place {
     pub nodes: usize,
     /// The address of a node to join, for candidates with nodes.
     pub seed: Option<String>,
-    /// The number of services of each node of `macula`. The last method of the last one is called.
+    /// The number of services on each `macula` node. The benchmark calls the last method of the
+    /// last service.
     pub services: usize,
     /// The number of methods of each service.
     pub methods: usize,
@@ -66,14 +67,14 @@ pub struct Place {
 pub struct Served {
     /// The address, without spaces.
     pub addr: String,
-    /// Other processes that belong to the server.
+    /// PIDs of the server's helper processes.
     pub helpers: Vec<u32>,
     /// Values that must live as long as the server.
     pub kept: Box<dyn std::any::Any + Send>,
 }
 
 impl Served {
-    /// Creates a server without other processes.
+    /// Creates a server without helper processes.
     pub fn at(addr: impl ToString, kept: impl std::any::Any + Send) -> Self {
         Self { addr: addr.to_string(), helpers: Vec::new(), kept: Box::new(kept) }
     }
@@ -82,9 +83,9 @@ impl Served {
 /// The properties of a candidate.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
-    /// Its name on command lines.
+    /// The name on the command line.
     pub id: &'static str,
-    /// Its name in tables.
+    /// The name in tables.
     pub name: &'static str,
     /// The transport.
     pub over: &'static str,
@@ -100,7 +101,7 @@ pub struct Candidate {
 
 const ANY: usize = usize::MAX;
 
-/// All candidates, with the reference first.
+/// All candidates, with the baseline first.
 pub const CANDIDATES: &[Candidate] = &[
     candidate("quinn", "raw quinn, one stream", "QUIC, mutual TLS", true, ANY),
     candidate("quinn-streams", "raw quinn, a stream per call", "QUIC, mutual TLS", true, ANY),
@@ -112,9 +113,9 @@ pub const CANDIDATES: &[Candidate] = &[
     candidate("tarpc", "tarpc", "TCP, plain", true, ANY),
     candidate("tonic", "tonic (gRPC)", "TCP, plain", true, ANY),
     candidate("irpc", "irpc", "QUIC (noq), mutual TLS", true, ANY),
-    // The default configuration of the broker refuses larger ones.
+    // The broker's default configuration rejects larger payloads.
     candidate("nats", "NATS, through its broker", "TCP, plain", true, 1 << 20),
-    // A process has a single node server, with one connection to each other one.
+    // A process has a single node server, with one connection to each other node server.
     candidate("ractor", "ractor_cluster", "TCP, plain", false, ANY),
 ];
 
@@ -160,7 +161,7 @@ macro_rules! with_peer {
                 type $peer = $crate::peers::nebula::NebulaOnThread<false>;
                 $body
             }
-            // Always the same server, where there are several.
+            // Always calls the same server, even if there are several.
             "nebula-one" => {
                 type $peer = $crate::compare::fanout::One;
                 $body

@@ -1,5 +1,5 @@
-//! Many calls on one byte stream, in frames with a length, an id and a payload. Callers append to a
-//! batch that one task writes; another task reads and completes the calls.
+//! Multiplexes calls on one byte stream, in frames with a length, an id and a payload. Callers
+//! append to a batch that one task writes; another task reads the replies and completes the calls.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use tokio::sync::{Notify, oneshot};
 
 /// The size of the length and the id.
 const HEADER: usize = 12;
-/// Payloads from this size on are written without being copied into the batch.
+/// Payloads of at least this size are written without being copied into the batch.
 const LARGE: usize = 4 << 10;
 
 /// The sending half.
@@ -118,7 +118,7 @@ fn parse(mut frame: Bytes) -> (u64, Bytes) {
     (frame.get_u64_le(), frame)
 }
 
-/// Sends all payloads back; the frames of one read are written together.
+/// Echoes all payloads. The frames of one read are written as one batch.
 ///
 /// # Errors
 /// The stream fails.
@@ -154,7 +154,7 @@ struct Waiting {
 }
 
 impl Caller {
-    /// Starts the tasks that read and write the stream; they end with it.
+    /// Spawns the tasks that read and write the stream. They exit when the stream closes.
     pub fn new(sink: impl Sink, source: impl Source) -> Self {
         let shared = Arc::new(Shared::default());
         tokio::spawn(write(shared.clone(), sink));

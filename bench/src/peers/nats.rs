@@ -1,4 +1,4 @@
-//! NATS: requests and responses through a broker, the program in `NATS_SERVER` or `nats-server` in
+//! NATS: request/reply through a broker. The broker binary is `NATS_SERVER`, or `nats-server` on
 //! the `PATH`.
 
 use std::process::Stdio;
@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use super::{Peer, Place, Served};
 
 const SUBJECT: &str = "echo";
-/// The text before the address in the log of the broker.
+/// The prefix of the address in the broker's log.
 const LISTENING: &str = "Listening for client connections on ";
 
 /// A client.
@@ -42,7 +42,7 @@ async fn broker() -> Result<(Child, String), Failure> {
     while let Some(line) = log.next_line().await? {
         if let Some((_, addr)) = line.split_once(LISTENING) {
             let addr = addr.to_owned();
-            // The log must be read as long as the broker runs.
+            // The log must be drained for as long as the broker runs.
             tokio::spawn(async move { while let Ok(Some(_)) = log.next_line().await {} });
             return Ok((child, addr));
         }

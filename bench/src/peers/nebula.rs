@@ -54,7 +54,7 @@ pub struct Nebula {
 }
 
 impl Nebula {
-    /// Starts a client on a network in memory, at this address.
+    /// Starts a client on an in-memory network, at this address.
     ///
     /// # Errors
     /// The node does not start.
@@ -68,7 +68,7 @@ impl Nebula {
         Ok(Self { echoer: EchoerClient::new(&node), node })
     }
 
-    /// Starts a server on a network in memory.
+    /// Starts a server on an in-memory network.
     ///
     /// # Errors
     /// The node does not start.
@@ -83,7 +83,7 @@ impl Nebula {
     /// Waits until this many servers are known.
     ///
     /// # Errors
-    /// The servers are not found in time.
+    /// Discovery of the servers times out.
     pub async fn knows(&self, servers: usize) -> Result<(), Failure> {
         let began = Instant::now();
         while self.echoer.echo(Bytes::new()).available_nodes().len() < servers {
@@ -159,8 +159,8 @@ impl Peer for Nebula {
     }
 }
 
-/// Like [`Nebula`], but with the I/O of the server on a separate thread, and that of the client too
-/// if `BOTH`.
+/// Like [`Nebula`], but with the server's I/O on a separate thread. With `BOTH`, the client's I/O
+/// too.
 #[derive(Clone)]
 pub struct NebulaOnThread<const BOTH: bool>(Nebula);
 

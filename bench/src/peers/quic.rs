@@ -25,16 +25,16 @@ const WINDOW: u32 = 24 << 20;
 /// The network of an endpoint.
 #[derive(Clone)]
 pub enum On {
-    /// A free port of this machine.
+    /// A free loopback port.
     Loopback,
-    /// A network inside this process.
+    /// An in-memory network.
     Memory(MemoryNetwork, SocketAddr),
 }
 
 /// Creates an endpoint that dials and accepts, with this many concurrent streams in each direction.
 ///
 /// # Errors
-/// The system refuses a socket.
+/// The socket cannot be created.
 pub fn endpoint(on: &On, streams: u32) -> Result<Endpoint, Failure> {
     let mut transport = TransportConfig::default();
     transport

@@ -1,4 +1,4 @@
-//! The reference: all calls on one QUIC stream, echoed by the task that reads them.
+//! The baseline: all calls on one QUIC stream, echoed by the task that reads them.
 
 use std::net::SocketAddr;
 

@@ -25,7 +25,7 @@ impl QuinnStreams {
     /// Creates an endpoint for this candidate.
     ///
     /// # Errors
-    /// The system refuses a socket.
+    /// The socket cannot be created.
     pub fn endpoint(on: &On) -> Result<Endpoint, Failure> {
         endpoint(on, STREAMS)
     }

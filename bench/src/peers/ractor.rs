@@ -70,7 +70,7 @@ async fn node_server(name: &str, port: u16) -> Result<ActorRef<NodeServerMessage
 
 impl Peer for Ractor {
     async fn serve(_: Place) -> Result<Served, Failure> {
-        // The node server does not report its port, so it gets a free one.
+        // The node server does not report its port, so pick a free port for it.
         let free = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
         let server = node_server("server", free.port()).await?;
         let (parrot, _) = Actor::spawn(None, Parrot, ()).await?;

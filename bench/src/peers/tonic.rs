@@ -1,5 +1,5 @@
-//! gRPC by tonic, over HTTP/2 without TLS. The windows have the size of nebula's, since the
-//! defaults are for messages of a few KiB.
+//! gRPC with tonic, over HTTP/2 without TLS. The flow-control windows match nebula's, because the
+//! defaults suit messages of a few KiB.
 
 use bytes::Bytes;
 use tokio::net::TcpListener;

@@ -4,7 +4,7 @@ use crate::compare::{Plan, Results};
 use crate::peers::CANDIDATES;
 use crate::sample::median;
 
-/// The number of busy cores from which on a warning is added.
+/// The number of busy cores at which a warning is added.
 const BUSY: f64 = 0.15;
 
 /// The number of cores and the model of the processor.

@@ -5,10 +5,10 @@ use crate::compare::workload::{WORKLOADS, Workload};
 use crate::peers::CANDIDATES;
 use crate::sample::Sample;
 
-/// The size of bodies from which on MB/s are shown too.
+/// Minimum body size for which MB/s are also shown.
 const BODIES: usize = 4 << 10;
 
-/// All tables except that of the targets.
+/// All tables except the table of targets.
 pub fn figures(results: &Results) -> String {
     let mut text = String::new();
     for workload in &WORKLOADS {

@@ -13,23 +13,23 @@ use tokio::time::timeout;
 use self::busy_stream::BusyStream;
 use crate::candidates::{Items, Peer, ReadItems, with_peer};
 
-/// The longest time for an order.
+/// Timeout for a command.
 const LIMIT: Duration = Duration::from_secs(120);
 
-/// `client CANDIDATE ADDRESS`: connects to a server, and does what the orders in its input say.
-/// Sizes are in bytes, times in ms.
+/// `client CANDIDATE ADDRESS`: connects to a server and executes commands from stdin. Sizes are in
+/// bytes, times in ms.
 ///
-/// | order | answer |
+/// | command | action: reply |
 /// |---|---|
-/// | `download SIZE COUNT` | reads so many items: the seconds that it took |
-/// | `upload SIZE COUNT` | sends so many items: the seconds that it took |
-/// | `read SIZE TIME` | reads items for so long: their number and the seconds that it took |
-/// | `first-items TIME` | opens [stream after stream](latency::first_items): p50 and p99 in µs |
-/// | `calls TIME` | makes [call after call](latency::calls): p50 and p99 in µs |
-/// | `mixed UNREAD SIZE TIME` | calls [beside streams](latency::mixed): p50, p99 in µs, bytes/s |
+/// | `download SIZE COUNT` | reads `COUNT` items: the elapsed seconds |
+/// | `upload SIZE COUNT` | sends `COUNT` items: the elapsed seconds |
+/// | `read SIZE TIME` | reads items for `TIME`: their count and the elapsed seconds |
+/// | `first-items TIME` | opens [streams sequentially](latency::first_items): p50 and p99 in µs |
+/// | `calls TIME` | makes [sequential calls](latency::calls): p50 and p99 in µs |
+/// | `mixed UNREAD SIZE TIME` | makes calls [alongside streams](latency::mixed): p50, p99 in µs, bytes/s |
 ///
 /// # Errors
-/// It cannot connect, or the output is closed.
+/// The connection fails, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let id = args.next().unwrap_or_default();
     let addr = args.next().ok_or("the address of the server is missing")?;
@@ -42,7 +42,7 @@ fn carry_out_orders<P: Peer>(addr: &str) -> Result<(), Failure> {
     orders::ready("", &[])?;
     orders::carry_out(|order, words| {
         let (peer, order) = (peer.clone(), order.to_owned());
-        // In a task, because a task of the runtime wakes others faster than this thread.
+        // Spawned, because a runtime task wakes other tasks faster than this thread does.
         let work = async move { timeout(LIMIT, carry_out(peer, order, words)).await };
         let ended = runtime.block_on(runtime.spawn(work))?;
         ended.unwrap_or_else(|_| Err("it takes too long".into()))
@@ -88,7 +88,7 @@ async fn carry_out(peer: impl Peer, order: String, mut words: Args) -> Result<Ve
     }
 }
 
-/// The seconds since the beginning, if all items have arrived.
+/// The seconds elapsed since `began`, if all items have arrived.
 fn complete(items: Items, received: u64, began: Instant) -> Result<Vec<f64>, Failure> {
     let expected = items.size * items.count;
     match received == expected {

@@ -1,4 +1,4 @@
-//! The main process: all candidates take turns in each workload.
+//! The main process: runs each workload, interleaving the candidates.
 
 use std::time::Instant;
 
@@ -10,7 +10,7 @@ use crate::pair::Pair;
 use crate::workloads::{self, Scale, Workload};
 use crate::{candidates, report};
 
-/// A short run, which shows that everything works.
+/// A short run, as a smoke test.
 const QUICK: Plan = Plan { turns: 3, scale: Scale { items: 2 << 10, time: 400 } };
 /// A run of 1 GiB or 3 s in each turn.
 const FULL: Plan = Plan { turns: 5, scale: Scale { items: 16 << 10, time: 3000 } };
@@ -26,7 +26,7 @@ struct Plan {
 /// Runs the comparison, and prints a table for each workload.
 ///
 /// # Errors
-/// An argument is invalid. Turns that fail are reported and left out.
+/// An argument is invalid. Failed turns are reported and omitted from the results.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let plan = if args.flag("--quick") { QUICK } else { FULL };
     let workloads = select(args.option("--only"), args.option("--part"))?;
@@ -48,7 +48,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The workloads with these names, and of their columns those of these candidates.
+/// The workloads named in `parts`, restricted to the columns of the candidates in `only`.
 fn select(only: Option<String>, parts: Option<String>) -> Result<Vec<Workload>, Failure> {
     let mut workloads = workloads::all()?;
     if let Some(parts) = parts {
@@ -77,7 +77,8 @@ fn measure(plan: Plan, workload: &Workload) -> Vec<Vec<Vec<f64>>> {
     let mut turns = vec![Vec::new(); workload.columns.len()];
     for _ in 0..plan.turns {
         for (column, turns) in workload.columns.iter().zip(&mut turns) {
-            // New processes for each turn, since the cores and addresses that one gets can matter.
+            // Use new processes for each turn, because the cores and addresses that a process gets
+            // can matter.
             let pair = Pair::start(column.candidate);
             match pair.and_then(|mut pair| (column.measure)(&mut pair, plan.scale)) {
                 Ok(values) => turns.push(values),

@@ -1,8 +1,8 @@
-//! Benchmark of streams: nebula, raw quinn, tonic and irpc in the same run.
+//! Streaming benchmark: nebula, raw quinn, tonic and irpc in the same run.
 //!
-//! The main process starts one [server] and one [client] process for each turn of a candidate,
-//! sends the client [`orders`](harness::orders), and prints the medians of all turns. All connections are on the
-//! loopback interface.
+//! A turn is one measurement of one candidate. For each turn, the main process starts one [server]
+//! and one [client] process, and sends the client commands ([`orders`](harness::orders)). It prints
+//! the medians over all turns. All connections use the loopback interface.
 
 pub mod candidates;
 pub mod client;

@@ -11,14 +11,14 @@ options:
   --part large,small,first,upload,unread    these workloads";
 
 fn main() -> Result<(), Failure> {
-    // Libraries that use the default provider of the process get the same one as all others.
+    // Libraries that use the process-default TLS provider get the same provider as all others.
     let _ = tls::provider().as_ref().clone().install_default();
     let mut args = Args::new(std::env::args().skip(1));
     if args.flag("--help") {
         println!("{USAGE}");
         return Ok(());
     }
-    // The main process starts this program again with one of these words.
+    // The main process re-executes this binary with one of these subcommands.
     if args.flag("server") {
         return server::run(args);
     }

@@ -17,7 +17,7 @@ impl Pair {
     /// Starts both processes, and waits until they are connected.
     ///
     /// # Errors
-    /// A process ends.
+    /// A process exits.
     pub fn start(candidate: &Candidate) -> Result<Self, Failure> {
         let mut server = Process::start(&["server", candidate.id])?;
         let line = server.line()?;
@@ -27,10 +27,10 @@ impl Pair {
         Ok(Self { client, server })
     }
 
-    /// Sends the client an order, and waits for the numbers that answer it.
+    /// Sends a command to the client, and waits for the numbers in its reply.
     ///
     /// # Errors
-    /// The order failed.
+    /// The command failed.
     pub fn order<const N: usize>(&mut self, order: &str) -> Result<[f64; N], Failure> {
         self.client.order(order)
     }
@@ -38,7 +38,7 @@ impl Pair {
     /// The CPU time that the server and the client have used so far, in seconds.
     ///
     /// # Errors
-    /// A process has ended.
+    /// A process has exited.
     pub fn cpu(&self) -> Result<[f64; 2], Failure> {
         let [server, client] = [&self.server, &self.client].map(|process| cpu_time(process.id()));
         Ok([server?.as_secs_f64(), client?.as_secs_f64()])

@@ -1,4 +1,4 @@
-//! Writes the results as tables in Markdown.
+//! Formats the results as Markdown tables.
 
 use std::fmt::Write;
 
@@ -36,19 +36,19 @@ pub fn targets(workload: &Workload, turns: &[Vec<Vec<f64>>]) -> Vec<TargetRow> {
     figures.filter_map(target).collect()
 }
 
-/// The median of one figure for each column.
+/// The median of one metric for each column.
 fn medians(turns: &[Vec<Vec<f64>>], row: usize) -> Vec<Option<f64>> {
     turns.iter().map(|turns| median(turns, row)).collect()
 }
 
-/// The median of one figure, the upper one of two.
+/// The median of one metric (the upper median for an even count).
 fn median(turns: &[Vec<f64>], row: usize) -> Option<f64> {
     let mut values: Vec<_> = turns.iter().filter_map(|values| values.get(row).copied()).collect();
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
 }
 
-/// The target of a figure, and whether it is met.
+/// The target of a metric, and whether it is met.
 fn target(workload: &Workload, figure: &Figure, medians: &[Option<f64>]) -> Option<TargetRow> {
     let [measured, reference] = workload.compared.map(|name| {
         let at = workload.columns.iter().position(|column| column.name == name);
@@ -78,7 +78,7 @@ fn target(workload: &Workload, figure: &Figure, medians: &[Option<f64>]) -> Opti
     Some(TargetRow { what, limit, measured, met })
 }
 
-/// Three digits, or all before the point, with commas.
+/// Formats with three digits, or the whole integer part with thousands separators.
 fn digits(value: f64) -> String {
     match value {
         ..10.0 => format!("{value:.2}"),

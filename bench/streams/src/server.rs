@@ -6,10 +6,10 @@ use tokio::runtime::Runtime;
 
 use crate::candidates::{Peer, with_peer};
 
-/// `server CANDIDATE`: serves until the input is closed.
+/// `server CANDIDATE`: serves until stdin is closed.
 ///
 /// # Errors
-/// The server does not start, or the output is closed.
+/// The server fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let id = args.next().unwrap_or_default();
     with_peer!(&*id, P => serve::<P>())

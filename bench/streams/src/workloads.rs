@@ -16,17 +16,17 @@ const MB: f64 = 1e6;
 pub struct Scale {
     /// The number of large items.
     pub items: u64,
-    /// The time for everything else, in ms.
+    /// The duration of all other workloads, in ms.
     pub time: u64,
 }
 
 impl Scale {
-    /// A part of it, which opens windows and connections before the measurement.
+    /// A fraction of this scale, used to grow windows and open connections before the measurement.
     fn warm_up(self) -> Self {
         Self { items: self.items / 8, time: self.time / 8 }
     }
 
-    /// The bytes of the large items in MiB.
+    /// The total size of the large items in MiB.
     pub fn mib(self) -> u64 {
         (self.items * LARGE) >> 20
     }
@@ -35,25 +35,25 @@ impl Scale {
 /// A workload for some candidates.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// Its name on command lines.
+    /// The name on the command line.
     pub id: &'static str,
-    /// The heading of its table.
+    /// The heading of the workload's table.
     pub title: &'static str,
-    /// The columns of its table.
+    /// The columns of the table.
     pub columns: Vec<Column>,
-    /// The values of each column.
+    /// The metrics in each column.
     pub figures: &'static [Figure],
-    /// The names of the column that has targets, and of that with which it is compared.
+    /// The names of the column that has targets, and of its baseline column.
     pub compared: [&'static str; 2],
 }
 
-/// Measures one turn, and returns a value for each figure.
+/// Measures one turn, and returns a value for each metric.
 type Measure = fn(&mut Pair, Scale) -> Result<Vec<f64>, Failure>;
 
 /// A column of a table.
 #[derive(Clone, Copy, Debug)]
 pub struct Column {
-    /// Its heading.
+    /// The column heading.
     pub name: &'static str,
     /// The candidate whose processes are measured.
     pub candidate: &'static Candidate,
@@ -64,20 +64,20 @@ pub struct Column {
 /// A row of a table.
 #[derive(Clone, Copy, Debug)]
 pub struct Figure {
-    /// The name of the figure, with its unit.
+    /// The name of the metric, with its unit.
     pub name: &'static str,
-    /// None if the figure only informs.
+    /// `None` if the metric is only informational.
     pub limit: Option<TargetLimit>,
 }
 
-/// The target of a figure.
+/// The target of a metric.
 #[derive(Clone, Copy, Debug)]
 pub enum TargetLimit {
-    /// At least so much.
+    /// An absolute lower bound.
     AtLeast(f64),
-    /// At least so many times the figure of the other column.
+    /// A lower bound, as a multiple of the baseline column's value.
     AtLeastTimes(f64),
-    /// At most so many times the figure of the other column.
+    /// An upper bound, as a multiple of the baseline column's value.
     AtMostTimes(f64),
 }
 

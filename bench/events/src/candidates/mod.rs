@@ -1,5 +1,5 @@
-//! The candidates: libraries for publish and subscribe. Each is used as its documentation
-//! recommends for events that must not be lost.
+//! The pub/sub libraries under test. Each is configured as its documentation recommends for
+//! lossless delivery.
 
 pub mod nats;
 #[cfg(feature = "nebula")]
@@ -19,13 +19,13 @@ pub trait Connection: Sized + Send + Sync + 'static {
     /// Receives the events of one topic.
     type Subscriber: Subscriber;
 
-    /// Starts the first process, which the others connect to.
+    /// Starts the host process, which the other processes connect to.
     fn host() -> impl Future<Output = Result<Hosted<Self>, Failure>> + Send;
 
-    /// Connects a further process.
+    /// Connects this process to the host.
     fn join(addr: &str) -> impl Future<Output = Result<Self, Failure>> + Send;
 
-    /// Prepares to publish events of a topic.
+    /// Creates a publisher for a topic.
     fn publisher(
         &self,
         topic: Topic,
@@ -38,7 +38,7 @@ pub trait Connection: Sized + Send + Sync + 'static {
         topic: Topic,
     ) -> impl Future<Output = Result<Self::Subscriber, Failure>> + Send;
 
-    /// Calls of 64 B to a service of another process, if the candidate has services.
+    /// A client for 64 B calls to a service in another process, if the candidate supports RPC.
     fn calls(&self) -> Option<impl RoundTrip> {
         None::<NoCalls>
     }
@@ -46,10 +46,10 @@ pub trait Connection: Sized + Send + Sync + 'static {
 
 /// Publishes events of one topic.
 pub trait Publisher: Send + 'static {
-    /// Publishes an event, and waits while there is no room for it.
+    /// Publishes an event, waiting for capacity if necessary.
     fn publish(&mut self, payload: Bytes) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Waits until all events have left this process, if the library has a function for that.
+    /// Waits until all events have left this process, if the library supports flushing.
     fn flush(&mut self) -> impl Future<Output = Result<(), Failure>> + Send {
         async { Ok(()) }
     }
@@ -57,17 +57,17 @@ pub trait Publisher: Send + 'static {
 
 /// Receives the events of one topic.
 pub trait Subscriber: Send + 'static {
-    /// Waits for the next event and returns the number at its beginning.
+    /// Waits for the next event and returns its leading sequence number.
     fn next(&mut self) -> impl Future<Output = Result<u64, Failure>> + Send;
 }
 
-/// The first process.
+/// The host process.
 pub struct Hosted<C> {
-    /// Its connection.
+    /// The host's connection.
     pub connection: C,
-    /// The address for the others, without spaces.
+    /// The address that other processes connect to. Contains no spaces.
     pub addr: String,
-    /// Other processes that belong to it.
+    /// PIDs of the host's helper processes.
     pub helpers: Vec<u32>,
 }
 
@@ -76,11 +76,11 @@ pub struct Hosted<C> {
 pub enum Topic {
     /// The events that are measured.
     Ticks,
-    /// The answers to them.
+    /// The replies to the measured events.
     Answers,
 }
 
-/// For candidates without services.
+/// Placeholder for candidates without RPC.
 enum NoCalls {}
 
 impl RoundTrip for NoCalls {
@@ -92,15 +92,15 @@ impl RoundTrip for NoCalls {
 /// The properties of a candidate.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
-    /// Its name on command lines.
+    /// The name on the command line.
     pub id: &'static str,
-    /// Its name in tables, with its transport.
+    /// The name in tables, including the transport.
     pub name: &'static str,
-    /// Whether it has calls too.
+    /// Whether the candidate also supports RPC.
     pub calls: bool,
 }
 
-/// All candidates that were compiled.
+/// All candidates in this build.
 pub const CANDIDATES: &[Candidate] = &[
     #[cfg(feature = "nebula")]
     Candidate { id: "nebula", name: "nebula (QUIC, mutual TLS)", calls: true },

@@ -1,9 +1,9 @@
-//! NATS: events through a broker, the program in `NATS_SERVER` or `nats-server` in the `PATH`, with
-//! its default configuration.
+//! NATS: events through a broker in its default configuration. The broker binary is `NATS_SERVER`,
+//! or `nats-server` on the `PATH`.
 //!
-//! The client waits while its queue to the broker is full. Nothing slows a publisher down when a
-//! subscriber is slower: the broker and the subscriber keep the events, and drop them when their
-//! limits are reached.
+//! The client blocks while its queue to the broker is full. A slow subscriber exerts no
+//! backpressure on the publisher: the broker and the subscriber buffer events, and drop them at
+//! their limits.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -17,18 +17,18 @@ use super::{Connection, Hosted, Publisher, Subscriber, Topic};
 use crate::payload;
 use crate::workload::Traffic;
 
-/// The text before the address in the log of the broker.
+/// The prefix of the address in the broker's log.
 const LISTENING: &str = "Listening for client connections on ";
-/// The number of events that a subscriber keeps, enough for one that falls behind for a whole turn.
+/// Subscription capacity in events, enough for a subscriber that lags for a whole turn.
 const KEPT: usize = 1 << 24;
 
-/// A client, and the broker in the first process.
+/// A client. In the host process, it also owns the broker.
 pub struct Nats {
     client: Client,
     _broker: Option<Broker>,
 }
 
-/// The version of the broker, or nothing if it is not installed.
+/// The broker version, or `None` if the broker is not installed.
 pub fn broker_version() -> Option<String> {
     let output = Command::new(program()).arg("--version").output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
@@ -39,7 +39,7 @@ fn program() -> String {
     std::env::var("NATS_SERVER").unwrap_or_else(|_| "nats-server".to_owned())
 }
 
-/// A broker, which ends when this is dropped.
+/// A broker process, terminated on drop.
 struct Broker(Child);
 
 impl Broker {
@@ -56,7 +56,7 @@ impl Broker {
         let mut lines = BufReader::new(log).lines();
         while let Some(line) = lines.next().transpose()? {
             if let Some((_, addr)) = line.split_once(LISTENING) {
-                // The log must be read as long as the broker runs.
+                // The log must be drained for as long as the broker runs.
                 std::thread::spawn(move || lines.for_each(drop));
                 return Ok((broker, addr.to_owned()));
             }

@@ -14,9 +14,9 @@ use crate::payload;
 use crate::round_trips::RoundTrip;
 use crate::workload::Traffic;
 
-/// The realm and the cookie of the nodes.
+/// The realm and the cluster secret of the nodes.
 const CLUSTER: &str = "bench";
-/// The number of events that a subscription keeps.
+/// Subscription capacity, in events.
 const KEPT: usize = 65_536;
 /// The payload of a call.
 const CALL: Bytes = Bytes::from_static(&[7; 64]);
@@ -56,13 +56,13 @@ pub struct Nebula(Node);
 
 /// A subscription to one of the topics.
 pub enum Events {
-    /// Of [`Topic::Ticks`].
+    /// A subscription to [`Topic::Ticks`].
     Ticks(Subscription<Tick>),
-    /// Of [`Topic::Answers`].
+    /// A subscription to [`Topic::Answers`].
     Answers(Subscription<Answer>),
 }
 
-/// A node that joins no cluster but that of the publisher.
+/// A builder for a node that joins only the publisher's cluster.
 fn builder(name: String) -> NodeBuilder {
     let node = Node::builder(name).realm(CLUSTER).cookie(CLUSTER);
     node.local_discovery(false).seeds_from_env(false)
@@ -122,7 +122,7 @@ impl Subscriber for Events {
                     answer.map(|answer| payload::number(&answer.payload))
                 }
             };
-            // The main process finds out from the numbers how many events were missed.
+            // The main process derives the number of missed events from the sequence numbers.
             if let Ok(number) = number {
                 return number;
             }

@@ -21,7 +21,7 @@ use crate::workload::Traffic;
 pub struct Zenoh(Session);
 
 impl Zenoh {
-    /// Opens a peer that has only these endpoints, each a list in JSON.
+    /// Opens a peer with only these endpoints. Each argument is a JSON array.
     async fn open(listen: &str, connect: &str) -> Result<Self, Failure> {
         let mut config = Config::default();
         for (key, value) in [
@@ -37,7 +37,7 @@ impl Zenoh {
     }
 }
 
-/// A port that was free a moment ago, because a peer does not say which one it got for port 0.
+/// Finds a currently free port, because a peer that binds port 0 does not report its actual port.
 fn free_port() -> Result<u16, Failure> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }

@@ -1,4 +1,4 @@
-//! A client of etcd's lock service by gRPC, as its own clients make their calls.
+//! A gRPC client for etcd's lock service, which makes the same calls as etcd's own clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,28 +18,28 @@ use super::etcd_messages::{
     LockRequest, LockResponse, StatusRequest, StatusResponse, UnlockRequest, UnlockResponse,
 };
 
-/// The duration of a lease in seconds, and how often it is renewed. nebula has 4.5 s and 1 s.
+/// The lease TTL in seconds, and the renewal interval. nebula uses 4.5 s and 1 s.
 const LEASE: i64 = 5;
 const RENEW_PERIOD: Duration = Duration::from_secs(1);
-/// The pause before a call that has failed is repeated.
+/// The delay before a failed call is retried.
 const PAUSE: Duration = Duration::from_millis(20);
-/// The time after which another member is asked for a lock that is free.
+/// Timeout after which a request for a free lock fails over to another member.
 const MAX_ANSWER: Duration = Duration::from_millis(500);
 
 /// A client with a lease.
 #[derive(Clone, Debug)]
 pub struct EtcdClient {
     members: Arc<[Channel]>,
-    /// The number of the member that is asked, if it is divided by the number of members.
+    /// The index of the current member, modulo the number of members.
     asked: Arc<AtomicUsize>,
     lease: i64,
 }
 
 impl EtcdClient {
-    /// Connects to the member that leads, and gets a lease that is renewed for as long as the process runs.
+    /// Connects to the leader, and obtains a lease that is renewed for the lifetime of the process.
     ///
     /// # Errors
-    /// The members do not answer.
+    /// The members do not respond.
     pub async fn connect(urls: &[String]) -> Result<Self, Failure> {
         let members = connect(urls)?;
         let leader = leader(&members).await.ok_or("no member of etcd leads")?;
@@ -52,17 +52,17 @@ impl EtcdClient {
         Ok(client)
     }
 
-    /// Takes a lock. Returns its key.
+    /// Acquires a lock and returns its etcd key.
     ///
     /// # Errors
-    /// The member does not answer.
+    /// The member does not respond.
     pub async fn take(&self, name: &str) -> Result<Vec<u8>, Failure> {
         let request = LockRequest { name: name.into(), lease: self.lease };
         let LockResponse { key } = self.call("/v3lockpb.Lock/Lock", request).await?;
         Ok(key)
     }
 
-    /// Takes a lock that is free, and asks all members in turn until one can give it.
+    /// Acquires a free lock, trying the members round-robin until one grants it.
     pub async fn take_free(&self, name: &str) -> Vec<u8> {
         loop {
             let asked = self.asked.load(Ordering::Relaxed);
@@ -73,16 +73,16 @@ impl EtcdClient {
         }
     }
 
-    /// Gives a lock back.
+    /// Releases a lock.
     ///
     /// # Errors
-    /// The member does not answer.
+    /// The member does not respond.
     pub async fn release(&self, key: Vec<u8>) -> Result<(), Failure> {
         let UnlockResponse {} = self.call("/v3lockpb.Lock/Unlock", UnlockRequest { key }).await?;
         Ok(())
     }
 
-    /// Renews the lease again and again, over one stream for as long as its member answers.
+    /// Renews the lease periodically, reusing one stream for as long as its member responds.
     async fn keep_lease(self) {
         let id = self.lease;
         loop {
@@ -108,7 +108,7 @@ impl EtcdClient {
         self.members[self.asked.load(Ordering::Relaxed) % self.members.len()].clone()
     }
 
-    /// Chooses another member than this one, unless that was done already.
+    /// Fails over from member `old` to the next, unless that has already happened.
     async fn ask_another(&self, old: usize) {
         let (set, read) = (Ordering::Relaxed, Ordering::Relaxed);
         let _ = self.asked.compare_exchange(old, old + 1, set, read);
@@ -124,10 +124,10 @@ impl EtcdClient {
     }
 }
 
-/// The number of the member that leads, if one does.
+/// The index of the leader, if there is one.
 ///
 /// # Errors
-/// An URL is wrong.
+/// A URL is invalid.
 pub async fn find_leader(urls: &[String]) -> Result<Option<usize>, Failure> {
     Ok(leader(&connect(urls)?).await)
 }
@@ -141,7 +141,7 @@ fn connect(urls: &[String]) -> Result<Vec<Channel>, Failure> {
 async fn leader(members: &[Channel]) -> Option<usize> {
     for (number, member) in members.iter().enumerate() {
         let status = call(member.clone(), "/etcdserverpb.Maintenance/Status", StatusRequest {});
-        // A member that has just been started does not answer yet.
+        // A member that has just started does not respond yet.
         let Ok(StatusResponse { header, leader }) = status.await else { continue };
         if leader != 0 && header.is_some_and(|header| header.member_id == leader) {
             return Some(number);

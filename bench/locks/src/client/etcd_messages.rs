@@ -1,6 +1,6 @@
-//! The messages of etcd that the benchmark needs, with the fields that it needs.
+//! The subset of etcd's messages and fields that the benchmark needs.
 
-/// The start of most answers.
+/// The header of most responses.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ResponseHeader {
     #[prost(uint64, tag = "2")]

@@ -1,4 +1,4 @@
-//! Locks of nebula and of etcd: [`LockClient`].
+//! [`LockClient`]: a common interface to nebula and etcd locks.
 
 use harness::Failure;
 use nebula::Node;
@@ -6,7 +6,7 @@ use nebula::lock::Lock;
 
 use super::etcd::EtcdClient;
 
-/// Somebody who takes locks.
+/// A client that acquires locks.
 #[derive(Clone, Debug)]
 pub enum LockClient {
     /// A node.
@@ -18,17 +18,17 @@ pub enum LockClient {
 /// A lock that is held.
 #[derive(Debug)]
 pub enum HeldLock {
-    /// By a node.
+    /// Held by a node.
     Nebula(Lock),
-    /// By a client of etcd: its key.
+    /// Held by an etcd client, with the lock's etcd key.
     Etcd(Vec<u8>),
 }
 
 impl LockClient {
-    /// Takes a lock, when it is its turn.
+    /// Acquires a lock, waiting in its queue if necessary.
     ///
     /// # Errors
-    /// The servers do not grant it.
+    /// The servers do not grant the lock.
     pub async fn take(&self, name: &str) -> Result<HeldLock, Failure> {
         Ok(match self {
             Self::Nebula(node) => HeldLock::Nebula(node.lock(name).await?),
@@ -36,10 +36,10 @@ impl LockClient {
         })
     }
 
-    /// Takes a lock that is free, as soon as the servers can grant it.
+    /// Acquires a free lock as soon as the servers can grant it.
     ///
     /// # Errors
-    /// The servers do not grant it.
+    /// The servers do not grant the lock.
     pub async fn take_free(&self, name: &str) -> Result<HeldLock, Failure> {
         match self {
             Self::Nebula(_) => self.take(name).await,
@@ -47,10 +47,10 @@ impl LockClient {
         }
     }
 
-    /// Gives a lock back, and returns when the servers know.
+    /// Releases a lock, and waits for the servers to acknowledge the release.
     ///
     /// # Errors
-    /// The servers do not answer.
+    /// The servers do not respond.
     pub async fn release(&self, lock: HeldLock) -> Result<(), Failure> {
         match (self, lock) {
             (Self::Etcd(client), HeldLock::Etcd(key)) => client.release(key).await?,

@@ -1,4 +1,4 @@
-//! A process with one or more clients that take locks.
+//! A process with one or more lock clients.
 
 pub mod etcd;
 mod etcd_messages;
@@ -17,33 +17,33 @@ use tokio::time::timeout;
 use self::locks::{HeldLock, LockClient};
 use crate::voter::start_node;
 
-/// The longest time for an order.
+/// Timeout for a command.
 const LIMIT: Duration = Duration::from_secs(60);
-/// The time in which a lock that is free is taken.
+/// Timeout for acquiring a free lock.
 const MAX_TAKE: Duration = Duration::from_secs(1);
 
-/// The clients, and the locks that they keep.
+/// The clients, and the locks that they hold.
 #[derive(Default)]
 struct ClientProcess {
     clients: Vec<LockClient>,
     kept: Vec<HeldLock>,
 }
 
-/// `client nebula SEED COUNT`, `client etcd URL,URL,URL COUNT` or `client alone`, whose node is the only voter:
-/// starts clients, and does what the orders in its input say.
+/// `client nebula SEED COUNT`, `client etcd URL,URL,URL COUNT` or `client alone`, whose node is the
+/// only voter: starts clients and executes commands from stdin.
 ///
-/// | order | answer |
+/// | command | action: reply |
 /// |---|---|
-/// | `free` | takes a free lock [again and again](rounds::free): how long each one took, in ms |
-/// | `contend` | takes a lock that others [want too](rounds::contend): when it had it and gave it back, in ns |
-/// | `callers COUNT` | lets so many callers take locks [at the same time](rounds::callers): locks per second |
-/// | `take NAME` | takes a lock and keeps it: the time when it had it, in ns |
-/// | `take-free NAME` | the same for a lock that is free, while servers fail |
-/// | `take-each` | each client takes a lock of its own and keeps it: nothing |
-/// | `is-free NAME` | 1 if it can take the lock now, or else 0 |
+/// | `free` | acquires a free lock [repeatedly](rounds::free): each latency, in ms |
+/// | `contend` | acquires a [contended](rounds::contend) lock: acquire and release timestamps, in ns |
+/// | `callers COUNT` | `COUNT` callers acquire locks [concurrently](rounds::callers): locks per second |
+/// | `take NAME` | acquires and holds a lock: the acquire timestamp, in ns |
+/// | `take-free NAME` | the same for a free lock, while servers fail |
+/// | `take-each` | each client acquires and holds its own lock: empty |
+/// | `is-free NAME` | 1 if the lock can be acquired now, otherwise 0 |
 ///
 /// # Errors
-/// A client does not start, or the output is closed.
+/// A client fails to start, or stdout is closed.
 pub fn run(mut args: Args) -> Result<(), Failure> {
     let runtime = Runtime::new()?;
     let mut process = ClientProcess::default();
@@ -86,7 +86,7 @@ impl ClientProcess {
     async fn carry_out(&mut self, order: &str, mut words: Args) -> Result<Vec<f64>, Failure> {
         let client = self.clients.first().ok_or("there are no clients")?;
         let mut name = || words.next().ok_or("the name of the lock is missing");
-        // In tasks, because a task of the runtime wakes others faster than this thread.
+        // Spawned, because a runtime task wakes other tasks faster than this thread does.
         match order {
             "free" => tokio::spawn(rounds::free(client.clone())).await?,
             "contend" => tokio::spawn(rounds::contend(client.clone())).await?,
@@ -114,7 +114,7 @@ impl ClientProcess {
         }
     }
 
-    /// Lets all nodes leave at the same time.
+    /// Shuts down all nodes concurrently.
     async fn stop(self) -> Result<(), Failure> {
         let stop = |client| match client {
             LockClient::Nebula(node) => Some(tokio::spawn(async move { node.shutdown().await })),

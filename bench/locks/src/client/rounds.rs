@@ -1,4 +1,4 @@
-//! What clients do again and again.
+//! The measurement loops of the clients.
 
 use std::time::{Duration, Instant};
 
@@ -8,12 +8,12 @@ use tokio::time::sleep;
 
 use super::locks::LockClient;
 
-/// How long a lock is held that others want. Then all of them wait for it.
+/// How long a contended lock is held, so that all other clients are waiting for it.
 const HOLD: Duration = Duration::from_millis(20);
-/// How long many callers take locks.
+/// Duration of the measurement with many callers.
 const LASTS: Duration = Duration::from_secs(2);
 
-/// Takes a free lock and gives it back, so often as a round says. Returns how long each one took to be taken, in ms.
+/// Acquires and releases a free lock `ROUND` times. Returns each acquisition latency in ms.
 pub(super) async fn free(client: LockClient) -> Result<Vec<f64>, Failure> {
     let mut times = Vec::new();
     for _ in 0..ROUND {
@@ -25,7 +25,8 @@ pub(super) async fn free(client: LockClient) -> Result<Vec<f64>, Failure> {
     Ok(times)
 }
 
-/// Takes a lock that others want too, and holds it for a moment. Returns when it was taken and given back, for each.
+/// Repeatedly acquires a contended lock and holds it briefly. Returns each acquire and release
+/// timestamp.
 pub(super) async fn contend(client: LockClient) -> Result<Vec<f64>, Failure> {
     let mut times = Vec::new();
     for _ in 0..ROUND {
@@ -38,7 +39,7 @@ pub(super) async fn contend(client: LockClient) -> Result<Vec<f64>, Failure> {
     Ok(times)
 }
 
-/// Lets callers take locks at the same time, each a free one. Returns how many they took per second.
+/// Runs concurrent callers that each acquire a free lock. Returns the acquisitions per second.
 pub(super) async fn callers(client: &LockClient, callers: usize) -> Result<Vec<f64>, Failure> {
     let began = Instant::now();
     let call = |number| {

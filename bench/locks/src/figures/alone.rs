@@ -1,4 +1,4 @@
-//! A single voter without a disk, on the node that takes the locks.
+//! A single in-memory Raft voter, on the node that acquires the locks.
 
 use harness::Failure;
 use harness::delays::{ROUND, p50_p99};
@@ -7,7 +7,7 @@ use harness::table::Row;
 
 use super::ROUNDS;
 
-/// Measures a node that votes alone.
+/// Measures a node that is the only voter.
 ///
 /// # Errors
 /// The process fails.

@@ -1,4 +1,4 @@
-//! The number of locks that many callers take and give back.
+//! Throughput of acquiring and releasing locks with many callers.
 
 use harness::Failure;
 use harness::table::Row;

@@ -1,4 +1,4 @@
-//! The time in which a client with an open session takes a lock that nobody holds.
+//! Latency of acquiring an uncontended lock, for a client with an open session.
 
 use harness::Failure;
 use harness::delays::{ROUND, p50_p99};
@@ -10,7 +10,7 @@ use crate::servers;
 /// The targets in ms, for p50 and p99.
 const TARGETS: [f64; 2] = [2.5, 10.0];
 
-/// Measures one client of each kind. They take turns.
+/// Measures one client of each kind, in interleaved rounds.
 ///
 /// # Errors
 /// A process fails.

@@ -1,4 +1,4 @@
-//! The time from the death of a process that holds a lock until the client that waits for it has it.
+//! Failover time from killing a lock holder's process until the waiting client acquires the lock.
 
 use std::thread;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use super::{ROUNDS, median_and_worst, rows};
 use crate::servers;
 use crate::servers::{LockServers, kill_process};
 
-/// The time after which the other client waits for the lock.
+/// The time after which the other client is waiting for the lock.
 const WAITS: Duration = Duration::from_secs(1);
-/// The rounds end at different times after the last renewal of a session.
+/// Staggers the rounds, so that they end at different times after the last session renewal.
 const STEP: Duration = Duration::from_millis(200);
 /// The target in seconds.
 const TARGET: f64 = 6.0;
 
-/// Measures some pairs of clients at the same time, each with a lock of its own.
+/// Measures several pairs of clients concurrently, each pair with its own lock.
 ///
 /// # Errors
 /// A process fails.

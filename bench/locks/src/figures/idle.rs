@@ -1,4 +1,4 @@
-//! What the servers use while many clients hold a lock each and do nothing.
+//! Resource usage of the servers while many idle clients hold one lock each.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use crate::servers;
 use crate::servers::LockServers;
 
 const CLIENTS: usize = 100;
-/// The number of processes that have the clients.
+/// The number of client processes.
 const PROCESSES: usize = 4;
-/// The idle time before a measurement, and the time that it lasts.
+/// The settling time before a measurement, and the measurement's duration.
 const SETTLE: Duration = Duration::from_secs(10);
 const LASTS: Duration = Duration::from_secs(30);
 /// The target in per cent of a core.
@@ -22,7 +22,7 @@ const CPU: f64 = 5.0;
 
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// Measures each kind of servers, one after the other.
+/// Measures each kind of server in sequence.
 ///
 /// # Errors
 /// A process fails.
@@ -39,7 +39,8 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
     Ok(table)
 }
 
-/// The most that one of the servers uses: per cent of a core, memory in MiB, and bytes written per second.
+/// The maximum usage over all servers: per cent of a core, memory in MiB, and bytes written per
+/// second.
 fn use_of_idle(servers: &dyn LockServers) -> Result<[f64; 3], Failure> {
     let mut clients = Vec::new();
     for _ in 0..PROCESSES {

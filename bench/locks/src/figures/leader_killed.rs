@@ -1,4 +1,4 @@
-//! The time from the death of the server that leads until a new lock can be taken.
+//! Failover time from killing the Raft leader until a new lock can be acquired.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -11,14 +11,15 @@ use super::{ROUNDS, median_and_worst, rows};
 use crate::servers;
 use crate::servers::{LockServers, kill_process, wait_for_leader};
 
-/// The time after which a lock would be free whose holder has lost it.
+/// The time after which a lock would be free if its holder had lost it.
 const EXPIRED: Duration = Duration::from_secs(7);
-/// The time between two failures, in which sessions are renewed. They last 4.5 s, and an election takes up to 2 s.
+/// The interval between failures, in which sessions are renewed. Sessions last 4.5 s, and an
+/// election takes up to 2 s.
 const RECOVERS: Duration = Duration::from_secs(3);
 /// The target in seconds.
 const TARGET: f64 = 2.5;
 
-/// Measures one client. Another one holds a lock all the time.
+/// Measures one client, while a second client holds a lock throughout.
 ///
 /// # Errors
 /// A process fails, or the lock is lost.
@@ -35,7 +36,7 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
     Ok(rows(&all, &figure, "s", delays, |row| row.at_most([TARGET; 2])))
 }
 
-/// Kills each server that leads, and starts it again. Returns the delays in seconds.
+/// Kills and restarts each successive leader. Returns the delays in seconds.
 fn kill_leaders(servers: &mut dyn LockServers) -> Result<Vec<f64>, Failure> {
     let (mut holder, mut other) = (servers.start_clients(1)?, servers.start_clients(1)?);
     let [_] = holder.order("take kept")?;

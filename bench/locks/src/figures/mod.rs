@@ -1,4 +1,4 @@
-//! The figures, each with its processes and its rows of the table.
+//! The metrics, each with its own processes and table rows.
 
 pub mod alone;
 pub mod callers;
@@ -12,10 +12,10 @@ use harness::table::Row;
 
 use crate::servers::AllServers;
 
-/// The number of rounds of each figure.
+/// The number of rounds per metric.
 const ROUNDS: usize = 5;
 
-/// A row with the values of nebula, which have targets, and beside them those of the other servers.
+/// A row with nebula's values, which have targets, next to the values of the other servers.
 fn rows<const N: usize>(
     all: &AllServers,
     figure: &str,
@@ -34,7 +34,7 @@ fn rows<const N: usize>(
     row.map(|row| others.into_iter().fold(row, compare)).into_iter().collect()
 }
 
-/// The median and the greatest value.
+/// The median and the maximum.
 fn median_and_worst(mut values: Vec<f64>) -> [f64; 2] {
     values.sort_by(f64::total_cmp);
     [values.len() / 2, values.len().saturating_sub(1)]

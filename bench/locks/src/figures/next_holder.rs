@@ -1,4 +1,4 @@
-//! The time from the release of a lock until the client that waits for it has it.
+//! Handover latency: the time from a lock's release until the waiting client acquires it.
 
 use std::thread;
 
@@ -13,7 +13,7 @@ use crate::servers;
 /// The target in ms.
 const TARGET: f64 = 5.0;
 
-/// Measures two clients of each kind that want the same lock again and again.
+/// Measures two clients of each kind that repeatedly contend for the same lock.
 ///
 /// # Errors
 /// A process fails.
@@ -37,7 +37,7 @@ pub fn measure() -> Result<Vec<Row>, Failure> {
     Ok(rows(&all, figure, "ms", delays, |row| row.at_most([TARGET; 2])))
 }
 
-/// Lets both take the lock in turn. Returns the delays between them in ms.
+/// Has both clients acquire the lock alternately. Returns the handover delays in ms.
 fn contend(clients: &mut [Process; 2]) -> Result<Vec<f64>, Failure> {
     let take = |client: &mut Process| client.order::<{ 2 * ROUND }>("contend");
     let times = thread::scope(|scope| {

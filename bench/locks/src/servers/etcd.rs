@@ -14,7 +14,7 @@ use crate::client::etcd;
 const PROGRAM: &str = "etcd";
 const MEMBERS: usize = 3;
 
-/// The version of the server, or nothing if it is not installed.
+/// The server version, or `None` if etcd is not installed.
 pub fn version() -> Option<String> {
     let output = Command::new(PROGRAM).arg("--version").output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
@@ -24,7 +24,7 @@ pub fn version() -> Option<String> {
 /// The members, with their directories.
 pub(super) struct EtcdMembers {
     version: String,
-    /// The URLs for the other members and for clients.
+    /// The peer URL and the client URL of each member.
     urls: Vec<[String; 2]>,
     members: Vec<Child>,
     directory: TempDir,
@@ -33,7 +33,7 @@ pub(super) struct EtcdMembers {
 
 impl EtcdMembers {
     pub(super) fn start(version: String) -> Result<Self, Failure> {
-        // The ports are free again when the members start.
+        // The ports are released before the members start.
         let listeners = (0..2 * MEMBERS).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         let listeners = listeners.collect::<Result<Vec<_>, _>>()?;
         let url =
@@ -104,7 +104,7 @@ impl LockServers for EtcdMembers {
 impl Drop for EtcdMembers {
     fn drop(&mut self) {
         for member in &mut self.members {
-            // It may have ended already.
+            // The member may have exited already.
             let _ = kill_process(member.id());
             let _ = member.wait();
         }

@@ -1,4 +1,4 @@
-//! The servers that grant locks: three voters, and three members of etcd.
+//! The lock servers: three Raft voters, and three etcd members.
 
 pub mod etcd;
 mod voters;
@@ -13,30 +13,30 @@ use nix::unistd::Pid;
 use self::etcd::EtcdMembers;
 use self::voters::Voters;
 
-/// The time until one of the servers leads.
+/// Timeout for electing a leader.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Three servers, each in a process of its own. They end when this is dropped.
+/// Three servers, each in its own process, terminated on drop.
 pub trait LockServers: Sync {
-    /// Starts a process with so many clients, each with its own connections.
+    /// Starts a process with `count` clients, each with its own connections.
     ///
     /// # Errors
     /// The process does not start.
     fn start_clients(&self, count: usize) -> Result<Process, Failure>;
 
-    /// The number of the server that leads, if one does.
+    /// The index of the leader, if there is one.
     ///
     /// # Errors
-    /// A server does not answer.
+    /// A server does not respond.
     fn find_leader(&mut self) -> Result<Option<usize>, Failure>;
 
-    /// The processes of the servers.
+    /// The PIDs of the servers.
     fn processes(&self) -> Vec<u32>;
 
-    /// Starts a server again that has been killed.
+    /// Restarts a server that has been killed.
     ///
     /// # Errors
-    /// It does not start.
+    /// The server fails to start.
     fn restart(&mut self, number: usize) -> Result<(), Failure>;
 
     /// The name and version of the product, unless it is nebula.
@@ -61,10 +61,10 @@ pub fn start_all() -> Result<AllServers, Failure> {
     Ok(all)
 }
 
-/// Waits until one of the servers leads. Returns its number.
+/// Waits until a leader is elected, and returns its index.
 ///
 /// # Errors
-/// None leads in time.
+/// No leader is elected before the timeout.
 pub fn wait_for_leader(servers: &mut dyn LockServers) -> Result<usize, Failure> {
     let began = Instant::now();
     while began.elapsed() < LIMIT {
@@ -76,10 +76,10 @@ pub fn wait_for_leader(servers: &mut dyn LockServers) -> Result<usize, Failure> 
     Err("none of the servers leads".into())
 }
 
-/// Kills a process that this one has started.
+/// Kills a child process.
 ///
 /// # Errors
-/// It has ended and was waited for.
+/// The process has exited and has been reaped.
 pub fn kill_process(process: u32) -> Result<(), Failure> {
     Ok(kill(Pid::from_raw(process.cast_signed()), Signal::SIGKILL)?)
 }

@@ -1,4 +1,4 @@
-//! Three processes with a voter each.
+//! Three processes with one Raft voter each.
 
 use harness::Failure;
 use harness::process::Process;

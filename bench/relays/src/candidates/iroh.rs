@@ -1,4 +1,4 @@
-//! iroh: an echo on one QUIC stream, through its own relay, which speaks WebSocket in TLS.
+//! iroh: an echo on one QUIC stream, through iroh's own relay, which uses WebSocket over TLS.
 
 use std::sync::Arc;
 
@@ -17,19 +17,19 @@ use crate::network::RELAY_IP;
 
 const ALPN: &[u8] = b"echo";
 
-/// The length of a reply, and where its caller waits.
+/// The length of a reply, and the channel to its caller.
 type AwaitedReply = (usize, oneshot::Sender<Bytes>);
 
-/// All callers share one stream, on which the replies come in the order of the requests.
+/// A client whose callers share one stream, on which replies arrive in request order.
 #[derive(Debug)]
 pub struct Client {
     requests: Mutex<SendStream>,
-    /// One for each caller at most.
+    /// At most one entry per caller.
     awaited: mpsc::UnboundedSender<AwaitedReply>,
     _endpoint: Endpoint,
 }
 
-/// The product.
+/// The iroh candidate.
 #[derive(Debug)]
 pub struct Iroh;
 
@@ -59,7 +59,7 @@ impl Product for Iroh {
     async fn server(relay: &str) -> Result<(Endpoint, String), Failure> {
         let endpoint = endpoint(relay).await?;
         endpoint.online().await;
-        // It ends with an error when the caller has gone.
+        // The task exits with an error when the caller disconnects.
         tokio::spawn(echo_one_stream(endpoint.clone()));
         let contact = endpoint.id().to_string();
         Ok((endpoint, contact))
@@ -70,7 +70,7 @@ impl Product for Iroh {
         let server = EndpointAddr::new(server.parse()?).with_relay_url(relay_url()?);
         let (requests, replies) = endpoint.connect(server, ALPN).await?.open_bi().await?;
         let (awaited, callers) = mpsc::unbounded_channel();
-        // If it fails, so do the calls that wait.
+        // If this task fails, the pending calls fail too.
         tokio::spawn(hand_out(replies, callers));
         Ok(Client { requests: Mutex::new(requests), awaited, _endpoint: endpoint })
     }
@@ -97,8 +97,8 @@ fn relay_url() -> Result<RelayUrl, Failure> {
     Ok(format!("https://{RELAY_IP}").parse()?)
 }
 
-/// An endpoint that knows only the relay with this certificate: no other relays, no lookup of
-/// addresses and no name servers.
+/// An endpoint that uses only the relay with this certificate: no other relays, no address lookup
+/// and no DNS servers.
 async fn endpoint(certificate: &str) -> Result<Endpoint, Failure> {
     let byte = |digits| Ok(u8::from_str_radix(str::from_utf8(digits)?, 16)?);
     let bytes = certificate.as_bytes().chunks(2).map(byte).collect::<Result<Vec<_>, Failure>>()?;
@@ -123,7 +123,7 @@ async fn echo_one_stream(endpoint: Endpoint) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives each reply to its caller.
+/// Dispatches each reply to its caller.
 async fn hand_out(
     mut replies: RecvStream,
     mut callers: mpsc::UnboundedReceiver<AwaitedReply>,
@@ -131,7 +131,7 @@ async fn hand_out(
     while let Some((length, caller)) = callers.recv().await {
         let mut reply = vec![0; length];
         replies.read_exact(&mut reply).await?;
-        // The caller may have given up.
+        // The caller may have cancelled the call.
         let _ = caller.send(reply.into());
     }
     Ok(())

@@ -6,21 +6,22 @@ pub mod nebula;
 use bytes::Bytes;
 use harness::Failure;
 
-/// A product with a relay. A *contact* is one word that tells others how to reach a relay or a
-/// server.
+/// A product with a relay. A *contact* is a string without spaces that says how to reach a relay or
+/// a server.
 pub trait Product: 'static {
     /// A running relay.
     type Relay;
     /// A node that uses the relay.
     type Node;
-    /// A node that does nothing.
+    /// An idle node.
     type IdleNode;
-    /// The means to call the server.
+    /// A client of the server.
     type Client: Send + Sync;
 
-    /// Starts a relay at port 443, and returns it with its contact.
+    /// Starts a relay on port 443, and returns the relay and its contact.
     fn relay() -> impl Future<Output = Result<(Self::Relay, String), Failure>>;
-    /// Starts a node that echoes, and returns it with its contact when the relay has accepted it.
+    /// Starts an echo server. Returns the node and its contact once the relay has accepted the
+    /// node.
     fn server(relay: &str) -> impl Future<Output = Result<(Self::Node, String), Failure>>;
     /// Starts a node that calls the server.
     fn client(relay: &str, server: &str) -> impl Future<Output = Result<Self::Client, Failure>>;
@@ -29,7 +30,7 @@ pub trait Product: 'static {
         client: &Self::Client,
         body: Bytes,
     ) -> impl Future<Output = Result<Bytes, Failure>> + Send;
-    /// Starts a node that does nothing.
+    /// Starts an idle node.
     fn idle_node(
         relay: &str,
         number: usize,

@@ -12,10 +12,10 @@ use nebula::{Limits, NodeBuilder, Reach, RelayLimits};
 use super::Product;
 use crate::network::RELAY_IP;
 
-/// The quota of each node at the relay. The default would be all that large bodies show.
+/// Each node's quota at the relay. With the default, large bodies would only measure the quota.
 pub const BYTES_PER_SECOND: u64 = 10 << 30;
-/// The connections that an idle node keeps to others. With the default, one machine could not run
-/// as many nodes. The relay has one connection to each in any case.
+/// The number of connections that an idle node keeps to its peers. With the default, one machine
+/// could not run as many nodes. The relay has one connection to each node regardless.
 pub const KEPT_CONNECTIONS: usize = 16;
 
 const REALM: &str = "bench";
@@ -41,7 +41,7 @@ fn builder(name: &str) -> NodeBuilder {
     Node::builder(name).realm(REALM).cookie(COOKIE).local_discovery(false).seeds_from_env(false)
 }
 
-/// The product.
+/// The nebula candidate.
 #[derive(Debug)]
 pub struct Nebula;
 
@@ -62,7 +62,7 @@ impl Product for Nebula {
 
     async fn server(relay: &str) -> Result<(Node, String), Failure> {
         let node = builder("server").seed(relay).serve(EchoServer).start().await?;
-        // Callers do not need the name: they ask the cluster who serves.
+        // Callers do not need the name, because they use service discovery.
         Ok((node, "server".to_owned()))
     }
 
@@ -75,8 +75,9 @@ impl Product for Nebula {
         Ok(client.echo(body).await?)
     }
 
-    /// A member with only the lower layer. That has all the connections and gossip of a whole node, which would take
-    /// much more CPU time and memory for its own picture of the cluster.
+    /// A member that runs only the network layer, which has all the connections and gossip of a
+    /// full node. A full node would need much more CPU time and memory for its own view of the
+    /// cluster.
     async fn idle_node(relay: &str, number: usize) -> Result<Mesh, Failure> {
         let mut limits = Limits::default();
         limits.kept_connections = KEPT_CONNECTIONS;
@@ -94,7 +95,7 @@ impl Product for Nebula {
     }
 }
 
-/// Stands in for the samples of its machine that a whole node shares each second.
+/// Simulates the machine samples that a full node shares every second.
 async fn share_samples(mesh: Mesh) {
     while mesh.share_fact(Bytes::from_static(&[0; 80])).is_ok() {
         tokio::time::sleep(Duration::from_secs(1)).await;

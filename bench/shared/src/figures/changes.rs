@@ -1,4 +1,4 @@
-//! The delay until a new `Presence` entry is seen by other nodes, and the same with Redis.
+//! Propagation delay of a new `Presence` entry to other nodes, compared with Redis.
 
 use harness::Failure;
 use harness::delays::{ROUND, p50_p99};
@@ -31,12 +31,12 @@ impl Watched {
         });
         let watchers = watchers.collect::<Result<_, Failure>>()?;
         let mut watched = Self { tracker, watchers };
-        // Afterwards, all know each other.
+        // After this round, all nodes know each other.
         watched.round()?;
         Ok(watched)
     }
 
-    /// The times until the last watcher has seen each entry, in ms.
+    /// For each entry, the delay until the last watcher has seen it, in ms.
     fn round(&mut self) -> Result<[f64; ROUND], Failure> {
         let [] = self.tracker.process.order("change")?;
         let mut last = [0.0; ROUND];
@@ -48,7 +48,7 @@ impl Watched {
     }
 }
 
-/// Measures one node that tracks and four that watch.
+/// Measures one tracking node and four watchers.
 ///
 /// # Errors
 /// A process fails.
@@ -63,7 +63,7 @@ pub fn four_watchers() -> Result<Vec<Row>, Failure> {
     Ok(vec![Row::new(figure, "ms", p50_p99(delays)).at_most([P50, P99])])
 }
 
-/// Measures one node that tracks and one that watches, in turns with Redis.
+/// Measures one tracking node and one watcher, interleaved with Redis.
 ///
 /// # Errors
 /// A process fails.

@@ -1,7 +1,7 @@
-//! The network traffic of idle nodes, with and without shared objects.
+//! The network traffic of idle nodes, with and without CRDTs.
 //!
-//! All nodes run in this process, on a network in memory that counts each datagram, and with a paused clock. So
-//! the figure does not depend on the machine or on other programs.
+//! All nodes run in this process with a paused clock, on an in-memory network that counts each
+//! datagram. The result therefore does not depend on the machine or on other programs.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use tokio::time::sleep;
 const NODES: u8 = 10;
 /// The latency of a datagram.
 const LATENCY: Duration = Duration::from_millis(1);
-/// The time for the nodes to find each other.
+/// The time allowed for the nodes to discover each other.
 const FIND: Duration = Duration::from_secs(60);
-/// The idle time before a measurement, after which the connections of the join are closed.
+/// The idle time before a measurement, after which the connections opened for joining are closed.
 const IDLE: Duration = Duration::from_secs(60);
-/// The time of a measurement.
+/// The duration of a measurement.
 const LASTS: Duration = Duration::from_secs(600);
 /// The bytes of the UDP and IPv4 headers of a datagram.
 const HEADERS: u64 = 28;
@@ -31,10 +31,10 @@ const ONLINE: Key<Presence<u64, String>> = Key::new("online");
 const PRICES: Key<Map<u64, String>> = Key::new("prices");
 const HITS: Key<Counter> = Key::new("hits");
 
-/// Measures nodes with shared objects, and nodes without.
+/// Measures nodes with and without CRDTs.
 ///
 /// # Errors
-/// A node does not start, or the nodes do not find each other.
+/// A node fails to start, or the nodes do not discover each other.
 pub fn measure() -> Result<Vec<Row>, Failure> {
     let (with, without) = (sent(true)?, sent(false)?);
     let figure = format!(
@@ -73,7 +73,7 @@ fn sent(shares: bool) -> Result<f64, Failure> {
         let before = count();
         sleep(LASTS).await;
         let bytes = count() - before;
-        // Without a graceful shutdown, which would take longer than the measurement.
+        // Skip the graceful shutdown, which would take longer than the measurement.
         nodes.iter().for_each(|node| node.mesh().abort());
         Ok(bytes as f64 / f64::from(NODES) / LASTS.as_secs_f64())
     })

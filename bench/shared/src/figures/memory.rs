@@ -1,4 +1,4 @@
-//! The heap that entries take up, on the node that tracks them together with the handles that hold them.
+//! Heap usage of entries. On the tracking node, this includes the handles that hold the entries.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +9,9 @@ use crate::cluster::FirstNode;
 
 /// The number of entries.
 const ENTRIES: usize = 100_000;
-/// The time for them to arrive.
+/// Timeout for the entries to arrive.
 const ARRIVE: Duration = Duration::from_secs(60);
-/// The time after which the buffers of the transfer are free again.
+/// The time after which the transfer buffers have been freed.
 const SETTLE: Duration = Duration::from_secs(5);
 /// The target in MiB.
 const TARGET: f64 = 25.0;

@@ -1,4 +1,4 @@
-//! The figures, each with its processes and its rows of the table.
+//! The metrics, each with its own processes and table rows.
 
 pub mod changes;
 pub mod idle;

@@ -1,4 +1,4 @@
-//! The time until a new node has all entries of a `Presence` or a `Map`.
+//! Initial sync: the time until a joining node has all entries of a `Presence` or a `Map`.
 
 use harness::Failure;
 use harness::table::Row;
@@ -7,15 +7,15 @@ use crate::cluster::FirstNode;
 
 /// The number of entries.
 const ENTRIES: usize = 10_000;
-/// The number of newcomers for each object.
+/// The number of joining nodes for each CRDT.
 const NEWCOMERS: usize = 9;
 /// The target in ms.
 const TARGET: f64 = 200.0;
 
-/// Measures newcomers to a node that has all entries.
+/// Measures nodes that join a node that has all entries.
 ///
 /// # Errors
-/// A process fails, or a newcomer lacks entries.
+/// A process fails, or a joining node lacks entries.
 pub fn measure() -> Result<Vec<Row>, Failure> {
     let mut first = FirstNode::start()?;
     let [] = first.process.order(&format!("track {ENTRIES}"))?;

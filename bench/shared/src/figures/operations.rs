@@ -1,11 +1,11 @@
-//! The time of single reads and writes of shared objects, on a node that sends its changes to another one.
+//! Latency of single CRDT reads and writes, on a node that replicates its changes to another node.
 
 use harness::Failure;
 use harness::table::Row;
 
 use crate::cluster::FirstNode;
 
-/// The number of entries of each object.
+/// The number of entries in each CRDT.
 const ENTRIES: usize = 10_000;
 /// The targets in ns.
 const COUNTER_GET: f64 = 50.0;

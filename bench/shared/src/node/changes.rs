@@ -1,4 +1,5 @@
-//! Entries that one node tracks one after another, and how long they take to the watchers on other nodes.
+//! Tracks entries sequentially on one node, and measures their propagation delay to watchers on
+//! other nodes.
 
 use harness::Failure;
 use harness::delays::{GAP, LIMIT, ROUND, now, since};
@@ -26,13 +27,13 @@ impl Changes {
             }
             Ok::<_, Failure>(tracked)
         };
-        // In a task, because a task of the runtime wakes others faster than this thread.
+        // Spawned, because a runtime task wakes other tasks faster than this thread does.
         self.0.extend(tokio::spawn(round).await??);
         Ok(())
     }
 }
 
-/// The numbers of the entries that have arrived, each with the time that it took.
+/// The numbers of the entries that have arrived, each with its delay.
 pub(super) struct Delays(UnboundedReceiver<(u64, f64)>);
 
 impl Delays {
@@ -51,7 +52,7 @@ impl Delays {
         Self(receiver)
     }
 
-    /// The times of a round, in the order in which the entries were tracked.
+    /// The delays of a round, in the order in which the entries were tracked.
     pub(super) async fn round(&mut self) -> Result<Vec<f64>, Failure> {
         let mut all = Vec::new();
         while all.len() < ROUND {

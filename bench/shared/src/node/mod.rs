@@ -1,4 +1,4 @@
-//! A process with one node, which carries out orders.
+//! A process with one node, which executes commands.
 
 mod changes;
 mod operations;
@@ -17,19 +17,19 @@ use tokio::time::timeout;
 
 use self::changes::{Changes, Delays};
 
-/// The objects that all nodes share.
+/// The CRDTs that all nodes share.
 const ONLINE: Key<Presence<u64, String>> = Key::new("online");
 const PRICES: Key<Map<u64, String>> = Key::new("prices");
 const HITS: Key<Counter> = Key::new("hits");
 
 /// The length of a value in bytes.
 const VALUE: usize = 64;
-/// The longest time for an order.
+/// Timeout for a command.
 const LIMIT: Duration = Duration::from_secs(60);
-/// The longest time for calls that still run when the process ends.
+/// Grace period for in-flight calls when the process exits.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// A node with what it holds.
+/// A node and its benchmark state.
 struct BenchmarkNode {
     node: Node,
     heap: &'static StatsAlloc<System>,
@@ -38,21 +38,21 @@ struct BenchmarkNode {
     delays: Option<Delays>,
 }
 
-/// `node [SEED]`: starts a node, and does what the orders in its input say.
+/// `node [SEED]`: starts a node and executes commands from stdin.
 ///
-/// | order | answer |
+/// | command | action: reply |
 /// |---|---|
-/// | `track COUNT` | tracks so many entries: nothing |
-/// | `insert COUNT` | inserts so many entries into a map: nothing |
-/// | `sync presence`, `sync map` | waits for the entries of the others: the time in ms, and the number of keys |
+/// | `track COUNT` | tracks `COUNT` entries: empty |
+/// | `insert COUNT` | inserts `COUNT` entries into a map: empty |
+/// | `sync presence`, `sync map` | waits for the other nodes' entries: the time in ms, and the number of keys |
 /// | `heap` | the bytes in use |
-/// | `operations` | the time of each [operation](operations::measure) in ns |
-/// | `change` | makes a [round](harness::delays::ROUND) of changes: nothing |
-/// | `watch` | begins to watch them: nothing |
-/// | `delays` | how long each change of a round took until it was here, in ms |
+/// | `operations` | the latency of each [operation](operations::measure) in ns |
+/// | `change` | makes a [round](harness::delays::ROUND) of changes: empty |
+/// | `watch` | starts watching the changes: empty |
+/// | `delays` | the propagation delay of each change of a round to this node, in ms |
 ///
 /// # Errors
-/// The node does not start, or the output is closed.
+/// The node fails to start, or stdout is closed.
 pub fn run(mut args: Args, heap: &'static StatsAlloc<System>) -> Result<(), Failure> {
     let runtime = Runtime::new()?;
     let mut node = Node::builder(format!("node-{}", std::process::id()))
@@ -73,7 +73,7 @@ pub fn run(mut args: Args, heap: &'static StatsAlloc<System>) -> Result<(), Fail
         let work = async { timeout(LIMIT, process.carry_out(order, words)).await };
         runtime.block_on(work).unwrap_or_else(|_| Err("it takes too long".into()))
     })?;
-    // The others would wait for a node that vanishes.
+    // Without a graceful shutdown, the other nodes would wait for this node.
     Ok(runtime.block_on(process.node.shutdown())?)
 }
 
@@ -83,7 +83,7 @@ impl BenchmarkNode {
             "track" => {
                 let (online, count) =
                     (self.node.shared(ONLINE), words.number("the number of entries")?);
-                // Without unused room, which would be counted as heap of the entries.
+                // No spare capacity, which would count towards the entries' heap usage.
                 self.tracked.reserve_exact(usize::try_from(count)?);
                 for key in 0..count {
                     self.tracked.push(online.track(key, value())?);

@@ -1,4 +1,4 @@
-//! The time that reading and changing objects takes.
+//! Latency of CRDT reads and writes.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -10,16 +10,16 @@ use tokio::time::sleep;
 
 use super::{HITS, ONLINE, PRICES, value};
 
-/// The number of calls that are measured together, and how often.
+/// The number of calls per measured batch, and the number of batches.
 const CALLS: u64 = 1_000;
 const BATCHES: usize = 100;
-/// The time between them, in which the changes are sent.
+/// The interval between batches, in which the changes are replicated.
 const PAUSE: Duration = Duration::from_millis(20);
-/// A step from key to key, which visits all keys if their number has no factor in common with it.
+/// The stride between keys. Visits all keys if it is coprime with the number of keys.
 const STRIDE: u64 = 7_919;
 
-/// Measures, in this order: `Counter::get`, `Counter::add`, `Presence::get`, `Map::get` and `Map::insert`, the
-/// last three with the keys that are there. Returns the median of each in nanoseconds.
+/// Measures, in this order: `Counter::get`, `Counter::add`, `Presence::get`, `Map::get` and
+/// `Map::insert`, the last three on existing keys. Returns the median of each in nanoseconds.
 pub(super) async fn measure(node: &Node) -> Result<Vec<f64>, Failure> {
     let (hits, online, prices) = (node.shared(HITS), node.shared(ONLINE), node.shared(PRICES));
     let (present, priced) = (online.len() as u64, prices.len() as u64);

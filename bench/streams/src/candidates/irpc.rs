@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Items, Peer, ReadItems, Server, WINDOW, quic};
 
-/// Requests that are queued for the server, and items for a reader in the same process.
+/// Queue capacity for requests to the server, and for items to a reader in the same process.
 const QUEUE: usize = 64;
 
 /// The requests of the protocol.

@@ -1,5 +1,5 @@
-//! The candidates: ways to send a stream of items to another process. Each is used as its
-//! documentation recommends, over loopback, on tokio's default runtime.
+//! The streaming libraries under test, each of which sends items to another process. Each is used
+//! as its documentation recommends, over loopback, on tokio's default runtime.
 
 #[path = "../../../../macula/src/transport/congestion.rs"]
 mod congestion;
@@ -12,10 +12,10 @@ pub mod tonic;
 use bytes::Bytes;
 use harness::Failure;
 
-/// The receive window of a connection, in bytes. That of a stream is half of it.
+/// The receive window of a connection, in bytes. A stream's window is half as large.
 const WINDOW: u32 = 24 << 20;
 
-/// The items of a stream: as many as this, all of the same size.
+/// The items of a stream: `count` items of equal size.
 #[derive(Clone, Copy, Debug)]
 pub struct Items {
     /// The size of an item in bytes.
@@ -25,10 +25,10 @@ pub struct Items {
 }
 
 impl Items {
-    /// One of the items.
+    /// Creates one item.
     ///
     /// # Errors
-    /// It does not fit into memory.
+    /// The item does not fit into memory.
     pub fn item(self) -> Result<Bytes, Failure> {
         Ok(vec![7; usize::try_from(self.size)?].into())
     }
@@ -39,21 +39,21 @@ pub trait Peer: Clone + Send + Sync + 'static {
     /// A stream that the server sends.
     type Reader: ReadItems;
 
-    /// Starts a server in this process. It ends when the returned value is dropped.
+    /// Starts a server in this process. The server stops when the returned value is dropped.
     fn serve() -> impl Future<Output = Result<Server, Failure>> + Send;
 
     /// Connects to a server.
     fn connect(addr: &str) -> impl Future<Output = Result<Self, Failure>> + Send;
 
-    /// Asks the server for items.
+    /// Requests a stream of items from the server.
     fn download(&self, items: Items) -> impl Future<Output = Result<Self::Reader, Failure>> + Send;
 
-    /// Sends items to the server. Returns how many bytes it got.
+    /// Sends items to the server. Returns the number of bytes that the server received.
     fn upload(&self, _: Items) -> impl Future<Output = Result<u64, Failure>> + Send {
         std::future::ready(Err("uploads are not measured".into()))
     }
 
-    /// Makes a small call without a stream.
+    /// Makes a small unary call.
     fn call(&self) -> impl Future<Output = Result<(), Failure>> + Send {
         std::future::ready(Err("calls are not measured".into()))
     }
@@ -67,7 +67,7 @@ pub trait Peer: Clone + Send + Sync + 'static {
 
 /// Reads a stream.
 pub trait ReadItems: Send + 'static {
-    /// Waits for more, and returns its size in bytes; zero at the end.
+    /// Waits for more data, and returns its size in bytes; zero at the end of the stream.
     fn read(&mut self) -> impl Future<Output = Result<usize, Failure>> + Send;
 }
 
@@ -88,15 +88,15 @@ impl Server {
 /// The properties of a candidate.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
-    /// Its name on command lines.
+    /// The name on the command line.
     pub id: &'static str,
-    /// Its name in tables.
+    /// The name in tables.
     pub name: &'static str,
-    /// Whether its connection is encrypted.
+    /// Whether the connection is encrypted.
     pub is_encrypted: bool,
 }
 
-/// All candidates, with the reference first.
+/// All candidates, with the baseline first.
 pub const CANDIDATES: &[Candidate] = &[
     Candidate { id: "quinn", name: "raw quinn", is_encrypted: true },
     Candidate { id: "nebula", name: "nebula", is_encrypted: true },
@@ -105,10 +105,10 @@ pub const CANDIDATES: &[Candidate] = &[
     Candidate { id: "irpc", name: "irpc", is_encrypted: true },
 ];
 
-/// Finds a candidate by its name on command lines.
+/// Finds a candidate by its command-line name.
 ///
 /// # Errors
-/// There is none.
+/// No candidate has this name.
 pub fn find(id: &str) -> Result<&'static Candidate, Failure> {
     let found = CANDIDATES.iter().find(|candidate| candidate.id == id);
     let ids = || CANDIDATES.iter().map(|candidate| candidate.id).collect::<Vec<_>>().join(", ");

@@ -1,8 +1,9 @@
-//! Raw quinn, the reference: each stream of items is a unidirectional stream without frames, so the
-//! reader gets what has arrived, and not single items.
+//! Raw quinn, the baseline. Each stream of items is an unframed unidirectional stream, so the
+//! reader gets whatever bytes have arrived instead of single items.
 //!
-//! The client begins each of its streams with the size and the number of the items that it wants.
-//! If it wants none, its own items follow, and the server answers with the number of their bytes.
+//! The client starts each stream with the size and count of the items that it requests. If the
+//! count is zero, the client's own items follow, and the server replies with their total size in
+//! bytes.
 
 use std::sync::Arc;
 
@@ -54,7 +55,7 @@ fn endpoint() -> Result<Endpoint, Failure> {
     Ok(endpoint)
 }
 
-/// Answers one stream of the client.
+/// Handles one stream from the client.
 async fn answer(connection: Connection, mut request: RecvStream) -> Result<(), Failure> {
     let (size, count) = (read_number(&mut request).await?, read_number(&mut request).await?);
     let mut answer = connection.open_uni().await?;
@@ -75,7 +76,8 @@ async fn read_number(stream: &mut RecvStream) -> Result<u64, Failure> {
     Ok(u64::from_be_bytes(number))
 }
 
-/// Writes items. Short ones are copied into long chunks, since quinn is slow with many short ones.
+/// Writes items. Small items are coalesced into large chunks, because quinn is slow with many small
+/// chunks.
 async fn write(stream: &mut SendStream, items: Items) -> Result<(), Failure> {
     let (item, mut chunk) = (items.item()?, BytesMut::new());
     for _ in 0..items.count {

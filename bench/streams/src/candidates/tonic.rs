@@ -1,5 +1,5 @@
-//! gRPC by tonic, with server streaming. The windows have the size of those of nebula, since the
-//! defaults are for messages of a few KiB.
+//! gRPC with tonic, using server streaming. The flow-control windows match nebula's, because the
+//! defaults suit messages of a few KiB.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -18,11 +18,11 @@ use generated::source_server::{Source, SourceServer};
 use harness::Failure;
 
 const HOST: &str = "localhost";
-/// The first and the last line of a certificate in text form.
+/// The first and the last line of a PEM certificate.
 const FIRST_LINE: &str = "-----BEGIN CERTIFICATE-----";
 const LAST_LINE: &str = "-----END CERTIFICATE-----";
 
-/// The items that a client wants.
+/// The items that a client requests.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     /// The size of an item.
@@ -36,7 +36,7 @@ pub struct Request {
 /// An item.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Item {
-    /// Its bytes.
+    /// The item's bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub payload: Bytes,
 }

@@ -6,7 +6,7 @@ use tokio::task::JoinHandle;
 
 use crate::candidates::{Items, Peer, ReadItems};
 
-/// An endless stream that a task reads as fast as it can, until this is dropped.
+/// An endless stream that a task reads at full speed until this value is dropped.
 #[derive(Debug)]
 pub(super) struct BusyStream {
     bytes: Arc<AtomicU64>,
@@ -23,7 +23,7 @@ impl BusyStream {
             let mut sum = 0;
             while let Ok(bytes @ 1..) = reader.read().await {
                 sum += bytes as u64;
-                // Nobody else writes, so this is cheaper than to add.
+                // This task is the only writer, and a store is cheaper than an atomic add.
                 counter.store(sum, Relaxed);
             }
         });

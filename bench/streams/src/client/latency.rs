@@ -12,13 +12,13 @@ use crate::candidates::{Items, Peer, ReadItems};
 
 /// The size of the single item of a stream, and of the argument of a call.
 const SMALL: u64 = 64;
-/// The time between two calls beside streams.
+/// The interval between calls that run alongside streams.
 const GAP: Duration = Duration::from_millis(1);
-/// The number of calls that are made beside streams before the measurement.
+/// The number of warm-up calls alongside streams, before the measurement.
 const WARM_UP: u64 = 200;
 
-/// Opens streams of one item for so many milliseconds, one after the other. Returns the time from
-/// the call to the item.
+/// Opens single-item streams sequentially for `lasts` milliseconds. Returns the latency from the
+/// call to the item.
 pub(super) async fn first_items(peer: &impl Peer, lasts: u64) -> Result<Vec<f64>, Failure> {
     let (until, mut times) = (Instant::now() + Duration::from_millis(lasts), Vec::new());
     while Instant::now() < until {
@@ -33,7 +33,7 @@ pub(super) async fn first_items(peer: &impl Peer, lasts: u64) -> Result<Vec<f64>
     Ok(p50_p99(times).to_vec())
 }
 
-/// Makes calls for so many milliseconds, one after the other.
+/// Makes sequential calls for `lasts` milliseconds.
 pub(super) async fn calls(peer: &impl Peer, lasts: u64) -> Result<Vec<f64>, Failure> {
     let (until, mut times) = (Instant::now() + Duration::from_millis(lasts), Vec::new());
     while Instant::now() < until {
@@ -44,8 +44,8 @@ pub(super) async fn calls(peer: &impl Peer, lasts: u64) -> Result<Vec<f64>, Fail
     Ok(p50_p99(times).to_vec())
 }
 
-/// Makes 1,000 calls per second for so many milliseconds, beside a busy stream and so many `unread`
-/// ones. A call does not wait for the ones before it.
+/// Makes 1,000 calls per second for `lasts` milliseconds, alongside one busy stream and `unread`
+/// streams that are never read. The load is open-loop: a call does not wait for earlier calls.
 pub(super) async fn mixed(
     peer: &impl Peer,
     unread: u64,
