@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -18,7 +18,7 @@ pub struct Args {
 }
 
 impl Args {
-    /// Parses the arguments; the error contains the usage.
+    /// Parses the arguments. The error contains the usage text.
     pub fn read(mut args: impl Iterator<Item = String>) -> nebula::Result<Self> {
         let metrics = (Ipv4Addr::LOCALHOST, 9464).into();
         let mut read = Self { metrics, listen: None, join: None };

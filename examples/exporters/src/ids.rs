@@ -1,8 +1,8 @@
 //! Exports nebula's spans with their original ids.
 //!
-//! nebula creates the ids of its spans itself, since those of a call are sent to the node that
-//! serves it. They are in the fields `trace_id`, `span_id` and `parent_id`. With new ids, exported
-//! spans would not match those of other nodes, so the exporter uses the ids in the fields.
+//! nebula generates its own span ids, because the ids of a call are propagated to the node that
+//! serves it. They are recorded in the fields `trace_id`, `span_id` and `parent_id`. The exporter
+//! reuses these ids, because spans with new ids would not match the spans of other nodes.
 
 use std::cell::Cell;
 
@@ -20,11 +20,11 @@ use tracing_opentelemetry::OpenTelemetrySpanExt as _;
 #[derive(Clone, Debug)]
 pub struct NebulaTracer(pub SdkTracer);
 
-/// An id generator that returns the ids of nebula's spans, and new ones for other spans.
+/// An id generator that returns the recorded ids for nebula's spans, and new ids for other spans.
 #[derive(Debug, Default)]
 pub struct Ids(RandomIdGenerator);
 
-/// The names of nebula's spans with ids, on the client and on the server.
+/// The names of nebula's client and server spans, which carry ids.
 const NAMES: [&str; 2] = ["nebula.call", "nebula.serve"];
 
 /// The ids in the fields of a span.
@@ -40,8 +40,8 @@ thread_local! {
     static NEXT_IDS: Cell<Option<SpanIds>> = const { Cell::new(None) };
 }
 
-/// The header `traceparent` for a call inside the current span. Only needed for spans that nebula
-/// has not created; `None` if the current span is not exported.
+/// Returns the `traceparent` header for a call inside the current span, or `None` if that span is
+/// not exported. Only needed for spans that nebula did not create.
 pub fn traceparent() -> Option<String> {
     let context = tracing::Span::current().context();
     let (span, ids) = (context.span(), RandomIdGenerator::default());
@@ -51,7 +51,7 @@ pub fn traceparent() -> Option<String> {
         span.span_id().to_bytes(),
         span.is_sampled(),
     )?;
-    // The span of the call gets the id in the header, so it must be a new one.
+    // The call's span takes its id from the header, so the id must be new.
     Some(around.child(|| u64::from_be_bytes(ids.new_span_id().to_bytes())).to_string())
 }
 
@@ -91,12 +91,12 @@ impl SpanIds {
     fn parent_context(&self, builder: &mut SpanBuilder, around: &Context) -> Context {
         let (serves, near) = (builder.span_kind == Some(SpanKind::Server), around.span());
         let near = near.span_context();
-        // A call may be inside spans of its handler that nebula does not know.
+        // A call may be nested in handler spans that nebula does not know about.
         if !serves && near.is_valid() && near.trace_id() == self.trace {
             return around.clone();
         }
-        // The server only knows the ids of nebula, so a span of another trace becomes a link, not
-        // the parent.
+        // The server only knows nebula's ids, so a span of another trace becomes a link, not the
+        // parent.
         if near.is_valid() && near.trace_id() != self.trace {
             builder.links.get_or_insert_default().push(Link::with_context(near.clone()));
         }

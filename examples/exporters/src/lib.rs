@@ -1,4 +1,4 @@
-//! Exports metrics of nebula to Prometheus and its spans to OpenTelemetry, with an example service:
+//! Exports nebula's metrics to Prometheus and its spans to OpenTelemetry, with an example service:
 //! `cargo run --manifest-path examples/exporters/Cargo.toml`.
 
 pub mod args;

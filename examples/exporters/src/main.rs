@@ -12,7 +12,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
-/// All copies of this program on a machine form one cluster.
+/// All instances of this program on a machine form one cluster.
 const REALM: &str = "exporters";
 
 #[tokio::main]
@@ -59,7 +59,7 @@ async fn main() -> nebula::Result<()> {
     Ok(())
 }
 
-/// Requests one article after the other. The first is sold out, and the last ones do not exist.
+/// Requests each article in turn. The first is sold out, and the last ones do not exist.
 async fn visitors(market: &Market) -> std::convert::Infallible {
     let mut tick = tokio::time::interval(Duration::from_millis(250));
     let mut article = 0;

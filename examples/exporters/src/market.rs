@@ -82,7 +82,7 @@ impl Market {
         visit.instrument(tracing::info_span!("visit", article)).await
     }
 
-    /// The node that others can join.
+    /// The node through which other nodes can join.
     pub fn front(&self) -> &Node {
         &self.front
     }

@@ -5,8 +5,8 @@ use opentelemetry_http::hyper::HyperClient;
 use opentelemetry_http::{Bytes, HttpClient, HttpError, Request, Response};
 use tokio::runtime::Handle;
 
-/// Sends the requests of the exporter's thread on the runtime where this was created, since `hyper`
-/// needs a runtime.
+/// Runs the exporter thread's requests on the runtime where this client was created, because
+/// `hyper` needs a runtime.
 #[derive(Debug)]
 pub(crate) struct Post {
     client: HyperClient,

@@ -1,14 +1,15 @@
-//! Exports spans to an OTLP collector: those of both sides of a call, of the plugin `Tracing` and of this program, with the
-//! events in them.
+//! Exports spans and their events to an OTLP collector: client and server spans of calls, spans of
+//! the `Tracing` plugin, and this program's own spans.
 //!
-//! - A call inside a span of your program begins a new trace with a link to that span. To continue your trace, set a
-//!   `traceparent` on the call, as `visit` does in `market.rs`. The span of the call then has the id in that header, so
-//!   create a new one with `TraceContext::child`.
-//! - All spans that are shown are exported, whatever the sampling flag of a received `traceparent` is.
-//!   `OTEL_TRACES_SAMPLER` selects among the traces that begin in this program.
-//! - `tracestate` is passed on with calls but not exported. `outcome` is an attribute, and the status of the span stays
-//!   unset. A call to several nodes has several attributes `node`.
-//! - The program enables the level `debug` for calls only while a receiver is set or `RUST_LOG` asks for it.
+//! - A call inside one of your program's spans starts a new trace with a link to that span. To
+//!   continue your trace, set a `traceparent` on the call, as `visit` does in `market.rs`. The
+//!   call's span then takes its id from that header, so create a new id with `TraceContext::child`.
+//! - All enabled spans are exported, regardless of the sampling flag of an incoming `traceparent`.
+//!   `OTEL_TRACES_SAMPLER` samples the traces that start in this program.
+//! - `tracestate` is propagated with calls but not exported. `outcome` is an attribute, and the
+//!   span status stays unset. A multicast call has several `node` attributes.
+//! - The program enables the `debug` level for calls only if a collector is configured or
+//!   `RUST_LOG` requests it.
 
 use std::time::Duration;
 
@@ -36,8 +37,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Spans(SdkTracerProvider);
 
 impl Spans {
-    /// Creates an exporter to the OTLP collector over HTTP at this address, such as
-    /// `http://localhost:4318`; without TLS. Call it inside a runtime that outlives the exporter.
+    /// Creates an exporter for the OTLP/HTTP collector at this address, such as
+    /// `http://localhost:4318`. TLS is not supported. Call this inside a runtime that outlives the
+    /// exporter.
     pub fn to(endpoint: &str) -> Result<Self, ExporterBuildError> {
         let exporter = SpanExporter::builder()
             .with_http()
@@ -52,9 +54,9 @@ impl Spans {
         Ok(Self(provider))
     }
 
-    /// A layer for nebula's spans on both sides of calls, those of the plugin `Tracing`, and those
-    /// of this program. Other spans are not exported, since the exporter itself would create new
-    /// ones endlessly.
+    /// A layer that exports nebula's client and server spans, those of the `Tracing` plugin, and
+    /// those of this program. Other spans are filtered out, because the exporter would otherwise
+    /// generate new spans in an endless loop.
     pub fn layer<S: Subscriber + for<'s> LookupSpan<'s>>(&self) -> impl Layer<S> + use<S> {
         let exported = Targets::new()
             .with_target("nebula::client", Level::DEBUG)

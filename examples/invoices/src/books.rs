@@ -1,4 +1,4 @@
-//! Charges and invoices in SQLite. Each transaction begins with the token of the lock.
+//! Charges and invoices in SQLite. Each transaction first checks the lock's fencing token.
 
 use std::path::Path;
 
@@ -22,23 +22,23 @@ const SCHEMA: &str = "
     CREATE TABLE IF NOT EXISTS lock_tokens (lock TEXT PRIMARY KEY, token INTEGER NOT NULL);
     INSERT OR IGNORE INTO lock_tokens VALUES ('invoices', 0);";
 
-/// Creates the tables that are missing.
+/// Creates any missing tables.
 pub fn create(path: &Path) -> rusqlite::Result<()> {
     Connection::open(path)?.execute_batch(SCHEMA)
 }
 
-/// The database, as one holder of the lock uses it.
+/// A database connection for one lock holder.
 pub struct Books {
     db: Connection,
     node: String,
     token: i64,
 }
 
-/// An invoice that is not written yet.
+/// An invoice that has not been written yet.
 pub struct Draft {
     customer: String,
     cents: i64,
-    /// Charges that come in meanwhile, or become due at midnight, are not part of it.
+    /// The invoice excludes charges that arrive after the draft, or become due at midnight.
     last_charge: i64,
     last_day: String,
 }
@@ -59,8 +59,9 @@ impl Books {
         Ok(Self { db: Connection::open(path)?, node, token: token.cast_signed() })
     }
 
-    /// Adds up the due charges of one customer. It stores the token although it only reads:
-    /// otherwise the last holder could still bill what this one has just seen as open.
+    /// Sums the due charges of one customer. Stores the fencing token even though it only reads:
+    /// otherwise the previous holder could still bill charges that this holder has just seen as
+    /// open.
     pub fn next_draft(&mut self) -> Result<Option<Draft>, BooksError> {
         let tx = begin(&mut self.db, self.token)?;
         let draft = tx.query_row(
@@ -95,7 +96,7 @@ impl Books {
     }
 }
 
-/// Begins a transaction, unless the database has seen a greater token.
+/// Begins a transaction, unless the database has seen a higher fencing token.
 fn begin(db: &mut Connection, token: i64) -> Result<Transaction<'_>, BooksError> {
     let tx = db.transaction_with_behavior(TransactionBehavior::Immediate)?;
     let claim = "UPDATE lock_tokens SET token = ?1 WHERE lock = 'invoices' AND token <= ?1";

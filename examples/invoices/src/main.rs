@@ -1,4 +1,4 @@
-//! A node that votes on locks, and writes the invoices when it is its turn: see `README.md`.
+//! A Raft voter that writes the invoices when it holds the job's lock: see `README.md`.
 
 use std::env;
 use std::path::PathBuf;

@@ -23,7 +23,7 @@ fn charge(db: &Connection, day: &str, cents: i64) {
     db.execute(sql, (day, cents)).unwrap();
 }
 
-/// The amount, the node and the token of each invoice.
+/// The amount, node and fencing token of each invoice.
 fn invoices(db: &Connection) -> Vec<(i64, String, i64)> {
     let mut rows = db.prepare("SELECT cents, node, token FROM invoices ORDER BY number").unwrap();
     rows.query_map([], |row| row.try_into()).unwrap().map(Result::unwrap).collect()

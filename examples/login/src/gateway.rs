@@ -1,4 +1,4 @@
-//! The gateway verifies the token, and names its user in a header of the call.
+//! The gateway verifies the token and forwards the user name in a call header.
 
 use std::future::ready;
 use std::time::SystemTime;

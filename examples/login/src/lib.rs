@@ -1,4 +1,4 @@
-//! From the token of a browser to the user in a handler: see `README.md`.
+//! Authentication, from a browser's token to the user in a handler: see `README.md`.
 
 pub mod gateway;
 pub mod notes;

@@ -44,7 +44,7 @@ async fn gateway(address: &str, identity: &str) -> nebula::Result<()> {
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|error| Error::msg(format!("{address}: {error}")))?;
     let address = listener.local_addr()?;
-    // With this file it keeps the id by which servers know it.
+    // The identity file keeps the node id stable, because servers recognize the gateway by that id.
     let node = node("gateway").identity(identity).start().await?;
     println!("id {}\nlistening at http://{address}", node.id());
     let app = login::gateway::router(&node, key);

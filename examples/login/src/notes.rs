@@ -1,4 +1,4 @@
-//! The handler decides what its user may see.
+//! Authorization: the handler decides what the user may see.
 
 use nebula::prelude::*;
 
@@ -18,9 +18,10 @@ pub struct Notebook;
 
 impl Notes for Notebook {
     async fn read(&self, cx: &Context, id: u64) -> Result<String, Status> {
-        // Served without the plugin, it refuses everybody.
+        // Fails closed: without the plugin, every call is rejected.
         let user = cx.extension::<User>().ok_or_else(|| Status::unauthorized("Log in first"))?;
-        // The note of another user looks like none, so that nobody learns which ids exist.
+        // Another user's note is reported as not found, so that callers cannot learn which ids
+        // exist.
         let note = NOTES.iter().find(|note| (note.0, note.1) == (id, user.name()));
         let note = note.ok_or_else(|| Status::not_found(format!("You have no note {id}")))?;
         Ok(note.2.to_owned())

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub struct Key([u8; 32]);
 
 impl Key {
-    /// The secret must be random, such as `nebula cookie new` prints.
+    /// The secret must be random, such as the output of `nebula cookie new`.
     pub fn new(secret: &str) -> Self {
         Self(blake3::derive_key("nebula example login: tokens", secret.as_bytes()))
     }
@@ -17,7 +17,7 @@ impl Key {
         format!("{claims}.{}", self.sign(&claims))
     }
 
-    /// The user, if this key has signed the token and it has not expired.
+    /// Returns the user if the token was signed with this key and has not expired.
     pub fn verify<'t>(&self, token: &'t str, now: SystemTime) -> Option<&'t str> {
         let (claims, signature) = token.rsplit_once('.')?;
         // Hashes are compared in constant time.

@@ -1,11 +1,11 @@
-//! The plugin turns the header of a gateway into a value that handlers can trust.
+//! A plugin that turns the gateway's header into a value that handlers can trust.
 
 use nebula::plugin::{Inbound, Plugin, Refusal};
 use nebula::{NodeId, Status, plugin};
 
 pub const USER_HEADER: &str = "user";
 
-/// The user who has logged in. Only [`RequireUser`] can make one.
+/// The authenticated user. Only [`RequireUser`] can construct one.
 pub struct User(String);
 
 impl User {
@@ -14,7 +14,7 @@ impl User {
     }
 }
 
-/// Refuses all calls but those in which one of the gateways names a user.
+/// Rejects a call unless it comes from one of the gateways and names a user.
 pub struct RequireUser {
     pub gateways: Vec<NodeId>,
 }
@@ -22,7 +22,8 @@ pub struct RequireUser {
 #[plugin]
 impl Plugin for RequireUser {
     fn before(&self, call: &mut Inbound<'_>) -> Result<(), Refusal> {
-        // Each member of the cluster can send any header, and take any name. Its id is verified.
+        // Any cluster member can send any header and claim any name, but its node id is
+        // authenticated.
         if !call.caller().is_some_and(|caller| self.gateways.contains(&caller.id)) {
             return Err(Refusal::denied("Only a gateway may name a user"));
         }

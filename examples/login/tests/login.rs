@@ -18,7 +18,7 @@ fn login(home: &Path, args: &[&str]) -> std::process::Command {
     command
 }
 
-/// Asks for a note with these lines in the head of the request. Returns status and body.
+/// Requests a note with these extra header lines. Returns the status and body.
 fn read(gateway: &str, id: u8, head: &str) -> (u16, String) {
     let mut connection = TcpStream::connect(gateway).unwrap();
     let request = format!(

@@ -1,4 +1,4 @@
-//! Turns the result of a call into what the customer can be told.
+//! Maps the result of a call to an outcome that can be shown to the customer.
 
 use nebula::prelude::*;
 
@@ -8,15 +8,15 @@ use crate::contract::{Order, OrderError, OrdersClient};
 pub enum Outcome {
     /// The order has this number.
     Placed(i64),
-    /// A repetition gets the same answer.
+    /// The order was rejected. A retry gets the same response.
     Refused(OrderError),
-    /// This call has changed nothing, and never will. An earlier one with the same id may have.
+    /// This call had no effect and never will. An earlier call with the same id may have had one.
     NotRun(CallError<OrderError>),
-    /// The order may exist. Only a repetition with the same id tells.
+    /// The order may exist. Only a retry with the same id can tell.
     Unknown(CallError<OrderError>),
 }
 
-/// Has no loop: nebula repeats an `idempotent` call by itself until its deadline.
+/// Needs no retry loop: nebula retries an `idempotent` call until its deadline.
 pub async fn place(orders: &OrdersClient, order: &Order) -> Outcome {
     match orders.place(order.clone()).await {
         Ok(number) => Outcome::Placed(number),
@@ -25,7 +25,7 @@ pub async fn place(orders: &OrdersClient, order: &Order) -> Outcome {
         }
         Err(error) => match error.executed() {
             Executed::No => Outcome::NotRun(error),
-            // `Yes` says that the method began, and not whether it has committed.
+            // `Yes` means that the method started, not that it committed.
             Executed::Yes | Executed::Unknown => Outcome::Unknown(error),
         },
     }

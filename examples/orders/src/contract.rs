@@ -1,4 +1,4 @@
-//! What callers and servers share.
+//! The contract shared by callers and servers.
 
 use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub trait Orders {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Order {
-    /// Made once, before the first attempt, and sent with each.
+    /// The idempotency key: generated once before the first attempt, and sent with every attempt.
     pub request_id: String,
     pub item: String,
     pub count: u32,

@@ -1,4 +1,4 @@
-//! Orders that are safe to repeat: see `README.md`.
+//! Orders that are safe to retry: see `README.md`.
 
 pub mod caller;
 pub mod contract;

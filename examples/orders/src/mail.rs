@@ -1,4 +1,4 @@
-//! The confirmation of an order. Nothing in it knows that its calls are stored.
+//! Order confirmations. The service is unaware that its calls are background jobs.
 
 use nebula::prelude::*;
 

@@ -1,4 +1,5 @@
-//! The same service in Postgres, where the mail of an order is stored in its transaction.
+//! The same service on Postgres, where the confirmation mail is enqueued in the order's
+//! transaction.
 
 use std::error::Error;
 
@@ -12,7 +13,7 @@ use crate::mail::MailClient;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// The lock lets servers start at the same time.
+/// The advisory lock lets servers start concurrently.
 const SCHEMA: &str = "
     SELECT pg_advisory_xact_lock(1);
     CREATE TABLE IF NOT EXISTS orders (
@@ -27,7 +28,7 @@ const SCHEMA: &str = "
 
 pub struct PostgresStore {
     url: String,
-    /// A real program has a pool.
+    /// A real program would use a connection pool.
     db: Mutex<Client>,
     jobs: Jobs,
     mail: MailClient,
@@ -50,14 +51,15 @@ impl PostgresStore {
         Ok(Self { url: url.to_owned(), db: Mutex::new(db), jobs, mail: MailClient::new(node) })
     }
 
-    /// The id, the effect and the mail are in one transaction: after a crash, all are there or none.
+    /// Commits the request id, the effect and the mail job in one transaction, so a crash leaves
+    /// all or none of them.
     async fn try_place(&self, order: &Order) -> Result<Result<i64, OrderError>, Failure> {
         let (Order { request_id, item, .. }, count) = (order, i64::from(order.count));
         let answer =
             |number, accepted| if accepted { Ok(number) } else { Err(OrderError::SoldOut) };
         let mut db = self.db().await?;
         let tx = db.transaction().await?;
-        // Another attempt with this id waits here until this one has ended.
+        // A concurrent attempt with the same id waits here until this transaction finishes.
         tx.execute("SELECT pg_advisory_xact_lock(hashtext($1))", &[request_id]).await?;
         let earlier =
             "SELECT item = $2 AND count = $3, number, accepted FROM orders WHERE request_id = $1";

@@ -35,7 +35,7 @@ impl Orders for Store {
     }
 }
 
-/// The id and the effect are in one transaction: after a crash, both are there or neither.
+/// Commits the request id and the effect in one transaction, so a crash leaves both or neither.
 fn place(db: &mut Connection, order: &Order) -> rusqlite::Result<Result<i64, OrderError>> {
     let Order { request_id, item, count } = order;
     let answer = |number, accepted| if accepted { Ok(number) } else { Err(OrderError::SoldOut) };
@@ -51,7 +51,8 @@ fn place(db: &mut Connection, order: &Order) -> rusqlite::Result<Result<i64, Ord
 
     let take = "UPDATE stock SET count = count - ?2 WHERE item = ?1 AND count >= ?2";
     let accepted = tx.execute(take, (item, count))? == 1;
-    // A refusal is stored too, or a late attempt could succeed after the caller was told no.
+    // Rejections are stored too, or a delayed attempt could succeed after the caller saw a
+    // rejection.
     tx.execute(
         "INSERT INTO orders (request_id, item, count, accepted) VALUES (?1, ?2, ?3, ?4)",
         (request_id, item, count, accepted),
@@ -68,7 +69,7 @@ impl Store {
         Ok(Self { db: Arc::new(Mutex::new(db)) })
     }
 
-    /// SQLite blocks its thread, so it must not run on those of the node.
+    /// SQLite blocks, so queries must not run on the node's threads.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&mut Connection) -> rusqlite::Result<T> + Send + 'static,

@@ -1,4 +1,4 @@
-//! The command line.
+//! Command-line arguments.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -37,8 +37,8 @@ pub enum Args {
     },
 }
 
-/// The settings that all processes of a run receive. The cookie and the runtime directory are in
-/// the environment.
+/// The settings that all processes of a run receive. The cluster secret and the runtime directory
+/// are passed in the environment.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Role {
     /// The realm of this run.
@@ -70,7 +70,7 @@ pub enum ArgsError {
 const OPTIONS: [&str; 5] = ["--data", "--role", "--name", "--realm", "--logs"];
 
 impl Args {
-    /// Parses arguments without the name of the program.
+    /// Parses the arguments, excluding the program name.
     ///
     /// # Errors
     /// The first argument that is unknown, incomplete or repeated.

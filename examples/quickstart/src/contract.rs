@@ -37,7 +37,7 @@ pub enum ZoneError {
         /// The requested longitude in degrees.
         lon: f64,
     },
-    /// The correction was refused.
+    /// The correction was rejected.
     #[error("the correction was refused: {0}")]
     Correction(String),
     /// The data file cannot be loaded; the old table stays in use.

@@ -18,15 +18,15 @@ const BUNDLED: &str = include_str!("../data/zone1970.tab");
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LaunchError {
-    /// The data file was refused. Nothing was started.
+    /// The data file was rejected. Nothing was started.
     #[error(transparent)]
     Data(#[from] LoadError),
-    /// The system refused a directory, a process or a signal handler.
+    /// A directory, process or signal handler operation failed in the OS.
     #[error("cannot {what}: {error}")]
     System {
         /// The failed operation.
         what: &'static str,
-        /// The error of the system.
+        /// The OS error.
         #[source]
         error: io::Error,
     },

@@ -1,10 +1,10 @@
 //! The quickstart: three server processes and one client process, with injected failures.
 //!
-//! Promise: the exit status is 0 only if every step succeeded; 1 if one failed; 2 if the command
-//! line or the data file is invalid, before anything was started. No process outlives the run. No
-//! files remain unless the launcher itself is killed with SIGKILL.
+//! Guarantee: the exit status is 0 only if every step succeeded; 1 if a step failed; 2 if the
+//! command line or the data file is invalid, before anything was started. No process outlives the
+//! run. No files remain unless the launcher itself is killed with SIGKILL.
 //!
-//! Protocol. The program starts itself in roles that its help does not list:
+//! Protocol: the program re-executes itself in roles that its help does not list:
 //!
 //! ```text
 //! launcher ── checks the data; owns the directory, realm and cookie of this run
@@ -16,8 +16,8 @@
 //! (`Lifeline`), which also happens if the parent is killed. A server prints `ready <address>`
 //! when it accepts calls (`ServerProcess`).
 //!
-//! Limits: a server is ready within `process::READY_WITHIN`, a step ends within
-//! `story::STEP_LIMIT`, and a child exits within `lifeline::GRACE` after a request.
+//! Limits: a server is ready within `process::READY_WITHIN`, a step finishes within
+//! `story::STEP_LIMIT`, and a child exits within `lifeline::GRACE` of being asked to.
 
 mod args;
 mod contract;

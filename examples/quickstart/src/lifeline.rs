@@ -1,14 +1,14 @@
-//! Detects that the parent process has ended.
+//! Detects that the parent process has exited.
 
 use std::io;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// The maximum time in which a process exits after its parent has ended or requested it.
+/// The time a process has to exit after its parent exits or asks it to.
 pub const GRACE: Duration = Duration::from_secs(5);
 
-/// The standard input, connected to the parent. The system closes it when the parent ends.
+/// Standard input, a pipe from the parent. The OS closes it when the parent exits.
 #[derive(Debug)]
 pub struct Lifeline {
     closed: oneshot::Receiver<()>,
@@ -16,7 +16,7 @@ pub struct Lifeline {
 
 impl Lifeline {
     /// Watches standard input, which must not be read elsewhere. The process exits with status 1
-    /// when [`GRACE`] has passed after the input was closed.
+    /// once the input has been closed for [`GRACE`].
     ///
     /// # Errors
     /// The thread cannot be created.
@@ -24,7 +24,7 @@ impl Lifeline {
         let (cut, closed) = oneshot::channel();
         // A separate thread, which also works while the runtime is blocked.
         std::thread::Builder::new().name("lifeline".to_owned()).spawn(move || {
-            // An error has the same meaning as the end of the input.
+            // An error is treated as EOF.
             let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
             let _ = cut.send(());
             std::thread::sleep(GRACE);
@@ -33,9 +33,9 @@ impl Lifeline {
         Ok(Self { closed })
     }
 
-    /// Completes when the parent has ended or requested an exit.
+    /// Completes when the parent has exited or requested an exit.
     pub async fn closed(&mut self) {
-        // The sender is only dropped when the thread has ended, which has the same meaning.
+        // The sender is only dropped when the thread exits, which means the same as a message.
         let _ = (&mut self.closed).await;
     }
 }

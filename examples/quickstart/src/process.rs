@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::lifeline::GRACE;
 
-/// The maximum time from the start of a server until it is ready.
+/// Timeout for a server to become ready.
 pub const READY_WITHIN: Duration = Duration::from_secs(20);
 
 /// The longest first line a server may write, in bytes.
@@ -34,36 +34,36 @@ pub struct ServerProcess {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProcessError {
-    /// It could not be started, killed or waited for.
+    /// The process could not be started, killed or waited for.
     #[error("{name}: the process could not be {what}: {error}")]
     System {
         /// The name of the server.
         name: String,
         /// The failed operation.
         what: &'static str,
-        /// The error of the system.
+        /// The OS error.
         #[source]
         error: io::Error,
     },
-    /// It ended before it was ready.
+    /// The process exited before it was ready.
     #[error("{name} ended before it was ready ({status}); its log: {log}")]
     Ended {
         /// The name of the server.
         name: String,
         /// The exit status.
         status: ExitStatus,
-        /// The end of its log.
+        /// The tail of the server's log.
         log: String,
     },
-    /// It was not ready in time. It was killed.
+    /// The process was not ready in time, and was killed.
     #[error("{name} was not ready after {} s; its log: {log}", READY_WITHIN.as_secs())]
     Late {
         /// The name of the server.
         name: String,
-        /// The end of its log.
+        /// The tail of the server's log.
         log: String,
     },
-    /// Its first line was not `ready <address>`. It was killed.
+    /// The process printed a first line other than `ready <address>`, and was killed.
     #[error("{name} should say `ready <address>` and said {line:?}")]
     Unclear {
         /// The name of the server.
@@ -80,8 +80,8 @@ impl ServerProcess {
     /// Starts `command` and waits until it is ready. Its standard error is appended to `log`.
     ///
     /// # Errors
-    /// It cannot be started, ends early, is not ready within [`READY_WITHIN`] or prints another
-    /// line. No process is left behind.
+    /// The process cannot be started, exits early, is not ready within [`READY_WITHIN`] or prints
+    /// an unexpected line. No process is left behind.
     pub async fn start(
         name: &str,
         mut command: Command,
@@ -113,29 +113,29 @@ impl ServerProcess {
         Err(ProcessError::Unclear { name: name.to_owned(), line })
     }
 
-    /// The address on which it listens.
+    /// The server's listen address.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Its process id.
+    /// The server's process id.
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Kills it with SIGKILL (or the equivalent of the system) and waits for its end.
+    /// Kills the server with SIGKILL (or the platform's equivalent) and waits for it to exit.
     ///
     /// # Errors
-    /// The system refuses, which is not expected for a child process.
+    /// An OS error, which is not expected for a child process.
     pub async fn kill(mut self) -> Result<ExitStatus, ProcessError> {
         self.child.start_kill().map_err(|error| system(&self.name, "killed", error))?;
         self.wait().await
     }
 
-    /// Lets it shut down gracefully. It is killed after twice [`GRACE`].
+    /// Shuts the server down gracefully, and kills it after twice [`GRACE`].
     ///
     /// # Errors
-    /// The system refuses, which is not expected for a child process.
+    /// An OS error, which is not expected for a child process.
     pub async fn stop(self) -> Result<ExitStatus, ProcessError> {
         let Self { name, mut child, lifeline, .. } = self;
         drop(lifeline);
@@ -151,8 +151,8 @@ impl ServerProcess {
     }
 }
 
-/// Reads the first line; empty at the end of the stream. Later output is read and dropped, so that
-/// the child never blocks on a full pipe.
+/// Reads the first line, which is empty at EOF. Later output is read and discarded, so that the
+/// child never blocks on a full pipe.
 async fn first_line(stdout: ChildStdout) -> io::Result<String> {
     let mut limited = BufReader::new(stdout.take(LONGEST_LINE));
     let mut line = String::new();

@@ -18,20 +18,20 @@ use crate::story::{Broken, Mishap, Story, Told};
 use crate::traffic::Traffic;
 use crate::zones::{Table, Zone};
 
-/// The maximum time until the cluster detects joined and failed nodes, and the load of each node.
+/// Timeout for the cluster to detect joined and failed nodes, and each node's load.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The timeout of a call of the stream: longer than the detection of a failed node takes.
+/// The timeout of each call in the steady traffic: longer than failure detection takes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The number of concurrent callers in the stream.
+/// The number of concurrent callers in the steady traffic.
 const CALLERS: usize = 4;
 
-/// The number of calls of the stream that must succeed before and after the kill.
+/// The number of calls that must succeed both before and after the kill.
 const MIN_SUCCESSES: u64 = 200;
 
-/// The maximum time to refuse a call without a request: far less than a request to a failed node
-/// takes.
+/// The maximum time to reject a call without sending a request: far less than a request to a failed
+/// node takes.
 const MAX_REFUSAL_TIME: Duration = Duration::from_millis(100);
 
 #[cfg(unix)]

@@ -31,10 +31,10 @@ impl Servers {
         Ok(Self { program: std::env::current_exe()?, role, running: BTreeMap::new() })
     }
 
-    /// Starts the servers in [`NAMES`], at the same time, and waits until all are ready.
+    /// Starts the servers in [`NAMES`] concurrently, and waits until all are ready.
     ///
     /// # Errors
-    /// One of them is not ready; the others are killed.
+    /// A server does not become ready; the others are killed.
     pub async fn start_all(&mut self) -> Result<(), ProcessError> {
         let [a, b, c] = NAMES;
         let started = tokio::try_join!(self.launch(a), self.launch(b), self.launch(c))?;
@@ -45,16 +45,16 @@ impl Servers {
     /// Starts the server `name` and waits until it is ready.
     ///
     /// # Errors
-    /// It is not ready.
+    /// The server does not become ready.
     pub async fn start(&mut self, name: &str) -> Result<&ServerProcess, ProcessError> {
         let server = self.launch(name).await?;
         Ok(self.running.entry(name.to_owned()).insert_entry(server).into_mut())
     }
 
-    /// Kills the server `name` with SIGKILL and waits for its end.
+    /// Kills the server `name` with SIGKILL and waits for it to exit.
     ///
     /// # Errors
-    /// It is not running.
+    /// The server is not running.
     pub async fn kill(&mut self, name: &str) -> Result<ExitStatus, ProcessError> {
         self.take(name)?.kill().await
     }
@@ -71,7 +71,7 @@ impl Servers {
         Ok(ended)
     }
 
-    /// The running servers and their names, in the order of the names.
+    /// The running servers and their names, sorted by name.
     pub fn running(&self) -> impl Iterator<Item = (&str, &ServerProcess)> {
         self.running.iter().map(|(name, server)| (name.as_str(), server))
     }

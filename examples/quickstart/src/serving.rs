@@ -26,7 +26,7 @@ pub async fn serve(name: &str, role: &Role, lifeline: &mut Lifeline) -> Result<(
     tracing_subscriber::registry().with(log).init();
     let node = Node::builder(name)
         .realm(&role.realm)
-        // With the same key after a restart, it is the same node.
+        // The stored key gives a restarted server the same node id.
         .identity(role.logs.join(format!("{name}.key")))
         .tag(TAG)
         .serve(Store::open(&role.data)?)

@@ -7,8 +7,8 @@ use tokio::process::Command;
 
 use crate::args::Role;
 
-/// A private directory, and a random realm and cookie. The directory is removed when this is
-/// dropped.
+/// A private directory, a random realm and a random cluster secret. The directory is removed on
+/// drop.
 #[derive(Debug)]
 pub struct Stage {
     dir: PathBuf,
@@ -42,8 +42,8 @@ impl Stage {
     }
 
     /// Sets the environment of `command`, so that it connects to the nodes of this run and does not
-    /// use the user's own nodes and files. The cookie is in the environment, since command lines
-    /// are visible to all users of the machine.
+    /// use the user's own nodes and files. The cluster secret is passed in the environment, because
+    /// command lines are visible to all users of the machine.
     pub fn admit(&self, command: &mut Command) {
         command.env("MACULA_CONFIG_DIR", &self.dir);
         command.env("MACULA_RUNTIME_DIR", self.dir.join(RUNTIME));
@@ -62,7 +62,7 @@ fn private_dir(path: &Path) -> io::Result<()> {
     std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700).create(path)
 }
 
-/// It has the access rights of the user's directory for temporary files.
+/// The directory inherits the permissions of the user's temporary directory.
 #[cfg(windows)]
 fn private_dir(path: &Path) -> io::Result<()> {
     std::fs::create_dir(path)

@@ -1,4 +1,4 @@
-//! Implements the contract with a table in memory.
+//! Implements the contract with an in-memory table.
 
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -24,14 +24,14 @@ impl Store {
     /// Loads the table in the file `data`. Blocks on disk I/O.
     ///
     /// # Errors
-    /// Those of [`Table::load`].
+    /// See [`Table::load`].
     pub fn open(data: impl Into<PathBuf>) -> Result<Self, LoadError> {
         let data = data.into();
         let table = Arc::new(Table::load(&data)?);
         Ok(Self { data, state: RwLock::new(State { table, revision: 1 }) })
     }
 
-    /// The current table. Later changes do not affect it.
+    /// A snapshot of the table, unaffected by later changes.
     pub fn table(&self) -> Arc<Table> {
         Arc::clone(&self.read().table)
     }

@@ -1,4 +1,4 @@
-//! A constant stream of calls, with statistics.
+//! Steady call traffic, with statistics.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep};
 
-/// The pause of a caller between two calls.
+/// A caller's delay between two calls.
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// The maximum number of stored error messages.
 const KEPT: usize = 3;
 
-/// Callers that make calls until [`Traffic::stop`]. They are stopped at once when this is dropped.
+/// Callers that make calls until [`Traffic::stop`]. They are aborted on drop.
 #[derive(Debug)]
 pub struct Traffic {
     callers: JoinSet<()>,
@@ -67,7 +67,7 @@ impl Traffic {
         lock(&self.tally).clone()
     }
 
-    /// Waits for running calls and returns the statistics of all.
+    /// Waits for in-flight calls and returns the final statistics.
     ///
     /// # Errors
     /// A call panicked.

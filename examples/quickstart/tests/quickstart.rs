@@ -98,8 +98,8 @@ fn quickstart_succeeds_with_another_data_file() {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stdout));
 }
 
-/// Starts a run, lets `end` stop the launcher when the servers run, and checks that all of them
-/// exit.
+/// Starts a run, calls `end` to stop the launcher once the servers are running, and checks that all
+/// servers exit.
 fn assert_servers_exit(end: impl FnOnce(&mut Child)) {
     let temp = tempfile::tempdir().unwrap();
     let mut launcher = quickstart(temp.path()).stdout(Stdio::piped()).spawn().unwrap();

@@ -1,5 +1,5 @@
-//! A service that is implemented by plugins and reconfigured while it runs: `cargo run -p examples
-//! --bin calculator`.
+//! A service that is implemented by plugins and reconfigured at run time:
+//! `cargo run -p examples --bin calculator`.
 
 use std::fmt;
 
@@ -83,12 +83,12 @@ impl Plugin for Knows {
             (Number::Whole(left), Number::Whole(right)) => Number::Whole((self.1)(left, right)),
             (left, right) => Number::Real((self.2)(left.real(), right.real())),
         };
-        // The type must be that in the `Ok` of the method.
+        // The type must match the method's `Ok` type.
         call.answer(answer).map_err(|wrong| Refusal::Failed(wrong.to_string()))
     }
 }
 
-/// Logs each call, and refuses divisions by zero.
+/// Logs each call, and rejects division by zero.
 struct Guard;
 
 impl Plugin for Guard {

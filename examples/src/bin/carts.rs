@@ -1,7 +1,9 @@
-//! A keyed service: one shopping cart for each user, with a file as its database. Run
-//! `cargo run -p examples --bin carts -- web-1` in three terminals of one machine, each with another
-//! name. Then fill carts with `nebula call --key ada Cart.add tea`, and see where they are with
-//! `nebula keys Cart`. End or kill that terminal, and the cart goes on in another one with its items.
+//! A keyed service: one shopping cart actor per user, with a file as its database.
+//!
+//! Run `cargo run -p examples --bin carts -- web-1` in three terminals on one machine, each with a
+//! different name. Then fill carts with `nebula call --key ada Cart.add tea`, and see where they
+//! are active with `nebula keys Cart`. Stop or kill a cart's node, and the cart is reactivated on
+//! another node with its items.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
@@ -43,7 +45,7 @@ impl Cart for ShoppingCart {
         let (file, version, line) = (CartFile::of(&self.user), self.items.len(), item.clone());
         let saved = spawn_blocking(move || file.append(version, &line)).await;
         if let Err(error) = saved.map_err(io::Error::from).flatten() {
-            // The file may have more than this object knows. The next call loads it again.
+            // The file may be ahead of this actor's state. The next call reloads it.
             self.user.discard();
             return Err(Status::service_not_available(error.to_string()));
         }
@@ -60,7 +62,7 @@ impl Cart for ShoppingCart {
     }
 }
 
-/// The database of one cart: a line for each item. The number of lines is its version.
+/// The database of one cart: one line per item. The line count is the cart's version.
 struct CartFile(PathBuf);
 
 impl CartFile {
@@ -68,7 +70,7 @@ impl CartFile {
         std::env::temp_dir().join("nebula-example").join("carts")
     }
 
-    /// A key is any text of a caller, so it is not used as a path.
+    /// A key is an arbitrary string from a caller, so it is not used as a path.
     fn of(user: &Key) -> Self {
         Self(Self::folder().join(blake3::hash(user.as_str().as_bytes()).to_hex()))
     }
@@ -77,7 +79,7 @@ impl CartFile {
         Ok(self.open()?.1)
     }
 
-    /// Adds an item, unless another object of this cart has saved since this one was loaded.
+    /// Appends an item, unless another actor for this cart has saved since this actor was loaded.
     fn append(&self, version: usize, item: &str) -> io::Result<()> {
         let (mut file, items) = self.open()?;
         if items.len() != version {
@@ -87,7 +89,7 @@ impl CartFile {
         file.sync_data()
     }
 
-    /// Locks the file and reads it. A line that a crash or a full disk has cut off is removed.
+    /// Locks and reads the file. Removes a torn line left by a crash or a full disk.
     fn open(&self) -> io::Result<(File, Vec<String>)> {
         let mut file = File::options().read(true).append(true).create(true).open(&self.0)?;
         file.lock()?;

@@ -1,5 +1,5 @@
-//! A chat for terminals. Run this in two or three terminals of one machine, each with another name:
-//! `cargo run -p examples --bin chat -- ada lobby`. Ctrl-C, or the end of the input, leaves.
+//! A terminal chat. Run this in two or three terminals on one machine, each with a different name:
+//! `cargo run -p examples --bin chat -- ada lobby`. Leave with Ctrl-C or EOF.
 
 use std::io::BufRead;
 
@@ -25,7 +25,7 @@ async fn main() -> nebula::Result<()> {
         eprintln!("write your name and a room: cargo run -p examples --bin chat -- ada lobby");
         std::process::exit(2);
     };
-    // The nodes of one realm on this machine find each other.
+    // Nodes of the same realm on this machine discover each other.
     let node = Node::builder(name).realm("chat").start().await?;
     let messages = node.subscribe::<Message>().key(room).from_others().await?;
     tokio::spawn(print_messages(messages));
@@ -38,7 +38,7 @@ async fn main() -> nebula::Result<()> {
                 println!("({error})");
             }
         }
-        // Sends what is not sent yet, and leaves the cluster.
+        // Flushes pending events and leaves the cluster.
         node.shutdown().await
     };
     tokio::select! {
@@ -47,13 +47,13 @@ async fn main() -> nebula::Result<()> {
     }
 }
 
-/// Prints what others write.
+/// Prints messages from other users.
 async fn print_messages(mut messages: Subscription<Message>) {
     while let Some(message) = messages.next().await {
         match message {
-            // `Safe` escapes control characters, which could change the terminal.
+            // `Safe` escapes control characters, which could manipulate the terminal.
             Ok(message) => println!("{}: {}", Received::publisher(&message), Safe(&message.text)),
-            // Says how many messages were lost here, and why.
+            // Reports how many messages were lost at this point, and why.
             Err(missed) => println!("({missed})"),
         }
     }
@@ -68,7 +68,7 @@ async fn print_people(node: Node) {
     }
 }
 
-/// The lines of the standard input. They are read on a thread, because reading blocks.
+/// The lines of standard input, read on a separate thread because reading blocks.
 fn typed_lines() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(1);
     std::thread::spawn(move || {

@@ -1,12 +1,12 @@
-//! Copies files from other nodes. One terminal offers a folder, and others fetch files from it:
+//! Copies files between nodes. One terminal serves a folder, and others fetch files from it:
 //!
 //! ```text
 //! cargo run --release -p examples --bin copy -- serve /srv/images
 //! cargo run --release -p examples --bin copy -- get disk.iso /tmp/disk.iso
 //! ```
 //!
-//! Two nodes may serve the same folder, or copies of it. If the one that sends a file is killed, the
-//! other one goes on at the same byte.
+//! Two nodes may serve the same folder, or copies of it. If the sending node is killed, the
+//! transfer resumes on the other node at the same offset.
 
 use std::io::{IsTerminal, stderr};
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ struct Folder(PathBuf);
 
 impl Folder {
     fn path(&self, name: &str) -> Result<PathBuf, String> {
-        // They differ if the name contains a folder, and if it is `..`.
+        // The two differ if the name contains a directory or is `..`.
         if Path::new(name).file_name() != Some(name.as_ref()) {
             return Err(format!("`{name}` is not the name of a file: write it without a folder"));
         }
@@ -82,13 +82,13 @@ impl Files for Folder {
 /// Fetches a file, and returns its checksum.
 async fn get(files: &FilesClient, name: &str, to: &Path) -> nebula::Result<String> {
     let size = files.size(name.into()).await?.max(1);
-    // A file beside the target, which is deleted unless it gets that name at the end.
+    // A temporary file next to the target, deleted unless it is renamed to the target at the end.
     let part = to.with_added_extension(format!("{}.part", std::process::id()));
     let file = File::create(&part).await;
     let mut file = file.map_err(|error| Error::msg(format!("{}: {error}", part.display())))?;
     let part = TempPath::try_from_path(part)?;
     let mut hasher = blake3::Hasher::new();
-    // In a terminal, the progress is one line that changes. Elsewhere, each tenth has a line.
+    // In a terminal, progress is updated in place. Otherwise a line is printed every 10%.
     let (step, end) = if stderr().is_terminal() { (1, "\x1b[K\r") } else { (10, "\n") };
     let (mut done, mut shown, began) = (0, 0, Instant::now());
     let mut content = files.read(name.into(), done).reply().await?;
@@ -105,7 +105,7 @@ async fn get(files: &FilesClient, name: &str, to: &Path) -> nebula::Result<Strin
                     eprint!("{}: {done} bytes, {percent} %, {speed:.0} MB/s{end}", content.node);
                 }
             }
-            // The node has stopped or is lost, so another one sends the rest.
+            // The node has stopped or is unreachable, so resume from another node.
             Err(CallError::Disconnected(_)) => {
                 content = files.read(name.into(), done).reply().await?;
             }
@@ -123,7 +123,7 @@ async fn get(files: &FilesClient, name: &str, to: &Path) -> nebula::Result<Strin
 }
 
 async fn run(args: &[&str]) -> nebula::Result<()> {
-    // The nodes of one realm on this machine find each other.
+    // Nodes of the same realm on this machine discover each other.
     let node = Node::builder(format!("copy-{}", std::process::id())).realm("copy");
     match args {
         ["serve", folder] if Path::new(folder).is_dir() => {
@@ -132,7 +132,7 @@ async fn run(args: &[&str]) -> nebula::Result<()> {
             node.run_until_signal().await
         }
         ["get", name, to] => {
-            // Like `cp`, this takes a folder too.
+            // As with `cp`, the target may be a folder.
             let to = Path::new(to);
             let to = &if to.is_dir() { to.join(name) } else { to.into() };
             let node = node.start().await?;
@@ -159,7 +159,7 @@ async fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let Err(error) = run(&args).await else { return ExitCode::SUCCESS };
-    // `Safe` escapes control characters, which could change the terminal.
+    // `Safe` escapes control characters, which could manipulate the terminal.
     eprintln!("{}", Safe(&error.to_string()));
     ExitCode::FAILURE
 }

@@ -1,8 +1,9 @@
 //! A server for `hello_client` in another terminal: `cargo run -p examples --bin hello_server`.
-//! Ctrl-C ends it.
+//! Stop it with Ctrl-C.
 //!
-//! For two machines give both the same `MACULA_COOKIE`, the server an address to listen on
-//! (`hello_server 0.0.0.0:9443`), and the client the server's (`hello_client Ada 10.0.0.1:9443`).
+//! To use two machines, set the same cluster secret in `MACULA_COOKIE` on both, give the server a
+//! listen address (`hello_server 0.0.0.0:9443`), and give the client the server's address
+//! (`hello_client Ada 10.0.0.1:9443`).
 
 use examples::greeter::{Greeter, REALM};
 use nebula::prelude::*;

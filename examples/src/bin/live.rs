@@ -39,14 +39,14 @@ async fn main() -> nebula::Result<()> {
     };
     let address = listener.local_addr()?;
 
-    // The nodes of one realm on this machine find each other.
+    // Nodes of the same realm on this machine discover each other.
     let node = Node::builder(format!("live-{}", address.port())).realm("live").start().await?;
     let app = Router::new()
         .route("/", get(Html(include_str!("live.html"))))
         .route("/events", get(events).post(publish))
         .with_state(node.clone());
     println!("open http://{address}; Ctrl-C ends it");
-    // The requests that run at the end need the node, so it is shut down after them.
+    // In-flight requests need the node, so the node shuts down after the requests drain.
     serve(listener, app, node.until_signal()).await?;
     node.shutdown().await
 }
@@ -57,7 +57,7 @@ async fn publish(State(node): State<Node>, Json(note): Json<Note>) -> Result<(),
     Ok(())
 }
 
-/// Sends all events to a page, which has a subscription of its own until it is closed.
+/// Streams all events to a page, which has its own subscription until it is closed.
 async fn events(State(node): State<Node>) -> Result<impl IntoResponse, Failure> {
     let notes = node.subscribe::<Note>().await.map_err(failure)?;
     let events = notes.map(|note| match note {
@@ -65,13 +65,13 @@ async fn events(State(node): State<Node>) -> Result<impl IntoResponse, Failure> 
             let from = Received::publisher(&note).to_string();
             sse::Event::default().json_data((from, &note.text))
         }
-        // A page that reads too slowly loses the oldest events, and is told how many.
+        // A page that lags loses the oldest events, and receives a count of the lost events.
         Err(missed) => Ok(sse::Event::default().event("missed").data(missed.to_string())),
     });
     Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }
 
-/// The status and the text of a response.
+/// The status and body of a response.
 type Failure = (StatusCode, String);
 
 fn failure(error: impl ToString) -> Failure {

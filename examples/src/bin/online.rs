@@ -1,6 +1,8 @@
-//! Shows who is online. Run this in three terminals of one machine, each with another name:
-//! `cargo run -p examples --bin online -- ada`. Each prints who is there, and serves a web page that
-//! shows the same. When one of them ends or is killed, the others print who has left.
+//! Presence: shows who is online.
+//!
+//! Run this in three terminals on one machine, each with a different name:
+//! `cargo run -p examples --bin online -- ada`. Each process prints who is online, and serves a web
+//! page that shows the same. When a process exits or is killed, the others print who has left.
 
 use std::net::SocketAddr;
 
@@ -17,8 +19,8 @@ use nebula::shared::{Change, Key, Presence};
 use nebula_gateway::serve;
 use tokio::net::TcpListener;
 
-/// The people who are there, by name. Each of their terminals and pages has an entry, which says where
-/// it is.
+/// The users who are online, by name. Each of a user's terminals and pages has an entry with its
+/// location.
 const ONLINE: Key<Presence<String, String>> = Key::new("online");
 
 #[tokio::main]
@@ -33,7 +35,7 @@ async fn main() -> nebula::Result<()> {
             std::process::exit(2);
         }
     };
-    // Listens on the first of these ports that is free.
+    // Listens on the first free port in this range.
     let to_address = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let addresses: Vec<_> = ports.clone().map(to_address).collect();
     let listener = match TcpListener::bind(addresses.as_slice()).await {
@@ -45,10 +47,10 @@ async fn main() -> nebula::Result<()> {
     };
     let address = listener.local_addr()?;
 
-    // The nodes of one realm on this machine find each other.
+    // Nodes of the same realm on this machine discover each other.
     let node = Node::builder(format!("online-{}", address.port())).realm("online").start().await?;
     let online = node.shared(ONLINE);
-    // The person is there until this is dropped, or the process ends.
+    // The user is online until this guard is dropped or the process exits.
     let _here = online.track(name, format!("terminal on {}", node.name()))?;
     println!("open http://{address}; Ctrl-C or `kill -9 {}` ends it", std::process::id());
     tokio::spawn(print_changes(online));
@@ -57,16 +59,16 @@ async fn main() -> nebula::Result<()> {
         .route("/", get(Html(include_str!("online.html"))))
         .route("/events/@{name}", get(events))
         .with_state(node.clone());
-    // The requests that run at the end need the node, so it is shut down after them.
+    // In-flight requests need the node, so the node shuts down after the requests drain.
     serve(listener, app, node.until_signal()).await?;
     node.shutdown().await
 }
 
-/// Prints who is there, and then each change.
+/// Prints who is online, and then each change.
 async fn print_changes(online: Presence<String, String>) {
     let mut changes = online.watch();
     while let Some(change) = changes.next().await {
-        // `Safe` escapes control characters, which could change the terminal.
+        // `Safe` escapes control characters, which could manipulate the terminal.
         match change {
             Change::Put(name, places) => {
                 println!("{} is here: {}", Safe(&name), Safe(&places.join(", ")));
@@ -76,7 +78,8 @@ async fn print_changes(online: Presence<String, String>) {
     }
 }
 
-/// Sends who is there, and then each change, to a page. Its visitor is there until the page is closed.
+/// Streams who is online, and then each change, to a page. The visitor is online until the page is
+/// closed.
 async fn events(
     State(node): State<Node>,
     Path(name): Path<String>,

@@ -1,4 +1,4 @@
-//! The package `quickstart` by its former name.
+//! Runs the `quickstart` package under its former name.
 
 use std::process::ExitCode;
 

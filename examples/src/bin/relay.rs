@@ -1,9 +1,12 @@
-//! A relay for nodes behind NATs and firewalls. Run it on a machine that all of them can reach, with the address at
-//! which they do: `cargo run --release -p examples --bin relay -- 203.0.113.7:9443`. It prints what to set for the others.
-//! Ctrl-C ends it. It also listens for TCP, for nodes in networks without UDP: at port 443 if it may, else at its own port.
+//! A relay for nodes behind NATs and firewalls.
 //!
-//! The realm is `default` unless `NODE__REALM` says another one. A second relay joins with `MACULA_SEEDS` set to the
-//! address of the first.
+//! Run it on a machine that all nodes can reach, and pass the address at which they reach it:
+//! `cargo run --release -p examples --bin relay -- 203.0.113.7:9443`. It prints the settings for
+//! the other nodes. Stop it with Ctrl-C. For nodes in networks without UDP, the relay also listens
+//! on TCP: on port 443 if permitted, otherwise on its own port.
+//!
+//! The realm is `default` unless `NODE__REALM` overrides it. A second relay joins with
+//! `MACULA_SEEDS` set to the address of the first.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 

@@ -2,7 +2,8 @@
 //! replicas`.
 //!
 //! A restarted replica has missed writes. It first accepts new writes, then copies the entries of
-//! the others, and only then serves reads. docs/guide/shared-state.md says why no write is lost.
+//! the other replicas, and only then serves reads. docs/guide/shared-state.md explains why no write
+//! is lost.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,7 @@ use nebula::prelude::*;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-/// Orders the writes of an item equally on all replicas.
+/// Orders the writes to an item identically on all replicas.
 type Version = (u64, String);
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -99,7 +100,8 @@ async fn replica(name: &str) -> nebula::Result<(Node, Table)> {
     // This replica receives new writes from here on, and the copy contains all earlier ones.
     copy(&node, &table).await;
     node.serve(Shelf { node: node.clone(), table: table.clone() }).await?;
-    // A write that began before this node was known is missing, and is in a later copy.
+    // A write that started before this node was discovered is missed, and arrives with a later
+    // copy.
     tokio::spawn({
         let (node, table) = (node.clone(), table.clone());
         async move {

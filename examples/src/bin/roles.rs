@@ -1,4 +1,4 @@
-//! A program for several kinds of nodes, and a build that contains only one of them:
+//! One program for several node roles, and a build that contains only one role:
 //!
 //! ```text
 //! cargo run -p examples --bin roles
@@ -12,7 +12,7 @@ use nebula::nodes::NodeName;
 use nebula::prelude::*;
 use nebula::{Roles, on_nodes, roles};
 
-// The nodes in the file, checked at compile time: unknown names are errors.
+// The nodes in the file are checked at compile time, so unknown names are errors.
 nebula::topology!(mod cluster = "nebula.toml");
 
 const ROLES: Roles = roles![db, web];

@@ -1,15 +1,16 @@
-//! A server for containers and system services: the environment sets it up, and health checks ask it over HTTP. The folder
-//! `deploy/` has an image, manifests for Kubernetes and a systemd unit for it.
+//! A server for containers and system services, configured through the environment, with HTTP
+//! health checks. The `deploy/` folder has an image, Kubernetes manifests and a systemd unit for
+//! it.
 //!
 //! | variable | meaning | default |
 //! |---|---|---|
-//! | `HOSTNAME` | name of the node; containers have it | `server` |
+//! | `HOSTNAME` | node name; set in containers | `server` |
 //! | `NODE__LISTEN`, `NODE__REALM`, … | [configuration](../../../docs/guide/configuration.md#environment-variables) of the node | |
-//! | `MACULA_COOKIE`, `MACULA_SEEDS` | the cookie, and nodes to join by | |
+//! | `MACULA_COOKIE`, `MACULA_SEEDS` | cluster secret and seeds | |
 //! | `PROBES` | address for `/live`, `/ready` and `/metrics` | `127.0.0.1:8081` |
-//! | `VOTERS` | names of the nodes that vote on locks, this one among them, separated by commas | it does not vote |
-//! | `VOTES` | directory of the voter | `votes` |
-//! | `RUST_LOG` | what is logged | `info` |
+//! | `VOTERS` | comma-separated names of the Raft voters, including this node | not a voter |
+//! | `VOTES` | data directory of the voter | `votes` |
+//! | `RUST_LOG` | log filter | `info` |
 
 use std::env;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -47,7 +48,7 @@ async fn main() -> nebula::Result<()> {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt().with_env_filter(filter).init();
     let name = env::var("HOSTNAME").unwrap_or_else(|_| "server".to_owned());
-    // A port that is taken is known before the node joins.
+    // Bind first, so that a port conflict is detected before the node joins.
     let probes = env::var("PROBES").unwrap_or_else(|_| "127.0.0.1:8081".to_owned());
     let failed = |error| nebula::Error::msg(format!("PROBES={probes}: {error}"));
     let probes = listen(&probes).await.map_err(failed)?;
@@ -68,7 +69,7 @@ async fn main() -> nebula::Result<()> {
     node.run_until_signal().await
 }
 
-/// Like a node, takes `[::]` for `0.0.0.0` on a kernel without IPv6.
+/// Falls back from `[::]` to `0.0.0.0` on a kernel without IPv6, as a node does.
 async fn listen(addr: &str) -> std::io::Result<TcpListener> {
     let listener = TcpListener::bind(addr).await;
     match addr.parse() {
@@ -80,10 +81,11 @@ async fn listen(addr: &str) -> std::io::Result<TcpListener> {
 }
 
 fn record_metrics() -> Result<PrometheusHandle, BuildError> {
-    // Without buckets a histogram is exported as quantiles, which cannot be added up over nodes.
+    // Without buckets a histogram is exported as quantiles, which cannot be aggregated across
+    // nodes.
     let seconds = [0.0001, 0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 1.0, 10.0];
     let metrics = PrometheusBuilder::new().set_buckets(&seconds)?.install_recorder()?;
-    // Times pile up until somebody sorts them into the buckets.
+    // Samples accumulate until upkeep drains them into the buckets.
     let upkeep = metrics.clone();
     tokio::spawn(async move {
         loop {

@@ -1,7 +1,9 @@
-//! A service that runs on one of three nodes. Run this in three terminals of one machine, with the
-//! numbers 1, 2 and 3: `cargo run -p examples --bin singleton -- 1`. Each calls the service once a
-//! second. End or kill the terminal where it runs, and another one takes over within seconds, with a
-//! greater token.
+//! A singleton service that runs on one of three nodes.
+//!
+//! Run this in three terminals on one machine, with the numbers 1, 2 and 3:
+//! `cargo run -p examples --bin singleton -- 1`. Each node calls the service once a second. Stop or
+//! kill the node that runs the service, and another node takes over within seconds, with a higher
+//! fencing token.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,7 +30,7 @@ struct Counter {
 
 impl Tickets for Counter {
     async fn next(&self, cx: &Context) -> String {
-        // Each node that takes over has a greater token, so no ticket is given out twice.
+        // Each node that takes over has a higher fencing token, so no ticket is issued twice.
         let token = cx.extension::<FencingToken>().map_or(0, |token| token.get());
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         format!("ticket {token}-{number} from {}", self.node)
@@ -46,7 +48,8 @@ async fn main() -> nebula::Result<()> {
     let tickets = Counter { node: name, last: Default::default() };
     let node = Node::builder(*name).realm("singleton").serve(tickets).start().await?;
 
-    // Each of the three decides with the others who runs it. A file remembers what it has decided.
+    // All three nodes are Raft voters, which decide where the service runs. Each persists its votes
+    // on disk.
     let votes = std::env::temp_dir().join("nebula-example").join(name);
     let voter = Voter::new(votes).among(NODES).start_on(&node).await?;
     println!("{name} runs; Ctrl-C or `kill -9 {}` ends it", std::process::id());

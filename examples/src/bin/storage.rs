@@ -105,7 +105,7 @@ async fn main() -> nebula::Result<()> {
     // Deactivated and activated again, with the same values.
     services[1].deactivate("new memory").await?;
     services[1].activate("it is in").await?;
-    // Called from its own node, which knows at once that the service is active again.
+    // Called from the node that hosts the service, which knows immediately that it is active again.
     let kept = StorageClient::new(&nodes[1]).get("capital".into()).to(nodes[1].id()).await?;
     println!("s2 still has {kept:?}");
 

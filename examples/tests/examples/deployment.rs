@@ -1,4 +1,4 @@
-//! Runs examples as they are deployed: as the first process of a container, and behind a load balancer.
+//! Runs examples as they are deployed: as PID 1 of a container, and behind a load balancer.
 
 #![cfg(target_os = "linux")]
 
@@ -16,7 +16,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Only a failure takes so long.
+/// A timeout that only a failure reaches.
 const PATIENCE: Duration = Duration::from_secs(60);
 const COOKIE: &str = "of this test alone";
 
@@ -42,7 +42,7 @@ async fn first_process_of_a_container_shuts_down_when_a_signal_comes_during_its_
     assert!(made.status.success(), "cannot create a PID namespace: {made:?}");
     let check = async |path: &str, args: &[&str], stop: Signal| {
         let home = tempfile::tempdir().unwrap();
-        // The start waits for this seed, which never answers.
+        // Startup waits for this seed, which never responds.
         let seed = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let mut command = program("unshare", home.path());
         command.args(CONTAINER).arg(path).args(args).env("PROBES", "127.0.0.1:0");
@@ -72,7 +72,8 @@ async fn start(path: &str, home: &Path, at: SocketAddr) -> Child {
     child
 }
 
-/// Restarts two processes of an example in turn, while clients send this `POST`, which nginx does not repeat.
+/// Restarts two processes of an example in turn, while clients send this `POST`, which nginx does
+/// not retry.
 async fn restart_under_load(name: &str, path: &str, home: &Path, (target, body): (&str, &str)) {
     let reserved = [(); 2].map(|()| reserve_address());
     let addresses = reserved.each_ref().map(|(at, _)| *at);
@@ -99,7 +100,8 @@ async fn restart_under_load(name: &str, path: &str, home: &Path, (target, body):
     }
     let restarts = async {
         for (server, at) in servers.iter_mut().zip(addresses) {
-            // At the second restart, nginx has left the first server out for 10 s.
+            // By the second restart, the 10 s for which nginx excludes the first server have
+            // passed.
             sleep(Duration::from_secs(if at == addresses[0] { 1 } else { 12 })).await;
             signal(server.id().unwrap(), Signal::TERM);
             assert_eq!(server.wait().await.unwrap().code(), Some(0));

@@ -40,7 +40,7 @@ fn node(name: &str) -> NodeBuilder {
     Node::builder(name).realm("upgrade").config_env("NODE")
 }
 
-/// Calls until a signal comes. Prints each failure, and the first answer of each process.
+/// Calls until a signal arrives. Prints each failure, and the first reply from each process.
 async fn keep_calling<T: Debug>(
     node: &Node,
     call: impl AsyncFn() -> Result<FullReply<T>, CallError>,

@@ -24,7 +24,7 @@ pub struct Parcel {
 #[derive(Debug, Deserialize, Serialize)]
 pub struct Quote {
     pub cents: u64,
-    /// New. It is `None` if an old server has answered.
+    /// New. `None` if an old server replied.
     pub days: Option<u8>,
 }
 

@@ -55,7 +55,7 @@ fn no_call_of_either_version_fails_when_servers_are_upgraded_one_by_one() {
         answers(name, "Some(3)");
     }
 
-    // A caller ends with the status 0 only if none of its calls has failed.
+    // A caller exits with status 0 only if none of its calls failed.
     old.stop();
     new.stop();
     servers.iter_mut().for_each(|(_, server)| server.stop());

@@ -16,10 +16,10 @@ pub struct Book {
 }
 
 impl Book {
-    /// Opens `<dir>/<name>.log` to append to it.
+    /// Opens `<dir>/<name>.log` for appending.
     ///
     /// # Errors
-    /// The system refuses the directory or the file.
+    /// The directory cannot be created or the file cannot be opened.
     pub fn open(dir: &Path, name: &str) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
         let log =
@@ -28,7 +28,7 @@ impl Book {
     }
 
     fn executed(&self, method: &str, call: u64) -> u64 {
-        // The line is written at once, so it is complete or missing, whenever the process is
+        // A single write, so the line is either complete or missing, whenever the process is
         // killed.
         (&*self.log).write_all(format!("{method} {call}\n").as_bytes()).expect("a writable log");
         call * 2

@@ -1,4 +1,4 @@
-//! The contract of the servers, with idempotent methods and others.
+//! The servers' contract, with idempotent and non-idempotent methods.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub trait Ledger {
     async fn reversed(&self, bytes: Vec<u8>) -> Vec<u8>;
 }
 
-/// The method's own error.
+/// The method's application error.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error("{amount} is more than there is")]
 pub struct Overdrawn {
@@ -59,7 +59,7 @@ pub struct Overdrawn {
 pub struct Who {
     /// The name of the book.
     pub name: String,
-    /// The process.
+    /// The process id.
     pub pid: u32,
     /// The name of the calling node, if it is known.
     pub caller: Option<String>,

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
-/// Numbers that depend only on the seed. This is Knuth's generator: they must be mixed, not
-/// unpredictable.
+/// A seeded PRNG: Knuth's linear congruential generator. The numbers must be well mixed, but need
+/// not be unpredictable.
 #[derive(Clone, Debug, Default)]
 pub struct Draw(pub u64);
 
@@ -11,7 +11,7 @@ impl Draw {
         self.next() % end
     }
 
-    /// Returns a duration between the two.
+    /// Returns a duration between `from` and `to`.
     pub fn between(&mut self, from: Duration, to: Duration) -> Duration {
         from + (to - from).mul_f64(self.next() as f64 / (1_u64 << 31) as f64)
     }

@@ -1,4 +1,4 @@
-//! Events that processes publish and log, and what their logs must show.
+//! Events that processes publish and log, and the invariants that their logs must satisfy.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 #[event]
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Tick {
-    /// When its publishing process started, in nanoseconds.
+    /// The start time of the publishing process, in nanoseconds.
     pub started: u64,
-    /// Counted from zero in each process.
+    /// The sequence number, from zero in each process.
     pub number: u64,
 }
 
@@ -36,10 +36,11 @@ pub struct Order {
 pub struct EventLog(Arc<File>);
 
 impl EventLog {
-    /// Begins a log for this process, which started at this time. A restarted node has a log of its own.
+    /// Creates the log of this process, which started at `started`. A restarted node gets a new
+    /// log.
     ///
     /// # Errors
-    /// The system refuses the directory or the file.
+    /// The directory or the file cannot be created.
     pub fn begin(dir: &Path, name: &str, started: u64) -> io::Result<Self> {
         let dir = dir.join("events");
         fs::create_dir_all(&dir)?;
@@ -50,7 +51,7 @@ impl EventLog {
         (&*self.0).write_all(format!("{line}\n").as_bytes()).expect("a disk with room");
     }
 
-    /// Publishes an order for the workers of a group, and logs what it is told of it.
+    /// Publishes an order to the workers of a group, and logs the reported outcome.
     pub async fn publish_order(&self, node: &Node, order: Order, timeout: Duration) {
         let Order { started, number } = order;
         let published = node.publish(order).acknowledged().timeout(timeout).await;
@@ -64,7 +65,7 @@ impl EventLog {
         });
     }
 
-    /// Publishes an event for all subscribers, and logs how many of them have it.
+    /// Publishes an event to all subscribers, and logs how many acknowledged it.
     pub async fn publish_tick(&self, node: &Node, tick: Tick, timeout: Duration) {
         let Tick { started, number } = tick;
         let published = node.publish(tick).acknowledged().timeout(timeout).await;
@@ -74,7 +75,7 @@ impl EventLog {
         });
     }
 
-    /// Works on orders, and logs them.
+    /// Handles orders as a worker, and logs them.
     ///
     /// # Errors
     /// The node has stopped.
@@ -110,13 +111,13 @@ impl EventLog {
 pub struct EventCounts {
     /// Events that subscribers received.
     pub received: u64,
-    /// Events that they were told to have missed.
+    /// Events that were reported to subscribers as missed.
     pub missed: u64,
-    /// Events that were not acknowledged by all, since a subscriber was about to leave.
+    /// Events that not all subscribers acknowledged, because a subscriber was about to leave.
     pub untold: u64,
     /// Orders that a worker handled.
     pub worked: u64,
-    /// Orders of which the publisher does not know whether a worker handled them.
+    /// Orders for which the publisher does not know whether a worker handled them.
     pub unknown: u64,
 }
 
@@ -125,16 +126,16 @@ pub struct EventCounts {
 struct LastTick {
     started: u64,
     number: u64,
-    /// What was missed since.
+    /// The number of events missed since then.
     missed: u64,
 }
 
 /// Reads the logs of all processes, and counts what they contain.
 ///
 /// # Panics
-/// If a subscriber received an event twice or out of order, or missed one between two others without
-/// being told; if one that has acknowledged an event did not receive it; if an order was handled twice; or if a publisher
-/// was told something wrong.
+/// If a subscriber received an event twice or out of order, or had an unreported gap between two
+/// events; if a subscriber acknowledged an event but did not receive it; if an order was handled
+/// twice; or if a publisher got an incorrect outcome.
 pub fn check_event_logs(dir: &Path) -> EventCounts {
     let mut counts = EventCounts::default();
     let (mut orders, mut worked) = (BTreeMap::new(), BTreeMap::<_, u32>::new());
@@ -144,7 +145,7 @@ pub fn check_event_logs(dir: &Path) -> EventCounts {
         let name = path.display();
         let text = fs::read_to_string(&path).expect("text");
         let mut last = BTreeMap::<&str, LastTick>::new();
-        // A last line without an end was cut off.
+        // A last line without a newline is a torn write.
         for line in text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')) {
             let words: Vec<_> = line.split(' ').collect();
             let number = |at: usize| words[at].parse::<u64>().expect("a number");

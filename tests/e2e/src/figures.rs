@@ -6,28 +6,27 @@ use std::time::Duration;
 pub struct Figures(Vec<Duration>);
 
 impl Figures {
-    /// Creates figures from durations in any order.
+    /// Collects durations in any order.
     pub fn of(times: impl IntoIterator<Item = Duration>) -> Self {
         let mut times: Vec<_> = times.into_iter().collect();
         times.sort_unstable();
         Self(times)
     }
 
-    /// Returns the duration that this share, in thousandths, does not exceed; zero without
-    /// durations.
+    /// Returns the quantile `share`, given in thousandths; zero if there are no durations.
     pub fn permille(&self, share: usize) -> Duration {
         let within = (self.0.len() * share).div_ceil(1000).max(1);
         self.0.get(within - 1).or(self.0.last()).copied().unwrap_or_default()
     }
 
-    /// Returns the longest duration; zero without durations.
+    /// Returns the longest duration; zero if there are none.
     pub fn longest(&self) -> Duration {
         self.permille(1000)
     }
 }
 
-/// Prints a row of the table of figures: its number in that table, the property, the target, the
-/// measured value, and the size of the sample.
+/// Prints a row of the measurement table: row number, property, target, measured value and sample
+/// size.
 pub fn row(
     number: u8,
     property: &str,

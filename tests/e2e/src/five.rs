@@ -11,12 +11,12 @@ use crate::{Gate, Process, Relay, ReplicaClient, Site, home};
 
 /// Five servers that serve replicas, and a client in this process, under one topology.
 ///
-/// Behind a [`Relay`], each of the six can be reached only through its door.
+/// With a [`Relay`], each of the six nodes is reachable only through its own relay socket.
 #[derive(Debug)]
 pub struct Five {
     site: Site,
     relay: Option<Relay>,
-    /// The listen address of each server, and the announced address, if that is another one.
+    /// The listen address of each server, and its advertised address if that differs.
     homes: BTreeMap<&'static str, (SocketAddr, Option<SocketAddr>)>,
     servers: BTreeMap<&'static str, Process>,
     client: Node,
@@ -29,7 +29,7 @@ impl Five {
     /// The name of the client.
     pub const CLIENT: &str = "client";
 
-    /// Starts the servers and the client, and waits until each knows all others.
+    /// Starts the servers and the client, and waits until all have discovered each other.
     pub async fn start(site: Site, mut relay: Option<Relay>) -> Self {
         let mut homes = BTreeMap::new();
         for name in Self::NAMES.into_iter().chain([Self::CLIENT]) {
@@ -72,7 +72,7 @@ impl Five {
     /// Returns the relay.
     ///
     /// # Panics
-    /// If the network has none.
+    /// If the cluster has no relay.
     pub fn relay(&self) -> &Relay {
         self.relay.as_ref().expect("a relay")
     }
@@ -82,7 +82,7 @@ impl Five {
         &self.site
     }
 
-    /// Returns the gate at which the bodies of calls wait.
+    /// Returns the gate at which handlers wait.
     pub fn gate(&self) -> Gate {
         Gate::new(&self.dir())
     }
@@ -92,7 +92,7 @@ impl Five {
         &self.servers[name]
     }
 
-    /// Returns the names of the servers without these, in order.
+    /// Returns the sorted server names, except `names`.
     pub fn others(names: &[&str]) -> Vec<&'static str> {
         Self::NAMES.into_iter().filter(|name| !names.contains(name)).collect()
     }
@@ -119,12 +119,13 @@ impl Five {
         Self::NAMES.iter().map(|name| self.marks(name, mark, call)).sum()
     }
 
-    /// Waits until the client knows that exactly these servers serve.
+    /// Waits until the client sees exactly these servers as providers.
     pub async fn sees(&self, names: &[&str]) {
         until(&format!("the client sees {names:?}"), async || serving(&self.client) == names).await;
     }
 
-    /// Waits until each of the six knows that all five serve, and the client reaches all of them.
+    /// Waits until all six nodes see all five servers as providers, and the client reaches all of
+    /// them.
     pub async fn converges(&self) {
         self.sees(&Self::NAMES).await;
         until("everyone sees everyone", async || {

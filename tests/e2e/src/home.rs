@@ -1,15 +1,14 @@
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// The number of addresses that this process has taken.
+/// The number of addresses that this process has allocated.
 static HOMES: AtomicU8 = AtomicU8::new(0);
 
-/// Returns an address of this machine at which nothing else listens. On Linux the whole of
-/// 127.0.0.0/8 is this machine, so an address that contains the process id is used by no other
-/// process.
+/// Returns an unused local address. On Linux all of 127.0.0.0/8 is loopback, so no other process
+/// uses an address that contains this process's id.
 ///
 /// # Panics
-/// If this process has taken 250 of them, or the system refuses a socket.
+/// If this process has allocated 250 addresses, or a socket cannot be opened.
 pub fn home() -> SocketAddr {
     let [.., high, low] = std::process::id().to_be_bytes();
     let number = HOMES.fetch_add(1, Ordering::Relaxed);

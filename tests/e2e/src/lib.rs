@@ -1,25 +1,26 @@
 //! A cluster of real processes for failure tests, and an oracle that knows which calls really ran.
 //!
-//! [`Site`] is the realm, cookie and directory of one cluster. Its servers are [`Process`]es of the
-//! program `node`, which serve a [`Book`]. Each call that a book executes leaves a line in a file,
-//! which survives the process. [`Traffic`] makes calls and keeps their [`Outcome`]s, and
-//! [`Site::judge`] compares the two. [`Load`] makes calls at a steady rate, and [`Figures`] shows
-//! their durations.
+//! [`Site`] is the realm, cluster secret and directory of one cluster. Its servers are
+//! [`Process`]es of the `node` binary, which serve a [`Book`]. Each call that a book executes
+//! appends a line to a file, which survives the process. [`Traffic`] makes calls and records their
+//! [`Outcome`]s, and [`Site::judge`] compares the two. [`Load`] makes calls at a steady rate, and
+//! [`Figures`] reports their latency percentiles.
 //!
 //! [`Ops`] manage the ledger of a server that was started with [`Site::serve_version`].
 //!
-//! [`Members`] contains the member events that each process has received.
+//! [`Members`] contains the membership events that each process has received.
 //!
-//! [`event_log`] checks the logs of the program `events`, whose processes publish and subscribe.
+//! [`event_log`] checks the logs of the `events` binary, whose processes publish and subscribe.
 //!
-//! [`rolling`] has what the program of that name serves, whose processes are restarted one after the other.
+//! [`rolling`] has the services of the `rolling` binary, whose processes undergo a rolling restart.
 //!
-//! [`presence_log`] checks those of the program `presence`, whose processes have users who are online.
+//! [`presence_log`] checks the logs of the `presence` binary, whose processes have online users.
 //!
-//! [`lock_log`] has those of the program `locks`, whose processes take locks, and [`lock_rules`] checks them.
+//! [`lock_log`] has the logs of the `locks` binary, whose processes acquire locks, and
+//! [`lock_rules`] checks them.
 //!
-//! [`Five`] is a cluster of five servers, each with a [`Store`] too, for calls to several nodes.
-//! With a [`Relay`] between them their network can be cut.
+//! [`Five`] is a cluster of five servers for multicast calls, each of which also has a [`Store`]. A
+//! [`Relay`] between them can partition their network.
 
 mod book;
 mod clock;

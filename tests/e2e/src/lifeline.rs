@@ -3,10 +3,10 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-/// The time that a process has to leave after its parent has ended or closed the pipe.
+/// The time a process has to exit after its parent exits or closes the pipe.
 const GRACE: Duration = Duration::from_secs(20);
 
-/// The pipe from the parent. The system closes it when the parent ends, however it ends.
+/// The pipe from the parent. The OS closes it when the parent exits for any reason.
 #[derive(Debug)]
 pub struct Lifeline(oneshot::Receiver<()>);
 
@@ -15,12 +15,12 @@ impl Lifeline {
     /// it is doing.
     ///
     /// # Errors
-    /// The system refuses a thread.
+    /// The thread cannot be spawned.
     pub fn hold() -> io::Result<Self> {
         let (cut, closed) = oneshot::channel();
-        // A separate thread sees the end even while the runtime is stuck.
+        // A separate thread sees EOF even while the runtime is stalled.
         std::thread::Builder::new().name("lifeline".to_owned()).spawn(move || {
-            // An error counts as the end of the pipe.
+            // An error is treated as EOF.
             let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
             let _ = cut.send(());
             std::thread::sleep(GRACE);
@@ -29,9 +29,9 @@ impl Lifeline {
         Ok(Self(closed))
     }
 
-    /// Resolves when the parent has ended or closed the pipe.
+    /// Resolves when the parent has exited or closed the pipe.
     pub async fn closed(self) {
-        // The sender is dropped only when the thread ends, which means the same as a message.
+        // The sender is dropped only when the thread exits, which means the same as a message.
         let _ = self.0.await;
     }
 }

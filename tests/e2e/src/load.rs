@@ -8,11 +8,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::{Outcome, Site, Work};
 
-/// The interval at which calls are begun.
+/// The interval at which calls are started.
 const TICK: Duration = Duration::from_millis(5);
 
-/// Calls that begin at a steady rate, whether or not earlier ones have ended. A slow node therefore
-/// gets as many calls as a fast one.
+/// Open-loop load: calls start at a steady rate, whether or not earlier calls have finished. A slow
+/// node therefore gets as many calls as a fast one.
 #[derive(Debug)]
 pub struct Load {
     stop: Arc<AtomicBool>,
@@ -20,7 +20,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts calls of one node at this rate per second.
+    /// Starts making `rate` calls per second from one node.
     pub fn start(site: &Site, node: &Node, rate: u64, work: Work, timeout: Duration) -> Self {
         let stop = Arc::<AtomicBool>::default();
         let (site, node, stopped) = (site.clone(), node.clone(), Arc::clone(&stop));
@@ -47,7 +47,7 @@ impl Load {
         Self { stop, caller }
     }
 
-    /// Begins no more calls, waits for the running ones, and returns the results of all.
+    /// Stops making calls, waits for those in flight, and returns all outcomes.
     ///
     /// # Panics
     /// If a call panicked.

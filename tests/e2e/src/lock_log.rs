@@ -1,17 +1,17 @@
-//! What clients of locks write down: [`LockLog`].
+//! The operation history of lock clients: [`LockLog`].
 //!
-//! Each process of a client has a file of its own. It writes each line in one system call, so that the line survives
-//! SIGKILL. The first word is the time of [`monotonic_us`](crate::monotonic_us).
+//! Each client process has its own file, and writes each line in one system call, so that the line
+//! survives SIGKILL. The first word is a timestamp from [`monotonic_us`](crate::monotonic_us).
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `17 asks invoices` | it requests this lock from now on |
-//! | `17 granted 5` | it has got the lock before this time, with this token |
-//! | `17 holds` | it has asked after this time whether it still holds the lock, and the answer was yes |
-//! | `17 refused` | the register of the lock has refused its token |
-//! | `17 released` | it has given the lock back before this time |
-//! | `17 lost` | it was told before this time that it has lost the lock |
-//! | `17 failed REASON` | it did not get the lock |
+//! | `17 asks invoices` | the client requests this lock from this time on |
+//! | `17 granted 5` | the client acquired the lock before this time, with this fencing token |
+//! | `17 holds` | a check after this time found that the client still held the lock |
+//! | `17 refused` | the lock's register rejected the client's token |
+//! | `17 released` | the client released the lock before this time |
+//! | `17 lost` | the client was notified before this time that it had lost the lock |
+//! | `17 failed REASON` | the client did not acquire the lock |
 
 use std::fmt;
 use std::fs::{self, File};
@@ -23,7 +23,7 @@ pub const VOTERS: [&str; 3] = ["voter-1", "voter-2", "voter-3"];
 /// The locks that the clients take.
 pub const LOCKS: [&str; 2] = ["invoices", "reports"];
 
-/// While a file with this name exists, clients keep the locks that they have.
+/// While a file with this name exists, clients keep the locks that they hold.
 pub const KEEP: &str = "keep";
 
 /// The name of the directory with the logs.
@@ -34,11 +34,11 @@ const DIRECTORY: &str = "locks";
 pub struct LockLog(File);
 
 impl LockLog {
-    /// Begins the log of this process.
+    /// Creates the log of this process.
     ///
     /// # Errors
     ///
-    /// The system refuses the directory or the file.
+    /// The directory or the file cannot be created.
     pub fn begin(dir: &Path, client: &str) -> io::Result<Self> {
         let dir = dir.join(DIRECTORY);
         fs::create_dir_all(&dir)?;
@@ -55,22 +55,22 @@ impl LockLog {
     }
 }
 
-/// A lock that a client got. Times are in microseconds.
+/// A lock that a client acquired. Times are in microseconds.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Grant {
     /// The name and the id of the process, such as `client-1.42`.
     pub client: String,
     /// The name of the lock.
     pub lock: String,
-    /// Its token.
+    /// The fencing token.
     pub token: u64,
-    /// The client did not have it before this time.
+    /// The client did not hold the lock before this time.
     pub asked: u64,
-    /// The client had it before this time.
+    /// The client acquired the lock before this time.
     pub granted: u64,
-    /// The client still held it at this time or later.
+    /// The client still held the lock at this time or later.
     pub held_until: u64,
-    /// The register of the lock had first refused the token before this time.
+    /// The lock's register first rejected the token before this time.
     pub refused: Option<u64>,
 }
 
@@ -85,10 +85,10 @@ impl fmt::Display for Grant {
     }
 }
 
-/// What the clients of a test have written down.
+/// The combined history of all clients of a test.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct LockHistory {
-    /// All locks that the clients got.
+    /// All locks that the clients acquired.
     pub grants: Vec<Grant>,
     /// The number of locks that were lost.
     pub lost: usize,
@@ -97,11 +97,12 @@ pub struct LockHistory {
 impl LockHistory {
     /// Reads the logs of all processes.
     ///
-    /// A request without a result is left out: whether or not it got the lock, nobody has used the token.
+    /// A request without a result is skipped: whether or not it was granted, its token was never
+    /// used.
     ///
     /// # Panics
     ///
-    /// If there is no log, or a line in one that no client writes.
+    /// If there is no log, or a log contains an invalid line.
     pub fn read(dir: &Path) -> Self {
         let mut history = Self::default();
         for file in fs::read_dir(dir.join(DIRECTORY)).expect("a directory with logs") {

@@ -1,41 +1,44 @@
-//! What must be true of all locks that the clients of a test got: [`check_grants`].
+//! Linearizability checker for the lock grants of a test: [`check_grants`].
 //!
-//! A lock is linearizable if each grant and each release can be given a moment, such that only one client has the lock
-//! at a time. The tokens say in which order the grants were made. So there are such moments exactly if no client still
-//! held a lock when another one already had it with a greater token.
+//! A lock is linearizable if each grant and each release can be assigned a linearization point such
+//! that only one client holds the lock at a time. Fencing tokens give the order of the grants, so
+//! such points exist if and only if no client still held a lock when another client already held it
+//! with a higher token.
 //!
-//! A general search for an order would not do: that of stateright 0.31 needs 0.6 GB of memory for 1000 grants, which
-//! grows with their square, and an hour has more than 10 000. The tests compare the rule with it.
+//! A general search for an order does not scale: the checker of stateright 0.31 needs 0.6 GB of
+//! memory for 1000 grants, growing quadratically, and an hour produces more than 10 000. The tests
+//! compare this rule against that checker.
 //!
-//! A client notes the time before it asks whether it still holds its lock. So the answer was right at that time, even
-//! if the process was stopped in between, and no stop excuses anything here.
+//! A client takes the timestamp before it checks whether it still holds its lock. The result was
+//! therefore valid at that time even if the process was suspended in between, so a suspension never
+//! excuses a violation.
 
 use std::collections::BTreeMap;
 
 use crate::lock_log::Grant;
 
-/// Locks that clients got, and that break a rule.
+/// Grants that violate an invariant.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum LockFault<'a> {
     /// Two grants have the same token.
     #[error("a token was used twice: {0}; {1}")]
     RepeatedToken(&'a Grant, &'a Grant),
-    /// The second grant began after the first one had ended, and has a smaller token.
+    /// The second grant began after the first had ended, but has a lower token.
     #[error("a later token is smaller: {0}; {1}")]
     SmallerToken(&'a Grant, &'a Grant),
     /// Two clients held a lock at the same time.
     #[error("two clients held a lock at once: {0}; {1}")]
     HeldTwice(&'a Grant, &'a Grant),
-    /// A register had seen a greater token while a client still held the lock.
+    /// A register had seen a higher token while a client still held the lock.
     #[error("a token was refused although its client held the lock: {0}")]
     RefusedHolder(&'a Grant),
 }
 
-/// Checks the locks that the clients of a test got, in any order.
+/// Checks the grants of a test, given in any order.
 ///
 /// # Errors
 ///
-/// The first fault.
+/// The first violation.
 pub fn check_grants(grants: &[Grant]) -> Result<(), LockFault<'_>> {
     let refused = |grant: &&Grant| grant.refused.is_some_and(|refused| refused < grant.held_until);
     if let Some(grant) = grants.iter().find(refused) {
@@ -46,7 +49,7 @@ pub fn check_grants(grants: &[Grant]) -> Result<(), LockFault<'_>> {
     check_tokens(&by_token)?;
     let mut last_holders = BTreeMap::<&str, &Grant>::new();
     for grant in by_token {
-        // Of all with smaller tokens, the one that was held for the longest time.
+        // Of the grants with lower tokens, the one that was held until the latest time.
         let last = last_holders.entry(&grant.lock).or_insert(grant);
         if last.token < grant.token && last.held_until > grant.granted {
             return Err(LockFault::HeldTwice(last, grant));
@@ -58,7 +61,7 @@ pub fn check_grants(grants: &[Grant]) -> Result<(), LockFault<'_>> {
     Ok(())
 }
 
-/// Checks that tokens never repeat, and that they grow. They are numbers of all locks together.
+/// Checks that tokens are unique and increasing. All locks share one token sequence.
 fn check_tokens<'a>(by_token: &[&'a Grant]) -> Result<(), LockFault<'a>> {
     if let Some([a, b]) = by_token.array_windows().find(|[a, b]| a.token == b.token) {
         return Err(LockFault::RepeatedToken(a, b));
@@ -83,7 +86,7 @@ mod tests {
     use crate::Draw;
     use crate::lock_log::LockHistory;
 
-    /// What is wrong in the logs of two clients.
+    /// The violation in the logs of two clients.
     fn fault(one: &str, two: &str) -> String {
         let mut history = LockHistory::default();
         history.add("one", one);
@@ -94,10 +97,11 @@ mod tests {
     #[test]
     fn faults_in_logs_are_found() {
         let one = "10 asks a\n20 granted 5\n30 holds\n40 holds\n50 released\n";
-        // It asks early, and gets the lock after the other one. What became of that is not known.
+        // The client requests early, and acquires the lock after the other client. The outcome
+        // after that is unknown.
         assert_eq!(fault(one, "15 asks a\n45 granted 6\n46 holds\n"), "");
         assert_eq!(fault(one, "15 asks a\n41 failed timeout\n41 asks a\n"), "");
-        // Another lock may be held at the same time, also with a smaller token.
+        // Another lock may be held at the same time, even with a lower token.
         assert_eq!(fault(one, "15 asks b\n25 granted 4\n35 holds\n"), "");
 
         assert!(fault(one, "51 asks b\n60 granted 5\n").contains("used twice"));
@@ -116,7 +120,7 @@ mod tests {
         assert!(refused.contains("although its client held the lock"), "{refused}");
     }
 
-    /// A lock whose tokens grow.
+    /// A lock with increasing tokens.
     #[derive(Clone, Debug, Default)]
     struct LockModel {
         held: Option<u64>,
@@ -148,21 +152,21 @@ mod tests {
         }
     }
 
-    /// Lets three clients take a lock once or twice, in any order and with tokens in nearly any order. Returns the
-    /// grants, and whether a search finds moments for them.
+    /// Has three clients acquire a lock once or twice, in any order and with tokens in nearly any
+    /// order. Returns the grants, and whether a search finds a linearization.
     fn random_history(draw: &mut Draw) -> (Vec<Grant>, bool) {
         let mut tester = LinearizabilityTester::new(LockModel::default());
         let (mut grants, mut next_steps) = (BTreeMap::<u64, Grant>::new(), [0; 3]);
         let mut last_tokens = [0; 3];
         let mut clients: Vec<_> = (0..14).map(|_| draw.below(3) as usize).collect();
-        // A lock that is held at the end is lost at some time after that.
+        // A lock that is held at the end is lost at some later time.
         let is_held = |client: &usize| clients.iter().filter(|one| *one == client).count() % 4 == 2;
         clients.extend((0..3).filter(is_held).collect::<Vec<_>>());
         for (time, client) in (1..).zip(clients) {
             let token = last_tokens[client];
             match next_steps[client] {
                 0 => {
-                    // Mostly the next one.
+                    // Usually the next token.
                     let mut free = (1..).filter(|token| !grants.contains_key(token));
                     let token = free.nth(draw.below(8).saturating_sub(5) as usize).unwrap();
                     last_tokens[client] = token;
@@ -181,7 +185,7 @@ mod tests {
             }
             next_steps[client] = (next_steps[client] + 1) % 4;
         }
-        // Whether the last request of a client has got the lock is not known.
+        // Whether a client's last request was granted is unknown.
         grants.retain(|_, grant| grant.granted > 0);
         (grants.into_values().collect(), tester.is_consistent())
     }

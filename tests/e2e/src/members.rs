@@ -6,25 +6,25 @@ use macula::MemberEvent;
 use nebula::Node;
 use tokio::sync::broadcast::error::RecvError;
 
-/// The member events of nodes: one line each, in a file for each node, which survives its process.
+/// Logs of membership events: one line per event, in one file per node, which survives the process.
 #[derive(Debug)]
 pub struct Members;
 
-/// A member event.
+/// A membership event.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Seen {
     /// Whether the node is alive, or has left or died.
     pub up: bool,
-    /// The identity of the node, as text.
+    /// The node id, as a string.
     pub id: String,
 }
 
 impl Members {
-    /// Writes the current members of this node and all later events to `<dir>/<name>.log`, as long
-    /// as the node runs. It appends to an existing file.
+    /// Appends this node's current members and all later events to `<dir>/<name>.log`, for as long
+    /// as the node runs.
     ///
     /// # Errors
-    /// The system refuses the directory or the file.
+    /// The directory cannot be created or the file cannot be opened.
     pub fn write(node: &Node, dir: &Path) -> io::Result<()> {
         fs::create_dir_all(dir)?;
         let file = dir.join(format!("{}.log", node.name()));
@@ -40,8 +40,7 @@ impl Members {
                     Ok(MemberEvent::Up(id)) => format!("up {id}\n"),
                     Ok(MemberEvent::Down(id)) => format!("down {id}\n"),
                     Err(RecvError::Closed) => return,
-                    // This is an invalid line, which prevents readers from counting an incomplete
-                    // list.
+                    // A deliberately invalid line, so that readers do not count an incomplete list.
                     Ok(_) | Err(RecvError::Lagged(_)) => "missed\n".to_owned(),
                 };
                 (&log).write_all(line.as_bytes()).expect("a writable log");
@@ -50,7 +49,7 @@ impl Members {
         Ok(())
     }
 
-    /// Returns all member events of the node with this name.
+    /// Returns all membership events of the named node.
     ///
     /// # Panics
     /// If the node missed some events.

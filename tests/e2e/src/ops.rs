@@ -63,7 +63,7 @@ struct Counted {
 }
 
 impl Desk {
-    /// Creates an operator without a ledger; calls wait until it has one.
+    /// Creates an operator without a ledger; calls wait until the ledger is set.
     pub fn new() -> Self {
         Self { ledger: watch::Sender::new(None), counted: Arc::default() }
     }

@@ -11,7 +11,7 @@ use nebula::call::Executed;
 pub struct Outcome {
     /// The number of the call.
     pub call: u64,
-    /// Whether its method may run twice.
+    /// Whether the method is idempotent.
     pub idempotent: bool,
     /// The duration of the call.
     pub elapsed: Duration,
@@ -35,11 +35,11 @@ pub fn executions(dir: &Path) -> BTreeMap<u64, usize> {
     ran
 }
 
-/// Compares the results of calls with the books of a directory. All processes that write books must
-/// have stopped, since later lines are not read.
+/// Compares call outcomes with the books in a directory. All processes that write books must have
+/// stopped, because later lines are not read.
 ///
 /// # Panics
-/// If a result contradicts the books, or a call that must not run twice did.
+/// If an outcome contradicts the books, or a non-idempotent call ran twice.
 pub fn judge(dir: &Path, outcomes: &[Outcome]) {
     let ran = executions(dir);
     for outcome in outcomes {

@@ -9,10 +9,10 @@ use tokio::task::JoinSet;
 
 use crate::until;
 
-/// The timeout of a call, all attempts included.
+/// The timeout of a call, across all attempts.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// Declares a release. The types differ, and the rest is the same text.
+/// Declares a release. Only the types differ between releases.
 macro_rules! release {
     ($name:ident, $($coupon:ident)?, $($types:item)*) => {
         #[doc = concat!("The release `", stringify!($name), "`.")]
@@ -75,7 +75,7 @@ release! { new, coupon,
     pub enum State { Open, Cancelled, Paid }
 }
 
-/// Callers of both releases. Each places one order after the other until it is stopped.
+/// Callers of both releases. Each places orders sequentially until it is stopped.
 #[derive(Debug)]
 pub struct Orders {
     stop: Arc<AtomicBool>,
@@ -85,8 +85,8 @@ pub struct Orders {
 }
 
 impl Orders {
-    /// Starts this number of callers for each release. A call that fails or returns a wrong value
-    /// ends the test when the callers are stopped.
+    /// Starts `callers` callers per release. A call that fails or returns a wrong value fails the
+    /// test when the callers are stopped.
     pub fn start(node: &Node, callers: usize) -> Self {
         let mut orders =
             Self { stop: Arc::default(), placed: Arc::default(), callers: JoinSet::new() };
@@ -145,7 +145,7 @@ impl Orders {
         [0, 1].map(|at| self.placed[at].load(Ordering::Relaxed))
     }
 
-    /// Waits until this number of further orders was placed.
+    /// Waits until `orders` more orders have been placed.
     pub async fn more(&self, orders: u64) {
         let goal = self.placed().iter().sum::<u64>() + orders;
         until(&format!("{orders} more orders"), async || self.placed().iter().sum::<u64>() >= goal)
@@ -155,7 +155,7 @@ impl Orders {
     /// Stops the callers after their current calls.
     ///
     /// # Panics
-    /// If one of them had a call that failed or returned a wrong value.
+    /// If any call failed or returned a wrong value.
     pub async fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
         self.callers.join_all().await;

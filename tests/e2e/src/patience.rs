@@ -8,7 +8,7 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 /// Waits until a condition holds.
 ///
 /// # Panics
-/// If it does not within [`PATIENCE`]; the message contains `what`.
+/// If the condition does not hold within [`PATIENCE`]; the message contains `what`.
 pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !holds().await {

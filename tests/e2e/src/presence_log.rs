@@ -1,12 +1,12 @@
-//! The users of the program `presence`, and what the logs of its processes must show.
+//! The users of the `presence` binary, and the invariants that its logs must satisfy.
 //!
 //! Each process writes these lines. The first word is the time in milliseconds.
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `17 sees one.42 1000` | it sees so many users of that process now |
-//! | `17 synced one.42 1000` | it had so many users of that process when `synced` returned |
-//! | `17 stood-still 4000` | it did not run for so many milliseconds |
+//! | `17 sees one.42 1000` | the process now sees this many users of `one.42` |
+//! | `17 synced one.42 1000` | the process had this many users of `one.42` when `synced` returned |
+//! | `17 stood-still 4000` | the process stalled for this many milliseconds |
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,14 +22,14 @@ pub const ONLINE: Key<Presence<User, ()>> = Key::new("online");
 /// The number of users of each process.
 pub const USERS: usize = 1000;
 
-/// After this time nobody may see the users of a killed process.
+/// After this time, no process may still see the users of a killed process.
 ///
-/// Nearly always, ten nodes know of a crash within 10 s (row 1 of `docs/reliability.md`). They know
-/// at once when the node starts again, which the test does after 10 s at most. The rest is for a busy
-/// machine.
+/// Ten nodes nearly always detect a crash within 10 s (row 1 of `docs/reliability.md`). They detect
+/// it immediately when the node restarts, which the test does after at most 10 s. The remainder is
+/// margin for a busy machine.
 pub const GONE: Duration = Duration::from_secs(15);
 
-/// A process that stands still for longer may be declared dead, as `docs/reliability.md` says.
+/// A process that stalls for longer may be declared dead; see `docs/reliability.md`.
 pub const STANDSTILL: Duration = Duration::from_millis(3500);
 
 /// A user of a process.
@@ -46,31 +46,32 @@ pub struct User {
 pub struct ProcessRun {
     /// As in [`User`].
     pub process: String,
-    /// When it was started.
+    /// When the process was started.
     pub started: u64,
-    /// When the test knew that it was ready.
+    /// When the test saw that the process was ready.
     pub ready: u64,
-    /// When it was killed.
+    /// When the process was killed.
     pub killed: u64,
 }
 
 /// What the logs contain.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct PresenceCounts {
-    /// For each process, the time from its kill until nobody saw its users any more.
+    /// For each process, the time from its kill until no process saw its users any more.
     pub gone: Vec<Duration>,
-    /// How often a process stood still for longer than [`STANDSTILL`]. What follows is not judged.
+    /// The number of stalls longer than [`STANDSTILL`]. The period after such a stall is not
+    /// checked.
     pub standstills: usize,
 }
 
 /// The log of a process.
 #[derive(Debug, Default)]
 struct ParsedLog {
-    /// The number of users that it saw of each process, each time that it changed.
+    /// The observed number of users of each process, recorded at each change.
     seen: BTreeMap<String, Vec<(u64, usize)>>,
     /// When `synced` returned, and the number of users of each process at that time.
     synced: Option<(u64, BTreeMap<String, usize>)>,
-    /// The beginning and the end of each standstill.
+    /// The start and end of each stall.
     standstills: Vec<(u64, u64)>,
 }
 
@@ -78,7 +79,7 @@ impl ParsedLog {
     fn read(dir: &Path, process: &str) -> Self {
         let mut log = Self::default();
         let text = fs::read_to_string(dir.join("presence").join(process)).expect("a log");
-        // A last line without an end was cut off.
+        // A last line without a newline is a torn write.
         for line in text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')) {
             let words: Vec<_> = line.split(' ').collect();
             let number = |at: usize| words[at].parse::<u64>().expect("a number");
@@ -105,7 +106,7 @@ impl ParsedLog {
     }
 }
 
-/// The present time in milliseconds, which is the same for all processes of a machine.
+/// The wall-clock time in milliseconds, which all processes of a machine share.
 ///
 /// # Panics
 /// If the clock is before 1970.
@@ -124,11 +125,12 @@ pub fn have_all_seen_all(dir: &Path, processes: &[&str]) -> bool {
 ///
 /// # Panics
 /// - If a process saw users of a killed process after [`GONE`].
-/// - If a process had seen all users of another one, and then missed some while that one lived.
+/// - If a process had seen all users of another process, and then lost some while that process was
+///   alive.
 /// - If a process lacked users when `synced` returned. It must have those of all living processes
 ///   that were ready before it started.
 ///
-/// A moment is not judged if a process stood still for [`STANDSTILL`] in the 15 s before it.
+/// A point in time is not checked if a process stalled for [`STANDSTILL`] in the preceding 15 s.
 pub fn check_presence_logs(dir: &Path, lives: &[ProcessRun]) -> PresenceCounts {
     let logs: Vec<_> = lives.iter().map(|life| ParsedLog::read(dir, &life.process)).collect();
     let standstills: Vec<_> = logs.iter().flat_map(|log| &log.standstills).collect();
@@ -152,7 +154,7 @@ pub fn check_presence_logs(dir: &Path, lives: &[ProcessRun]) -> PresenceCounts {
             let missed = missed.find(|(time, _)| is_judged(*time));
             assert_eq!(missed, None, "{what}: users are missing");
 
-            // An observer that was killed first has seen them until then.
+            // An observer that was killed first saw the users until its own kill.
             let last = seen.last().filter(|(_, count)| *count == 0);
             let until = last.map_or(observer.killed, |(time, _)| *time);
             let after = until.saturating_sub(other.killed);
@@ -172,9 +174,9 @@ mod tests {
 
     use super::*;
 
-    /// Checks the logs of an `old` process, which was killed at 50 000, and of a `new` one that was
-    /// started at 20 000 and lived until 90 000. `lines` are in the log of the new one. Returns the
-    /// time until the users of the old one had gone, or what is wrong.
+    /// Checks the logs of an `old` process, killed at 50 000, and a `new` process, which ran from
+    /// 20 000 to 90 000. `lines` go into the new process's log. Returns the time until the old
+    /// process's users were gone, or the violation.
     fn check(lines: &str) -> Result<Duration, String> {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("presence")).unwrap();
@@ -212,7 +214,7 @@ mod tests {
         let missed = "40000 sees old 999\n40001 sees old 1000\n57000 sees old 0\n";
         assert!(is(seen(missed), "users are missing"));
 
-        // Only a standstill shortly before excuses them.
+        // Only a recent stall excuses the missing users.
         assert_eq!(seen(&format!("{missed}41000 stood-still 4000\n")), after(7000));
         assert!(is(seen(&format!("{missed}24000 stood-still 4000\n")), "users are missing"));
         assert!(is(seen(&format!("{missed}45000 stood-still 4000\n")), "users are missing"));

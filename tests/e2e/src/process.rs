@@ -9,8 +9,7 @@ use tokio::time::timeout;
 
 use crate::patience::{PATIENCE, until};
 
-/// A server that has reported that it is ready. It is killed when this value is dropped, and ends
-/// when this process ends.
+/// A server that has reported ready. It is killed on drop, and exits when this process exits.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -18,7 +17,7 @@ pub struct Process {
     id: String,
     pid: u32,
     child: Child,
-    /// The child leaves when this pipe closes.
+    /// The child shuts down when this pipe closes.
     lifeline: Option<ChildStdin>,
     /// The pipe is kept open, so that the child can write.
     _lines: Lines<BufReader<ChildStdout>>,
@@ -28,7 +27,7 @@ impl Process {
     /// Starts `command`, which must print `ready <address> <node id>` as its first line.
     ///
     /// # Panics
-    /// If it does not within [`PATIENCE`].
+    /// If the line does not arrive within [`PATIENCE`].
     pub async fn start(name: &str, mut command: Command) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn().expect("a process");
@@ -47,50 +46,50 @@ impl Process {
         Self { name, addr, id, pid, child, lifeline, _lines: lines }
     }
 
-    /// Returns its name.
+    /// Returns the server's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns the address at which it can be reached.
+    /// Returns the address at which the server can be reached.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Returns the identity of its node, as text.
+    /// Returns the node id, as a string.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Returns its process id.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// Kills it with SIGKILL and waits for its end.
+    /// Kills the process with SIGKILL and waits for it to exit.
     pub async fn kill(mut self) {
         self.child.kill().await.expect("a child of ours");
     }
 
-    /// Starts an orderly shutdown, and returns at once.
+    /// Starts a graceful shutdown, and returns immediately.
     pub fn dismiss(&mut self) {
         self.lifeline = None;
     }
 
-    /// Starts an orderly shutdown, and waits for its end.
+    /// Starts a graceful shutdown, and waits for the process to exit.
     ///
     /// # Panics
-    /// If it does not within [`PATIENCE`].
+    /// If the process does not exit within [`PATIENCE`].
     pub async fn leave(mut self) -> ExitStatus {
         self.dismiss();
         let left = timeout(PATIENCE, self.child.wait()).await;
         left.unwrap_or_else(|_| panic!("{} does not leave", self.name)).expect("a child of ours")
     }
 
-    /// Sends SIGTERM, as a supervisor does, and waits for its end.
+    /// Sends SIGTERM, as a supervisor does, and waits for the process to exit.
     ///
     /// # Panics
-    /// If it does not within [`PATIENCE`].
+    /// If the process does not exit within [`PATIENCE`].
     #[cfg(unix)]
     pub async fn terminate(mut self) -> ExitStatus {
         test_support::process::signal(self.pid, test_support::process::Signal::TERM);
@@ -98,13 +97,13 @@ impl Process {
         ended.unwrap_or_else(|_| panic!("{} does not end", self.name)).expect("a child of ours")
     }
 
-    /// Stops it with SIGSTOP, in the middle of whatever it is doing, until it is thawed.
+    /// Suspends the process with SIGSTOP, at an arbitrary point, until it is thawed.
     ///
     /// # Panics
-    /// If it continues to run.
+    /// If the process keeps running.
     pub async fn freeze(&self) -> Frozen {
-        // A shell stops the process. If this process ends, the shell lets the server continue,
-        // which then sees that its pipe is closed.
+        // A shell sends the signals. If this process exits, the shell resumes the server, which
+        // then sees that its pipe is closed.
         const HOLD: &str = "kill -STOP $1; read -r line; kill -CONT $1";
         let mut command = Command::new("sh");
         command.args(["-c", HOLD, "sh", &self.pid.to_string()]).stdin(Stdio::piped());
@@ -115,16 +114,16 @@ impl Process {
         frozen
     }
 
-    /// Returns the states of its threads, as the system names them.
+    /// Returns the states of the process's threads, as the OS reports them.
     fn threads(&self) -> Vec<char> {
         let tasks = fs::read_dir(format!("/proc/{}/task", self.pid)).expect("a living process");
-        // A thread may end while the list is read.
+        // A thread may exit while the list is read.
         let stats = tasks.flatten().filter_map(|t| fs::read_to_string(t.path().join("stat")).ok());
         stats.filter_map(|stat| stat.rsplit_once(") ")?.1.chars().next()).collect()
     }
 }
 
-/// A process that is stopped. Dropping it lets the process continue.
+/// A suspended process. Dropping this value resumes the process.
 #[derive(Debug)]
 #[must_use = "the process goes on when this is dropped"]
 pub struct Frozen {
@@ -133,9 +132,9 @@ pub struct Frozen {
 }
 
 impl Frozen {
-    /// Lets the process continue with SIGCONT.
+    /// Resumes the process with SIGCONT.
     pub async fn thaw(mut self) {
-        // An error means that the shell has ended, and has sent SIGCONT.
+        // An error means that the shell has exited, and has sent SIGCONT.
         let _ = self.grip.write_all(b"\n").await;
         let thawed = timeout(Duration::from_secs(10), self.shell.wait()).await;
         thawed.expect("a shell that ends").expect("a child of ours");

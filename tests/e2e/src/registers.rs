@@ -1,8 +1,8 @@
-//! Registers that locks protect, one for each lock. Each refuses a token that is smaller than the greatest one that it
-//! has seen.
+//! Fenced registers, one per lock. Each rejects a fencing token lower than the highest that it has
+//! seen.
 //!
-//! The process of the test keeps them, and other processes write to them through a socket in their directory. So
-//! neither a fault of the cluster nor the end of a process disturbs them.
+//! The test process hosts the registers, and other processes write to them through a socket in
+//! their directory, so neither a cluster fault nor a process exit affects them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,12 +19,12 @@ use tokio::task::AbortHandle;
 /// The name of the socket.
 const SOCKET: &str = "registers";
 
-/// What registers have seen.
+/// The tokens that the registers have seen.
 #[derive(Debug, Default)]
 struct SeenTokens {
-    /// The greatest token by the name of its lock.
+    /// The highest token, by lock name.
     greatest: BTreeMap<String, u64>,
-    /// How often a greater token has come.
+    /// How many times a higher token has arrived.
     count: usize,
     /// The client that wrote last.
     client: String,
@@ -42,21 +42,21 @@ impl Registers {
     ///
     /// # Errors
     ///
-    /// The system refuses the socket.
+    /// The socket cannot be bound.
     pub fn serve(dir: &Path) -> io::Result<Self> {
         let listener = listen(&dir.join(SOCKET))?;
         let seen = watch::Sender::<SeenTokens>::default();
         let registers = seen.clone();
         let server = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                // A process may be stopped in the middle of its request.
+                // A process may be suspended in the middle of its request.
                 tokio::spawn(answer(stream, registers.clone()));
             }
         });
         Ok(Self { seen, server: server.abort_handle() })
     }
 
-    /// Waits until a greater token than before is written to the register of this lock.
+    /// Waits until a new highest token is written to this lock's register.
     pub async fn next_token(&self, lock: &str) {
         let greatest = |seen: &SeenTokens| seen.greatest.get(lock).copied();
         let known = greatest(&self.seen.borrow());
@@ -64,17 +64,17 @@ impl Registers {
         let _ = self.seen.subscribe().wait_for(|seen| greatest(seen) > known).await;
     }
 
-    /// How often a greater token than before was written to a register.
+    /// How many times a new highest token was written to a register.
     pub fn token_count(&self) -> usize {
         self.seen.borrow().count
     }
 
-    /// The client that wrote last. Mostly it still holds its lock.
+    /// The client that wrote last. It usually still holds its lock.
     pub fn last_client(&self) -> String {
         self.seen.borrow().client.clone()
     }
 
-    /// Waits until [`token_count`](Self::token_count) is so great.
+    /// Waits until [`token_count`](Self::token_count) reaches `count`.
     pub async fn wait_for_tokens(&self, count: usize) {
         // As above.
         let _ = self.seen.subscribe().wait_for(|seen| seen.count >= count).await;
@@ -91,7 +91,7 @@ impl Drop for Registers {
 ///
 /// # Errors
 ///
-/// The test does not keep registers any more.
+/// The test no longer serves the registers.
 pub async fn write_to_register(
     dir: &Path,
     client: &str,
@@ -115,7 +115,7 @@ async fn connect(path: &Path) -> io::Result<Stream> {
     Stream::connect(path).await
 }
 
-/// Tokio has no sockets in directories there, so the file has the address of one on loopback.
+/// Tokio has no Unix sockets on Windows, so the file holds the address of a loopback socket.
 #[cfg(windows)]
 fn listen(path: &Path) -> io::Result<Listener> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;

@@ -13,12 +13,12 @@ use crate::Draw;
 /// The size of the largest datagram.
 const DATAGRAM: usize = 1 << 16;
 
-/// A network between processes on this machine that can be cut and can lose datagrams.
+/// A UDP proxy between local processes that injects partitions and packet loss.
 ///
-/// Each node listens on its own address, and announces that of its [`door`](Self::door), which
-/// forwards datagrams. The source address of a datagram identifies its sender. Each sender gets its
-/// own socket behind a door, so that replies find their way back. Datagrams from an address that
-/// belongs to no node are dropped and counted.
+/// Each node listens on its own address, and advertises the address of its [`door`](Self::door), a
+/// proxy socket that forwards datagrams. The source address of a datagram identifies its sender.
+/// Each sender gets its own socket behind a door, so that replies can be routed back. Datagrams
+/// from an address that belongs to no node are dropped and counted.
 #[derive(Debug, Default)]
 pub struct Relay {
     rules: Arc<Rules>,
@@ -29,7 +29,7 @@ pub struct Relay {
 struct Rules {
     /// The names of the nodes by address.
     names: Mutex<BTreeMap<SocketAddr, String>>,
-    /// The pairs of sender and receiver that are cut.
+    /// The blocked pairs of sender and receiver.
     cuts: Mutex<BTreeSet<(String, String)>>,
     loss: Mutex<Loss>,
     passed: AtomicU64,
@@ -44,11 +44,11 @@ impl Relay {
         Self::default()
     }
 
-    /// Opens a door to the node with this name, which listens at `home`. Returns the address that
-    /// the node must announce.
+    /// Opens a door to the named node, which listens at `home`. Returns the address that the node
+    /// must advertise.
     ///
     /// # Errors
-    /// The system refuses a socket.
+    /// The socket cannot be bound.
     pub async fn door(&mut self, name: &str, home: SocketAddr) -> io::Result<SocketAddr> {
         lock(&self.rules.names).insert(home, name.to_owned());
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -73,13 +73,13 @@ impl Relay {
         self.cut(those, these);
     }
 
-    /// Removes all cuts.
+    /// Heals all partitions.
     pub fn heal(&self) {
         lock(&self.rules.cuts).clear();
     }
 
-    /// Loses this share of all datagrams from now on, in thousandths, in each direction. The seed
-    /// and the order of the datagrams determine which ones.
+    /// From now on, drops this share of all datagrams, in thousandths, in each direction. The seed
+    /// and the order of the datagrams determine which are dropped.
     pub fn lose(&self, permille: u64, seed: u64) {
         *lock(&self.rules.loss) = Loss { permille, draw: Draw(seed) };
     }
@@ -89,17 +89,17 @@ impl Relay {
         self.rules.passed.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of datagrams that were dropped by cuts.
+    /// Returns the number of datagrams dropped by partitions.
     pub fn stopped(&self) -> u64 {
         self.rules.stopped.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of lost datagrams.
+    /// Returns the number of datagrams dropped by random loss.
     pub fn lost(&self) -> u64 {
         self.rules.lost.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of datagrams from addresses without a node.
+    /// Returns the number of datagrams from unknown addresses.
     pub fn strangers(&self) -> u64 {
         self.rules.strangers.load(Ordering::Relaxed)
     }
@@ -110,8 +110,8 @@ impl Rules {
         lock(&self.names).get(&addr).cloned()
     }
 
-    /// Counts a datagram from an address without a node. Datagrams of one byte come from nodes that
-    /// check whether a process listens, which they do from other sockets, and are not counted.
+    /// Counts a datagram from an unknown address. One-byte datagrams are not counted: nodes send
+    /// them from other sockets to probe whether a process is listening.
     fn count_stranger(&self, length: usize) {
         self.strangers.fetch_add(u64::from(length > 1), Ordering::Relaxed);
     }
@@ -172,7 +172,7 @@ impl Door {
                 }
             };
             if self.rules.lets(name, &self.name) {
-                // No process may listen there.
+                // There may be no process listening at that address.
                 let _ = socket.send_to(&buffer[..length], self.home).await;
             }
         }
@@ -238,7 +238,7 @@ mod tests {
         say(2, &b, back).await;
         assert_eq!(heard(&a).await, (2, to_b), "from whom it was said to");
 
-        // Datagrams that were sent during the cut do not arrive later.
+        // Datagrams that were sent during the partition do not arrive later.
         relay.cut(&["a"], &["b"]);
         say(3, &a, to_b).await;
         until("one is stopped", async || relay.stopped() == 1).await;
@@ -254,7 +254,7 @@ mod tests {
         until("both are stopped", async || relay.stopped() == 3).await;
         assert_eq!((relay.passed(), relay.strangers()), (4, 0));
 
-        // A datagram from an address without a node is dropped.
+        // A datagram from an unknown address is dropped.
         relay.heal();
         c.send_to(&[8, 8], to_b).await.unwrap();
         until("a stranger is seen", async || relay.strangers() == 1).await;

@@ -1,4 +1,4 @@
-//! What the nodes of the program `rolling` do, which are restarted one after the other.
+//! The workload of the `rolling` binary, whose nodes undergo a rolling restart.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,9 +13,9 @@ use crate::monotonic_us;
 
 /// Numbers that were written by [`Notes`].
 pub const NOTES: Key<Set<u64>> = Key::new("notes");
-/// How many short programs have run.
+/// How many short-lived programs have run.
 pub const VISITS: Key<Counter> = Key::new("visits");
-/// The jobs, with their periods. The first one runs only once in each test.
+/// The periodic jobs and their intervals. The first runs only once per test.
 pub const JOBS: [(&str, Duration); 2] =
     [("yearly", Duration::from_secs(365 * 24 * 3600)), ("often", Duration::from_secs(1))];
 
@@ -35,7 +35,7 @@ pub trait Billing {
     async fn token(&self, cx: &Context) -> Option<FencingToken>;
 }
 
-/// The begin of each run of a job, in a file for each job.
+/// The start time of each run of a job, in one file per job.
 #[derive(Debug)]
 pub struct JobLog(File);
 
@@ -43,12 +43,12 @@ impl JobLog {
     /// Opens the file of a job.
     ///
     /// # Errors
-    /// The system refuses the file.
+    /// The file cannot be opened.
     pub fn open(dir: &Path, job: &str) -> io::Result<Self> {
         File::options().create(true).append(true).open(dir.join(format!("{job}.job"))).map(Self)
     }
 
-    /// A run begins now.
+    /// Records that a run starts now.
     ///
     /// # Errors
     /// The disk is full.
@@ -56,10 +56,10 @@ impl JobLog {
         (&self.0).write_all(format!("{}\n", monotonic_us()).as_bytes())
     }
 
-    /// Returns when the runs of a job have begun, in microseconds.
+    /// Returns the start times of a job's runs, in microseconds.
     ///
     /// # Panics
-    /// If there is another line in the file.
+    /// If the file contains an invalid line.
     pub fn read(dir: &Path, job: &str) -> Vec<u64> {
         // The job may not have run yet.
         let text = fs::read_to_string(dir.join(format!("{job}.job"))).unwrap_or_default();

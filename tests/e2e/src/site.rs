@@ -14,7 +14,7 @@ use crate::oracle::{self, Outcome};
 use crate::patience::until;
 use crate::{LedgerClient, Process, heap_file};
 
-/// The directory, realm and cookie of one cluster, which no other cluster shares.
+/// The directory, realm and cluster secret of one cluster, which no other cluster shares.
 #[derive(Clone, Debug)]
 pub struct Site {
     program: PathBuf,
@@ -51,8 +51,8 @@ impl Site {
         self.serve_among(&[], name, addr, None).await
     }
 
-    /// Starts a server at this address. It announces another address, if one is given, and uses a
-    /// topology of these names, if there are any.
+    /// Starts a server at this address, with an optional advertised address, and a topology of
+    /// `names` unless that is empty.
     pub async fn serve_among(
         &self,
         names: &[&str],
@@ -95,7 +95,7 @@ impl Site {
         command
     }
 
-    /// Starts servers with these names at the same time.
+    /// Starts servers with these names concurrently.
     pub async fn serve_all<const N: usize>(&self, names: [&str; N]) -> [Process; N] {
         let start = |name: &str| {
             let (site, name) = (self.clone(), name.to_owned());
@@ -108,7 +108,7 @@ impl Site {
         servers.try_into().expect("as many servers as names")
     }
 
-    /// Waits until a node of this process knows that exactly these servers serve.
+    /// Waits until a local node sees exactly these servers as providers.
     pub async fn sees(&self, node: &Node, names: &[&str]) {
         let expected: BTreeSet<String> = names.iter().map(|name| name.to_string()).collect();
         until(&format!("{} sees {names:?}", node.name()), async || {
@@ -119,7 +119,8 @@ impl Site {
         .await;
     }
 
-    /// Waits until a node of this process reaches this process and no earlier one of the same node.
+    /// Waits until a local node reaches the process `server`, not an earlier process of the same
+    /// node.
     pub async fn reaches(&self, node: &Node, server: &Process) {
         let ledger = LedgerClient::new(node);
         until(&format!("{} answers {}", server.name(), node.name()), async || {
@@ -140,13 +141,12 @@ impl Site {
         self.dir.join("books")
     }
 
-    /// Returns the directory with the member events of each server.
+    /// Returns the directory with the membership events of each server.
     pub fn members(&self) -> PathBuf {
         self.dir.join("members")
     }
 
-    /// Returns the last known heap in use of a server, in KiB, or `None` if it has not written it
-    /// yet.
+    /// Returns a server's last reported heap usage in KiB, or `None` if it has not reported yet.
     pub fn heap_kib(&self, name: &str) -> Option<f64> {
         fs::read_to_string(heap_file(&self.dir, name)).ok()?.parse().ok()
     }
@@ -159,10 +159,10 @@ impl Site {
         text.lines().filter(|line| line.split(' ').next() == Some(method)).count()
     }
 
-    /// Compares the results of calls with the books. All servers must have stopped.
+    /// Compares call outcomes with the books. All servers must have stopped.
     ///
     /// # Panics
-    /// If a result contradicts the books, or a call that must not run twice did.
+    /// If an outcome contradicts the books, or a non-idempotent call ran twice.
     pub fn judge(&self, outcomes: &[Outcome]) {
         oracle::judge(&self.books(), outcomes);
     }

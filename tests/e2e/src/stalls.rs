@@ -6,23 +6,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// A machine that has stood still for this time may have kept a node from renewing its locks: an election has several
-/// steps, and each waits for a processor or a disk.
+/// A machine stall this long may have kept a node from renewing its locks: an election has several
+/// steps, and each waits for a CPU or a disk.
 const LONG: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Measures how long the machine stands still, with a thread that writes to the disk again and again.
+/// Measures machine stalls, with a thread that repeatedly writes to disk.
 ///
-/// Locks are lost after 4.5 s and nodes are taken for dead soon after that, whatever the reason. So a test of real
-/// processes that expects neither has to know whether the machine is the reason.
+/// Locks are lost after 4.5 s and nodes are declared dead soon after that, whatever the cause. A
+/// test of real processes that expects neither must therefore know whether the machine was the
+/// cause.
 #[derive(Debug)]
 pub struct Stalls(Arc<AtomicU64>);
 
 impl Stalls {
-    /// Begins to measure. It needs a file in this directory.
+    /// Starts measuring, with a file in this directory.
     ///
     /// # Panics
-    /// If the system refuses the file.
+    /// If the file cannot be created.
     pub fn watch(dir: &Path) -> Self {
         let mut file = File::create(dir.join("stalls")).expect("a file");
         let longest = Arc::<AtomicU64>::default();
@@ -38,12 +39,12 @@ impl Stalls {
         Self(longest)
     }
 
-    /// Returns the longest time for which it has stood still.
+    /// Returns the longest stall.
     pub fn longest(&self) -> Duration {
         Duration::from_millis(self.0.load(Ordering::Relaxed))
     }
 
-    /// Whether the machine may be the reason for a lock that was lost, or a node that was taken for dead.
+    /// Whether a stall may explain a lost lock, or a node that was declared dead.
     pub fn were_long(&self) -> bool {
         self.longest() > LONG
     }

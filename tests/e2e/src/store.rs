@@ -7,7 +7,7 @@ use std::time::Duration;
 use nebula::Node;
 use nebula::prelude::*;
 
-/// The interval at which a waiting body checks its gate.
+/// The interval at which a waiting handler polls its gate.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// Values that are kept on several nodes. Each `put` waits until its [`Gate`] is opened, and then
@@ -30,11 +30,11 @@ pub trait Replica {
 /// The progress of a call on a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Mark {
-    /// The body began.
+    /// The handler started.
     Began,
-    /// The body came to its end: the value is written.
+    /// The handler finished: the value is written.
     Ended,
-    /// The body was dropped before its end.
+    /// The handler was dropped before it finished.
     Dropped,
 }
 
@@ -58,10 +58,10 @@ pub struct Store {
 }
 
 impl Store {
-    /// Opens the log with this name in the directory to append to it.
+    /// Opens the named log in this directory for appending.
     ///
     /// # Errors
-    /// The system refuses the directory or the file.
+    /// The directory cannot be created or the file cannot be opened.
     pub fn open(dir: &Path, name: &str) -> io::Result<Self> {
         let path = log(dir, name);
         fs::create_dir_all(path.parent().unwrap_or(dir))?;
@@ -85,7 +85,7 @@ impl Store {
     }
 
     fn mark(&self, mark: Mark, call: u64) {
-        // The line is written at once, so it is complete or missing, whenever the process is
+        // A single write, so the line is either complete or missing, whenever the process is
         // killed.
         let line = format!("{} {call}\n", mark.word());
         (&*self.log).write_all(line.as_bytes()).expect("a writable log");
@@ -117,7 +117,7 @@ impl Replica for Store {
     }
 }
 
-/// The names of the nodes that this one knows to be serving a replica, in order.
+/// The sorted names of the nodes that `node` sees serving a replica.
 pub(crate) fn serving(node: &Node) -> Vec<String> {
     let nodes = node.nodes().iter().filter(|node| !node.draining());
     let serving = nodes.filter(|node| node.services().any(|service| service == "Replica"));
@@ -139,8 +139,8 @@ impl Drop for Body<'_> {
     }
 }
 
-/// The gate at which the bodies of calls wait, in all processes. Each call that may continue has a
-/// file.
+/// The gate at which handlers wait, shared by all processes. A file exists for each call that may
+/// continue.
 #[derive(Clone, Debug)]
 pub struct Gate(PathBuf);
 

@@ -9,19 +9,19 @@ use tokio::time::{Instant, sleep};
 use crate::patience::until;
 use crate::{LedgerClient, Outcome, Site};
 
-/// The pause of a caller between two calls.
+/// A caller's delay between two calls.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// The kind of calls that a caller makes.
 #[derive(Clone, Copy, Debug)]
 pub enum Work {
-    /// Calls that may run twice.
+    /// Idempotent calls.
     Find,
-    /// Calls that may run twice and take this long.
+    /// Idempotent calls that take this long.
     FindSlowly(Duration),
-    /// Calls that must not run twice.
+    /// Non-idempotent calls.
     Add,
-    /// Calls that must not run twice and take this long.
+    /// Non-idempotent calls that take this long.
     AddSlowly(Duration),
     /// Like `AddSlowly`, with at most eight running and sixteen queued calls.
     AddNarrowly(Duration),
@@ -44,7 +44,7 @@ impl Work {
     }
 }
 
-/// Callers that repeat a call until they are stopped.
+/// Callers that make calls in a loop until they are stopped.
 #[derive(Debug)]
 pub struct Traffic {
     stop: Arc<AtomicBool>,
@@ -72,7 +72,7 @@ impl Traffic {
         Self { stop, done, callers }
     }
 
-    /// Waits until this number of further calls has ended.
+    /// Waits until `calls` more calls have finished.
     pub async fn more(&self, calls: u64) {
         let goal = self.done.load(Ordering::Relaxed) + calls;
         let done = async || self.done.load(Ordering::Relaxed) >= goal;

@@ -5,7 +5,7 @@
 use nebula::{Roles, on_nodes, roles};
 
 on_nodes!(&db {
-    /// A module of builds with the role.
+    /// A module that only exists in builds with the role.
     mod store {
         pub(crate) const ROWS: u32 = 3;
     }

@@ -1,6 +1,7 @@
-//! The rules of keyed services, in simulated time.
+//! Deterministic simulation of keyed services.
 //!
-//! It compiles their logic by itself, so that it can be optimised without the rest of nebula.
+//! This crate compiles their logic on its own, so that it can be optimised without the rest of
+//! nebula.
 
 #![cfg(test)]
 

@@ -1,7 +1,8 @@
-//! The rules of the sessions of locks, in simulated time.
+//! Deterministic simulation of lock sessions.
 //!
-//! It compiles the table and the times of `nebula-voter` by themselves: optimised, they run a hundred thousand schedules
-//! in a minute, while the agreement beside them would take as long to optimise.
+//! This crate compiles the table and the timers of `nebula-voter` on their own. Optimised, they run
+//! a hundred thousand schedules in a minute, and optimising the Raft code next to them would take
+//! just as long.
 
 #[allow(dead_code, reason = "only the simulation uses it")]
 #[path = "../../../nebula-voter/src/runs.rs"]

@@ -1,7 +1,8 @@
-//! What the tests of several packages share.
+//! Test utilities shared by several packages.
 //!
-//! A test never passes because something is missing. If it needs more than Rust and a POSIX shell,
-//! it has `#[ignore = "needs …"]`, and the functions here panic when that is not installed.
+//! A test never passes because a dependency is missing. A test that needs more than Rust and a
+//! POSIX shell has `#[ignore = "needs …"]`, and the functions here panic if the dependency is not
+//! installed.
 
 mod captured_log;
 #[cfg(unix)]

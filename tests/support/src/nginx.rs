@@ -9,11 +9,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, UnixStream};
 use tokio::time::{sleep, timeout};
 
-/// Only a failure takes so long.
+/// A timeout that only a failure reaches.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Chooses an address for a server, which nobody else gets as long as the socket exists, also while the server restarts.
-/// The socket does not listen.
+/// Reserves an address for a server for as long as the returned socket exists, even while the
+/// server restarts. The socket does not listen.
 pub fn reserve_address() -> (SocketAddr, TcpSocket) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_reuseaddr(true).unwrap();
@@ -21,7 +21,7 @@ pub fn reserve_address() -> (SocketAddr, TcpSocket) {
     (socket.local_addr().unwrap(), socket)
 }
 
-/// nginx in front of some servers. It listens on a socket in a folder of its own.
+/// nginx in front of some servers. It listens on a Unix socket in its own directory.
 pub struct Nginx {
     process: Child,
     folder: PathBuf,
@@ -37,7 +37,7 @@ impl Nginx {
         let servers: String = servers.iter().map(|at| format!("server {at}; ")).collect();
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let temporary = temporary.map(|kind| format!("{kind}_temp_path {kind}; ")).concat();
-        // All else is as it comes.
+        // Everything else keeps its default.
         let config = format!(
             "daemon off; master_process off; pid pid; error_log error.log; events {{ }}\n\
              http {{ sendfile on; tcp_nopush on; gzip on; access_log off; {temporary}\n\
@@ -67,12 +67,13 @@ impl Nginx {
         let mut connection = self.connect().await;
         connection.write_all(request.as_bytes()).await.unwrap();
         let mut response = Vec::new();
-        // A response that is cut ends with an error.
+        // A truncated response ends with an error.
         let _ = timeout(PATIENCE, connection.read_to_end(&mut response)).await.unwrap();
         String::from_utf8(response).unwrap()
     }
 
-    /// How often it could not connect to this server. It then leaves the server out for 10 s.
+    /// How many times nginx failed to connect to this server. nginx then excludes the server for 10
+    /// s.
     pub fn failures(&self, server: SocketAddr) -> usize {
         let upstream = format!("http://{server}/");
         let is_failure =

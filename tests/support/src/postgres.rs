@@ -1,4 +1,4 @@
-//! A Postgres server in a temporary folder, which ends with this process however that ends.
+//! A Postgres server in a temporary directory, which stops when this process exits for any reason.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
@@ -11,7 +11,8 @@ const NOBODY: u32 = 65_534;
 /// Waits until its input is closed.
 const CLEAN_UP: &str = r#"trap '' INT TERM; read _; "$0" stop -D data -m immediate; rm -rf "$PWD""#;
 
-/// The folder with the programs of the server. Debian keeps it out of `PATH`, but has `pg_config` there.
+/// The directory of the server binaries. Debian keeps it out of `PATH`, but has `pg_config` in
+/// `PATH`.
 fn programs() -> PathBuf {
     let asked = Command::new("pg_config").arg("--bindir").output();
     let folder = asked.map(|asked| PathBuf::from(String::from_utf8_lossy(&asked.stdout).trim()));
@@ -52,7 +53,7 @@ impl Postgres {
         server
     }
 
-    /// Starts a server for tests, which does not wait for the disk.
+    /// Starts a server for tests, with `fsync` off.
     pub fn for_test() -> Self {
         let server = Self::create(&[]);
         server.set("fsync = off\nmax_connections = 400\nshared_buffers = 32MB");
@@ -70,7 +71,8 @@ impl Postgres {
         assert!(self.start_with_file_limit(None), "{}", self.log());
     }
 
-    /// No file of the server can grow beyond `blocks` of 512 bytes. Returns whether it has started.
+    /// Starts the server with its files limited to `blocks` blocks of 512 bytes. Returns whether it
+    /// started.
     pub fn start_with_file_limit(&self, blocks: Option<u32>) -> bool {
         let limit = blocks.map_or(String::new(), |blocks| format!("ulimit -f {blocks};"));
         let script = format!(r#"{limit} exec "$0" start -D data -l log -t 120"#);
@@ -79,7 +81,7 @@ impl Postgres {
         start.stdout(Stdio::null()).stderr(Stdio::null()).status().unwrap().success()
     }
 
-    /// Starts it on a free port of the loopback interface too, and returns that.
+    /// Starts the server so that it also listens on a free loopback port, and returns the port.
     pub fn start_on_loopback(&mut self) -> u16 {
         // Another program may take the port first.
         for _ in 0..10 {
@@ -115,7 +117,7 @@ impl Postgres {
         self.run("psql", &["-XqAt", "-v", "ON_ERROR_STOP=1", "-d", &url, "-c", sql])
     }
 
-    /// Runs a program of Postgres, or another one by its whole path, in the folder of the server.
+    /// Runs a Postgres binary, or another program by its full path, in the server's directory.
     pub fn run(&self, program: &str, args: &[&str]) -> String {
         let output = self.command(self.programs.join(program)).args(args).output().unwrap();
         assert!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr));
@@ -142,7 +144,7 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // `wait` closes its input.
+        // `wait` closes the cleaner's standard input.
         let _ = self.cleaner.as_mut().map(Child::wait);
     }
 }

@@ -12,7 +12,7 @@ use rustix::process::{
 };
 
 pub const COOKIE: &str = "of this test alone";
-/// Only a failure takes so long.
+/// A timeout that only a failure reaches.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A command that runs in `home`, and only connects to nodes of the same `home`.
@@ -29,7 +29,7 @@ pub fn program(path: &str, home: &Path) -> Command {
     command
 }
 
-/// Sends a signal. The program `kill` is missing in minimal images.
+/// Sends a signal directly, because minimal images lack the `kill` program.
 #[track_caller]
 pub fn signal(pid: u32, signal: Signal) {
     kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), signal).unwrap();
@@ -44,13 +44,13 @@ pub fn is_running(pid: u32) -> bool {
     test_kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap()).is_ok()
 }
 
-/// Raises this process's soft limit on the size of files to the hard limit.
+/// Raises this process's soft file size limit to the hard limit.
 pub fn lift_file_size_limit() {
     let maximum = getrlimit(Resource::Fsize).maximum;
     setrlimit(Resource::Fsize, Rlimit { current: maximum, maximum }).unwrap();
 }
 
-/// Asks until there is an answer.
+/// Polls `ask` until it returns a value.
 #[track_caller]
 pub fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
@@ -82,7 +82,7 @@ impl Process {
         Self { child, lines }
     }
 
-    /// Waits for a line that begins with this text, and returns the rest of the line.
+    /// Waits for a line with this prefix, and returns the rest of the line.
     #[track_caller]
     pub fn wait_for(&self, begin: &str) -> String {
         loop {
@@ -95,7 +95,7 @@ impl Process {
         }
     }
 
-    /// Sends SIGTERM, and asserts that the program ends with the status 0. Needs Linux.
+    /// Sends SIGTERM, and asserts that the program exits with status 0. Needs Linux.
     #[track_caller]
     pub fn stop(&mut self) {
         let pid = self.child.id().to_string();

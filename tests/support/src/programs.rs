@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// Returns the path of a program in `PATH`.
 ///
 /// # Panics
-/// If it is not there.
+/// If the program is not found.
 #[track_caller]
 pub fn require(program: &str) -> PathBuf {
     let path = env::var_os("PATH").unwrap_or_default();

@@ -28,7 +28,7 @@ pub fn rerun_isolated() {
     assert_rerun_passed(&Command::new(program).args(args).env(ISOLATED, "1").output().unwrap());
 }
 
-/// The program and the arguments that run only the current test, also if it is ignored. Call it on
+/// The program and arguments that run only the current test, even if it is ignored. Call this on
 /// the test's own thread, which libtest names after the test.
 pub fn rerun_args() -> [String; 5] {
     let program = env::current_exe().unwrap().display().to_string();

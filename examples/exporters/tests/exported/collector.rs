@@ -54,7 +54,7 @@ impl Collector {
 }
 
 impl Exported {
-    /// The value of an attribute. At most one has this name.
+    /// The value of an attribute. Asserts that the name is unique.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         let mut found = self.attributes.iter().filter(|(key, _)| key == name);
         let one = found.next()?;

@@ -18,10 +18,10 @@ use scraped::Scraped;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-/// The number of attempts to wait for a condition, at intervals of a tenth of a second.
+/// How many times a condition is polled, at intervals of 100 ms.
 const TRIES: usize = 300;
 
-/// Metrics that only exist after their first increment, and those of events, which are not used here.
+/// Metrics that only exist after their first increment, and event metrics, which are not used here.
 const LATER: [&str; 12] = [
     "nebula_retries_total",
     "nebula_hedges_total",
@@ -54,7 +54,7 @@ async fn metrics_and_spans_are_exported() {
     until("the shop knows the stock", async || market.visit(1).await.then_some(())).await;
     assert!(!market.visit(0).await && !market.visit(9).await);
 
-    // Calls are counted after they have ended, and nodes update their gauges every second.
+    // Calls are counted after they finish, and nodes update their gauges every second.
     let scraped = until("all is told", async || {
         let scraped = Scraped::from(endpoint).await;
         let told = scraped.get(FAILED) == Some(1.0)
@@ -98,7 +98,7 @@ fn the_metrics_are_those_of_the_guide(scraped: &Scraped) {
     let seconds = of("nebula_call_seconds_sum", stock).unwrap();
     assert!(seconds > 0.0 && seconds < 60.0, "{seconds}");
     assert_eq!(of("nebula_calls_in_flight", stock), Some(0.0));
-    // The metrics of the client side.
+    // Client-side metrics.
     let failed = format!("{stock},kind=\"one\",outcome=\"error\"");
     assert_eq!(of("nebula_client_call_duration_seconds_count", &failed), Some(1.0));
     let all = format!("{failed},le=\"+Inf\"");

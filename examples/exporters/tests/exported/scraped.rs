@@ -1,4 +1,4 @@
-//! Reads the metrics endpoint like Prometheus.
+//! Scrapes the metrics endpoint as Prometheus does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Errors of tables and their changes.
+//! Errors from loading and correcting a table.
 
 use std::io;
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ pub enum LoadError {
     Read {
         /// The file as the caller named it.
         path: PathBuf,
-        /// The error of the system.
+        /// The OS error.
         #[source]
         error: io::Error,
     },
@@ -45,7 +45,7 @@ pub enum LoadError {
     Parse(#[from] ParseError),
 }
 
-/// A correction was refused. The table is unchanged.
+/// A correction was rejected. The table is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CorrectionError {

@@ -25,7 +25,7 @@ pub struct Zone {
     pub comment: Option<String>,
 }
 
-/// Time zones in the order of their file: at least one, every name once.
+/// Time zones in file order. The table is never empty, and names are unique.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Table {
     zones: Vec<Zone>,
@@ -88,9 +88,9 @@ impl Table {
         self.zones.iter().filter(overlaps).cloned().collect()
     }
 
-    /// The zone whose named place is nearest on the great circle. Of places equally far, the first
-    /// in the file. `None` if the coordinates (degrees) are not on Earth: latitude beyond ±90,
-    /// longitude beyond ±180, or not a number.
+    /// The zone whose named place is nearest by great-circle distance. Ties go to the first in the
+    /// file. `None` if the coordinates (degrees) are invalid: latitude beyond ±90, longitude beyond
+    /// ±180, or NaN.
     pub fn nearest(&self, lat: f64, lon: f64) -> Option<Zone> {
         if !(-90.0..=90.0).contains(&lat) || !(-180.0..=180.0).contains(&lon) {
             return None;
@@ -99,8 +99,8 @@ impl Table {
         self.zones.iter().min_by(|a, b| distance(a).total_cmp(&distance(b))).cloned()
     }
 
-    /// Sets the comment of the zone `name`. Returns whether that changed anything, so a correction
-    /// can be repeated.
+    /// Sets the comment of the zone `name`. Returns whether the comment changed, so a correction is
+    /// safe to retry.
     ///
     /// # Errors
     /// The zone does not exist; the comment is empty, longer than [`MAX_COMMENT`] or contains

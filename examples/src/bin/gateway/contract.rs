@@ -1,4 +1,4 @@
-//! The service and its types. The schemas come from `Deserialize` and `Serialize` alone.
+//! The service and its types. The schemas are derived from `Deserialize` and `Serialize` alone.
 
 use chrono::{DateTime, NaiveDate, Utc};
 use nebula::event;
@@ -77,14 +77,14 @@ pub struct Order {
     pub details: NewOrder,
 }
 
-/// It has no status, so clients get all of it, with its type.
+/// This error has no status, so clients receive the whole typed value.
 #[derive(Debug, Deserialize, Serialize)]
 pub enum PlaceError {
     Empty,
     TooMany { item: Item, most: u16 },
 }
 
-/// Clients get its status.
+/// Clients receive this error's status.
 #[derive(Debug, Deserialize, IntoStatus, Serialize, thiserror::Error)]
 pub enum FindError {
     #[error("There is no order {id}")]

@@ -25,7 +25,7 @@ async fn main() -> nebula::Result<()> {
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
     let address = listener.local_addr()?;
 
-    // Usually these are two programs, and that of the gateway has none of the types.
+    // These are usually two programs, and the gateway program has none of the types.
     let shop = Node::builder("shop").realm("gateway").start().await?;
     shop.serve(Shop::new(&shop)).await?;
     // A node can describe an event once it has published or subscribed to it.
@@ -47,7 +47,7 @@ async fn main() -> nebula::Result<()> {
         .expose_events("OrderPlaced")
         .expose_tools("Orders", ["place", "find", "track"]);
     println!("open http://{address}/openapi.json; Ctrl-C ends it");
-    // The requests that run at the end need the nodes, so they are shut down after them.
+    // In-flight requests need the nodes, so the nodes shut down after the requests drain.
     serve(listener, gateway.router().merge(probes(&node)), node.until_signal()).await?;
     node.shutdown().await?;
     shop.shutdown().await

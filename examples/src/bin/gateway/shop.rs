@@ -16,7 +16,7 @@ const MAX_COUNT: u16 = 100;
 
 pub struct Shop {
     node: Node,
-    /// The newest first.
+    /// Newest first.
     orders: Mutex<VecDeque<Order>>,
 }
 

@@ -1,5 +1,5 @@
-//! Kills nodes of the example `carts` while 40 carts are filled, and prints how long the carts of a killed node do not
-//! answer.
+//! Kills nodes of the `carts` example while 40 carts are being filled, and prints how long the
+//! carts of a killed node are unavailable.
 
 use std::cell::{Cell, RefCell};
 use std::process::{Child, Stdio};
@@ -14,7 +14,7 @@ use super::program;
 
 const NODES: usize = 4;
 const USERS: usize = 40;
-/// Only a failure takes so long.
+/// A timeout that only a failure reaches.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 #[service(global, keyed)]
@@ -25,7 +25,7 @@ trait Cart {
     async fn items(&self) -> Vec<String>;
 }
 
-/// A node, which is killed when this is dropped.
+/// A node process; killed when dropped.
 struct Server(String, Child);
 
 impl Drop for Server {
@@ -35,14 +35,14 @@ impl Drop for Server {
     }
 }
 
-/// The replies that the caller of one cart has got.
+/// The replies that the caller of one cart has received.
 #[derive(Default)]
 struct Receipts {
-    /// Each item that was added, with its place in the cart.
+    /// Each item that was added, with its index in the cart.
     added: Vec<(usize, String)>,
-    /// The node of the last reply.
+    /// The node that sent the last reply.
     node: String,
-    /// When that node was killed, until another one has replied.
+    /// When that node was killed. Cleared once another node replies.
     killed_at: Option<Instant>,
 }
 
@@ -109,7 +109,8 @@ async fn carts_example_keeps_each_item_when_its_nodes_are_killed() {
     tokio::join!(join_all((0..USERS).map(fill)), kill);
 
     for (user, own) in receipts.into_iter().enumerate() {
-        // On a busy machine, a node may have been taken for lost, and have an old object until it learns of that.
+        // On a busy machine, a node may have been falsely declared dead, and keeps a stale actor
+        // until it finds out.
         let (added, began) = (own.into_inner().added, Instant::now());
         let has_all =
             |items: &Vec<String>| added.iter().all(|(at, item)| items.get(*at) == Some(item));

@@ -127,7 +127,7 @@ impl Server {
         Self { child, said, address }
     }
 
-    /// Ends the server with `INT`, as Ctrl-C does, or with `TERM`, as a supervisor does.
+    /// Stops the server with `INT`, as Ctrl-C does, or with `TERM`, as a supervisor does.
     fn end(mut self, stop: Signal) -> String {
         signal(self.child.id(), stop);
         let mut rest = String::new();
@@ -143,7 +143,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // The process has already ended, unless the test failed.
+        // The process has already exited, unless the test failed.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -240,7 +240,7 @@ impl Running {
         Self { child, lines }
     }
 
-    /// Starts a program whose messages come on its standard error.
+    /// Starts a program that writes its messages to standard error.
     fn start_with_messages(path: &str, home: &Path, args: &[&str]) -> (Self, Receiver<String>) {
         let mut command = program(path, home);
         let command = command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -254,7 +254,7 @@ impl Running {
         signal(self.child.id(), Signal::INT);
     }
 
-    /// Waits for a line that begins with this text, and returns the rest of the line.
+    /// Waits for a line with this prefix, and returns the rest of the line.
     fn wait_for(&self, begin: &str) -> String {
         wait_for(&self.lines, begin)
     }
@@ -325,7 +325,7 @@ fn live_example_shows_events_of_another_process_and_ends_with_a_page_open() {
     let page = lines_of(send(&shows.address(), "GET /events HTTP/1.1\r\nHost: x\r\n\r\n"));
     let publisher = publishes.address();
     let deadline = Instant::now() + TIMEOUT;
-    // The two may not know each other yet, so this publishes until an event arrives.
+    // The two nodes may not have discovered each other yet, so publish until an event arrives.
     let event = loop {
         assert!(Instant::now() < deadline, "no event has arrived");
         let head = "POST /events HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\
@@ -352,7 +352,7 @@ fn gateway_example_describes_all_its_types_and_ends_at_a_signal() {
     let address = gateway.address().replace("/openapi.json", "");
     let deadline = Instant::now() + TIMEOUT;
     let mut document = String::new();
-    // The two nodes may not know all about each other yet.
+    // The two nodes may not have fully discovered each other yet.
     while !document.contains("deliverOn") || document.contains("Not described") {
         assert!(Instant::now() < deadline, "{document}");
         document.clear();
@@ -432,7 +432,7 @@ fn copy_example_goes_on_at_the_same_byte_when_the_sending_process_is_killed() {
     let mut file = std::fs::File::create(folder.join("data")).unwrap();
     let mut hasher = blake3::Hasher::new();
     let mib = 256_u64;
-    // Each 4 KiB differ from all others, so that the checksum shows if some are missing or come twice.
+    // Every 4 KiB block is unique, so that the checksum detects missing or duplicated blocks.
     let mut block = [7; 4096];
     for number in 0..mib * 256 {
         block[..8].copy_from_slice(&number.to_le_bytes());

@@ -1,9 +1,10 @@
-//! A node that keeps a copy of shared state on disk: `copies NAME ADDRESS DIRECTORY`, with the cookie in
-//! `MACULA_COOKIE`.
+//! A node that persists a replica of shared state: `copies NAME ADDRESS DIRECTORY`, with the
+//! cluster secret in `MACULA_COOKIE`.
 //!
-//! When it starts, it logs what it has: `loaded WRITER ENTRIES` for each node, and `counted SUM`. Then it writes
-//! one numbered entry after the other, adds 1 to a counter for each, and logs `wrote WRITER NUMBER TIME`. Each line is
-//! written in one system call, so that it survives SIGKILL.
+//! At startup the node logs what it loaded: `loaded WRITER ENTRIES` for each node, and
+//! `counted SUM`. It then writes sequentially numbered entries, increments a counter for each, and
+//! logs `wrote WRITER NUMBER TIME`. Each line is written in one system call, so that it survives
+//! SIGKILL.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -18,7 +19,7 @@ use nebula::Node;
 use nebula::shared::{Counter, Key, Map};
 use tokio::time::sleep;
 
-/// By the name of the writer and the number.
+/// Keyed by writer name and sequence number.
 const ENTRIES: Key<Map<(String, u64), ()>> = Key::new("entries");
 const ADDED: Key<Counter> = Key::new("added");
 

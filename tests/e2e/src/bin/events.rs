@@ -1,8 +1,9 @@
-//! A node that publishes or subscribes to events: `events NAME ADDRESS DIRECTORY`, with the cookie in
-//! `MACULA_COOKIE`. A node whose name begins with `publisher` publishes; the others subscribe. One whose
-//! name begins with `idle` never reads its events, and writes how much of its heap is in use.
+//! A node that publishes or subscribes to events: `events NAME ADDRESS DIRECTORY`, with the cluster
+//! secret in `MACULA_COOKIE`. A node whose name begins with `publisher` publishes; the others
+//! subscribe. A node whose name begins with `idle` never reads its events, and reports its heap
+//! usage.
 //!
-//! Each writes an [`EventLog`].
+//! Each node writes an [`EventLog`].
 
 use std::alloc::System;
 use std::env;
@@ -55,12 +56,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Writes how much of the heap is in use, each second. Keeps the subscription without reading it.
+/// Writes the heap usage every second. Holds the subscription without reading it.
 async fn write_heap(file: PathBuf, _unread: Subscription<Tick>) {
     fs::create_dir_all(file.parent().expect("a directory")).expect("a disk with room");
     loop {
-        // The file is renamed, so that no reader sees half a number. An error means that the directory
-        // has been removed, with its readers.
+        // The rename is atomic, so no reader sees a partial number. An error means that the
+        // directory has been removed, and its readers are gone.
         let next = file.with_extension("next");
         let _ = fs::write(&next, heap_kib(&HEAP.stats()).to_string());
         let _ = fs::rename(&next, &file);
@@ -84,7 +85,7 @@ async fn publish_ticks(node: Node, started: u64) {
     }
 }
 
-/// Publishes one order after the other.
+/// Publishes orders sequentially.
 async fn publish_orders(node: Node, started: u64, log: EventLog) {
     for number in 0.. {
         log.publish_order(&node, Order { started, number }, Duration::from_secs(5)).await;

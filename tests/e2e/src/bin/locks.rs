@@ -1,7 +1,7 @@
-//! A voter for locks, or a client that takes them: `locks NAME ADDRESS DIRECTORY`, with the cookie in `MACULA_COOKIE`.
-//! Those with a name in [`VOTERS`] are voters.
+//! A Raft voter or a lock client: `locks NAME ADDRESS DIRECTORY`, with the cluster secret in
+//! `MACULA_COOKIE`. Nodes named in [`VOTERS`] are voters.
 //!
-//! `NODE_ADVERTISE` is the address that it announces, if that is another one. A client writes what it does to a
+//! `NODE_ADVERTISE` overrides the advertised address. A client records its operations in a
 //! [`LockLog`].
 
 use std::env;
@@ -19,7 +19,7 @@ use nebula_voter::Voter;
 use tokio::time::{Instant, sleep};
 
 const MS: Duration = Duration::from_millis(1);
-/// The client asks this often whether it still holds its lock.
+/// How often the client checks that it still holds its lock.
 const CHECK_PERIOD: Duration = Duration::from_millis(10);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .realm("test")
         .listen(addr.parse()?)
         .runtime_dir(dir.join("run"))
-        // With the same key a restarted process is the same node.
+        // The stored key gives a restarted process the same node id.
         .identity(dir.join(format!("{name}.key")));
     if let Ok(announced) = env::var("NODE_ADVERTISE") {
         node = node.advertise(announced.parse()?);
@@ -57,7 +57,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(node.shutdown().await?)
 }
 
-/// A client that takes one lock after the other.
+/// A client that acquires locks sequentially.
 struct LockClient<'a> {
     node: &'a Node,
     dir: &'a Path,
@@ -70,7 +70,7 @@ impl LockClient<'_> {
         loop {
             let name = LOCKS[self.draw.below(LOCKS.len() as u64) as usize];
             let timeout = self.draw.between(100 * MS, 8000 * MS);
-            // From some milliseconds to half a second.
+            // From a few milliseconds to half a second.
             let hold_for = (2 << self.draw.below(9)) * MS;
             self.log.write(monotonic_us(), format_args!("asks {name}"))?;
             match self.node.lock(name).timeout(timeout).await {
@@ -85,17 +85,17 @@ impl LockClient<'_> {
                 }
                 Err(error) => {
                     self.log.write(monotonic_us(), format_args!("failed {error:?}"))?;
-                    // Some errors come at once.
+                    // Some errors are returned immediately.
                     sleep(100 * MS).await;
                 }
             }
         }
     }
 
-    /// Writes to the register of a lock again and again. Returns whether the lock is still held at the end.
+    /// Writes to the lock's register repeatedly. Returns whether the lock is still held at the end.
     ///
-    /// A careful program would use [`Lock::hold`]. This one writes late after its process was stopped, so that the
-    /// register must refuse it.
+    /// A careful program would use [`Lock::hold`]. This client makes a stale write after its
+    /// process was suspended, which the register must reject.
     async fn use_lock(&self, lock: &Lock, hold_for: Duration) -> io::Result<bool> {
         let until = Instant::now() + hold_for;
         loop {

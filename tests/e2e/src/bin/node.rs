@@ -1,11 +1,11 @@
-//! A server for tests: `node NAME ADDRESS DIRECTORY`, with the cookie in `MACULA_COOKIE`. It prints
-//! `ready ADDRESS ID` and serves until its standard input closes or SIGTERM comes; then it drains
-//! and leaves.
+//! A test server: `node NAME ADDRESS DIRECTORY`, with the cluster secret in `MACULA_COOKIE`. It
+//! prints `ready ADDRESS ID` and serves until its standard input closes or it receives SIGTERM;
+//! then it drains and leaves.
 //!
-//! `NODE_ADVERTISE` is the address that it announces, if that is another one. `NODE_TOPOLOGY`
-//! contains the names of the servers that a majority counts, separated by blanks. With
-//! `NODE_VERSION` its ledger has this version, and is managed by its [`Ops`](e2e::Ops). With
-//! `NODE_RELEASE` (`old` or `new`) it takes orders in that release.
+//! `NODE_ADVERTISE` overrides the advertised address. `NODE_TOPOLOGY` lists the servers that count
+//! toward a majority, separated by spaces. `NODE_VERSION` sets the version of the ledger, which is
+//! then managed through [`Ops`](e2e::Ops). With `NODE_RELEASE` (`old` or `new`) the server takes
+//! orders as that release.
 
 use std::alloc::System;
 use std::env;
@@ -25,7 +25,7 @@ use tokio::time::sleep;
 #[global_allocator]
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// The interval at which it writes how much of its heap is in use.
+/// How often the server reports its heap usage.
 const SAY_HEAP: Duration = Duration::from_secs(2);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
@@ -41,7 +41,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .tag("ledger")
         .listen(addr.parse()?)
         .runtime_dir(dir.join("run"))
-        // With the same key a restarted server is the same node.
+        // The stored key gives a restarted server the same node id.
         .identity(dir.join(format!("{name}.key")))
         .serve(store.clone());
     let (book, desk) = (Book::open(&dir.join("books"), name)?, Desk::new());
@@ -71,8 +71,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(heap.parent().ok_or("a directory")?)?;
     tokio::spawn(async move {
         loop {
-            // The file is renamed, so that no reader sees half a number. An error means that the
-            // directory has been removed, with its readers.
+            // The rename is atomic, so no reader sees a partial number. An error means that the
+            // directory has been removed, and its readers are gone.
             let next = heap.with_extension("next");
             let _ = fs::write(&next, heap_kib(&HEAP.stats()).to_string());
             let _ = fs::rename(&next, &heap);

@@ -1,9 +1,9 @@
-//! A node with users who are online: `presence NAME ADDRESS DIRECTORY`, with the cookie in
-//! `MACULA_COOKIE`. It is ready when it has the users of all nodes.
+//! A node with online users: `presence NAME ADDRESS DIRECTORY`, with the cluster secret in
+//! `MACULA_COOKIE`. The node is ready once it has synced the users of all nodes.
 //!
-//! It writes a log of the users that it sees in the directory `presence`. Lines that are written
-//! together are one system call, so that they survive SIGKILL.
-//! [`presence_log`](e2e::presence_log) reads the logs.
+//! The node logs the users that it sees in the `presence` directory. Each batch of lines is written
+//! in one system call, so that it survives SIGKILL. [`presence_log`](e2e::presence_log) reads the
+//! logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -26,14 +26,14 @@ use tokio::time::{Instant, sleep, timeout};
 struct LogFile(Arc<File>);
 
 impl LogFile {
-    /// Begins a log for this process. A restarted node has a log of its own.
+    /// Creates the log of this process. A restarted node gets a new log.
     fn begin(dir: &Path, process: &str) -> std::io::Result<Self> {
         let dir = dir.join("presence");
         fs::create_dir_all(&dir)?;
         File::create_new(dir.join(process)).map(|file| Self(Arc::new(file)))
     }
 
-    /// Writes how many users of each process there are.
+    /// Logs the number of users per process.
     fn write(&self, what: &str, counts: &BTreeMap<String, usize>) {
         let now = now();
         let line = |(process, count)| format!("{now} {what} {process} {count}\n");
@@ -68,7 +68,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let users = (0..USERS).map(track).collect::<Result<Vec<_>, _>>()?;
 
     while let Err(error) = online.synced().await {
-        // On a busy machine it may take longer than `synced` waits.
+        // On a busy machine, syncing may take longer than `synced` waits.
         let SharedError::NotSynced(_) = error else { return Err(error.into()) };
     }
     let mut counts = BTreeMap::new();
@@ -88,7 +88,7 @@ async fn write_changes(mut changes: Watch<Change<User, Vec<()>>>, log: LogFile) 
     let mut seen = BTreeMap::<String, BTreeSet<usize>>::new();
     while let Some(mut change) = changes.next().await {
         let mut counts = BTreeMap::new();
-        // Changes that are there already are written together, so that the log stays small.
+        // Batch the changes that are already pending, so that the log stays small.
         loop {
             let (user, is_here) = match change {
                 Change::Put(user, _) => (user, true),
@@ -108,7 +108,7 @@ async fn write_changes(mut changes: Watch<Change<User, Vec<()>>>, log: LogFile) 
     }
 }
 
-/// Writes when this process has not run for a long time, such as on a machine with too much to do.
+/// Logs long stalls of this process, such as on an overloaded machine.
 async fn write_standstills(log: LogFile) {
     loop {
         let start = Instant::now();

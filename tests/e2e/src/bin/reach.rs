@@ -3,14 +3,14 @@
 //! | arguments | what it does |
 //! |---|---|
 //! | `relay ADDRESS` | relays for the others, until it is killed |
-//! | `tcp-relay ADDRESS TCP_ADDRESS` | the same over TCP too; it is also the voter |
-//! | `member NAME OTHER SEEDS` | uses all parts together with the other member, and prints [two lines](member) |
-//! | `proxy ADDRESS RELAY` | an HTTP proxy that wants a login, and allows only one name, that of the relay |
+//! | `tcp-relay ADDRESS TCP_ADDRESS` | also relays over TCP, and is the Raft voter |
+//! | `member NAME OTHER SEEDS` | exercises all features with the other member, and prints [two lines](member) |
+//! | `proxy ADDRESS RELAY` | an HTTP proxy that requires a login, and allows only the relay's host name |
 //! | `serve SEEDS` | serves, until it is killed |
-//! | `lan COOKIE SECONDS` | looks for others in the local network, and prints how long it took |
-//! | `call SEEDS SECONDS` | calls the server again and again, and prints one line of [figures](Figures) |
+//! | `lan COOKIE SECONDS` | discovers other nodes on the local network, and prints how long that took |
+//! | `call SEEDS SECONDS` | calls the server repeatedly, and prints one line of [statistics](Figures) |
 //!
-//! SEEDS are addresses with commas between them.
+//! SEEDS is a comma-separated list of addresses.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -26,10 +26,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, sleep};
 
 const COOKIE: &str = "the cookie of this test";
-/// The pause between calls.
+/// The delay between calls.
 const PAUSE: Duration = Duration::from_millis(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The size of the large body, whose echo is timed by each way.
+/// The size of the large body, whose echo is timed on each path.
 const LARGE: usize = 1 << 20;
 
 #[service(global)]
@@ -92,7 +92,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
             let (found, took) = (node.nodes().len() - 1, began.elapsed().as_secs_f64() * 1e3);
             println!("found={found} after={took:.1} refused={}", node.mesh().refusals().len());
-            // The other one may still look.
+            // The other node may still be discovering.
             sleep(limit.saturating_sub(began.elapsed())).await;
             Ok(())
         }
@@ -106,15 +106,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// What the caller has seen. Times count from the start of its process.
+/// The caller's statistics. Times are relative to the start of its process.
 #[derive(Debug, Default)]
 struct Figures {
     first_reply: Option<Duration>,
-    /// When there was a direct way for the first time.
+    /// When a direct path first existed.
     direct: Option<Duration>,
     failed: u32,
     longest_silence: Duration,
-    /// The duration of the echo of a large body, by each way.
+    /// The time to echo a large body, per path.
     large: [Option<Duration>; 2],
     is_direct: bool,
 }
@@ -174,7 +174,7 @@ async fn call(node: &Node, began: Instant, time: Duration) -> nebula::Result<Fig
     Ok(figures)
 }
 
-/// The way to the server.
+/// The path to the server.
 fn path(node: &Node) -> Option<Path> {
     Some(if way_to(node, "server")? == "relayed" { Path::Relayed } else { Path::Direct })
 }
@@ -197,8 +197,8 @@ struct Greeting(String);
 
 const GREETED: Key<Set<String>> = Key::new("greeted");
 
-/// Prints a line when a call, an event, shared state and a lock have worked, with the ways that they took. Then it calls
-/// until both ways are UDP, and prints another one.
+/// Prints a line once a call, an event, shared state and a lock have worked, with the paths that
+/// they took. Then calls until both paths are UDP, and prints a second line.
 async fn member(node: &Node, name: &str, other: &str) -> Result<(), Box<dyn Error>> {
     let mut greetings = node.subscribe::<Greeting>().await?;
     let greeted = node.shared(GREETED);
@@ -232,7 +232,7 @@ async fn member(node: &Node, name: &str, other: &str) -> Result<(), Box<dyn Erro
     std::future::pending().await
 }
 
-/// Ends each connection after two seconds.
+/// Closes each connection after two seconds.
 async fn proxy(addr: &str, relay: SocketAddr) -> Result<(), Box<dyn Error>> {
     let listener = TcpListener::bind(addr).await?;
     loop {

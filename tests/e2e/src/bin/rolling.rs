@@ -1,8 +1,9 @@
-//! A node that does everything that must go on when it is restarted: `rolling NAME ADDRESS DIRECTORY`, with the cookie
-//! in `MACULA_COOKIE`. Those with a name in [`VOTERS`] are voters too.
+//! A node that runs everything that must survive a rolling restart:
+//! `rolling NAME ADDRESS DIRECTORY`, with the cluster secret in `MACULA_COOKIE`. Nodes named in
+//! [`VOTERS`] are also Raft voters.
 //!
-//! It prints `ready ADDRESS ID` when `/ready` of the gateway would say 200, and runs until SIGTERM comes or its standard
-//! input closes.
+//! The node prints `ready ADDRESS ID` when the gateway's `/ready` would return 200, and runs until
+//! it receives SIGTERM or its standard input closes.
 
 use std::env;
 use std::error::Error;

@@ -1,7 +1,8 @@
-//! A process that could run a singleton: `singletons NAME ADDRESS DIRECTORY`, with the cookie in `MACULA_COOKIE`.
-//! Those with a name in [`VOTERS`] are voters too.
+//! A candidate for running a singleton: `singletons NAME ADDRESS DIRECTORY`, with the cluster
+//! secret in `MACULA_COOKIE`. Nodes named in [`VOTERS`] are also Raft voters.
 //!
-//! While the service runs here, a background task of it writes that to a [`LockLog`], as a client that holds a lock does.
+//! While the service runs on this node, its background task records that in a [`LockLog`], as a
+//! lock holder does.
 
 use std::env;
 use std::error::Error;
@@ -17,10 +18,10 @@ use nebula::{Children, Node, Restart, Service, api, plugin, service};
 use nebula_voter::Voter;
 use tokio::time::sleep;
 
-/// The task writes this often that it runs.
+/// How often the task logs that it is running.
 const PERIOD: Duration = Duration::from_millis(10);
 
-// Its lock has the name that the registers know.
+// The service's lock has a name that the registers know.
 #[service(global, singleton, name = "invoices")]
 trait Billing {
     #[api(idempotent)]

@@ -1,18 +1,19 @@
-//! A cluster of twenty processes under steady calls and steady churn: `soak [SECONDS]`, by default
-//! an hour. It prints a line for each sample. At the end it prints the growth of memory in an hour,
-//! and whether that is at most one percent.
+//! Soak test of twenty processes under steady load and churn: `soak [SECONDS]`, one hour by
+//! default. Prints a line per sample, and at the end the memory growth per hour and whether it is
+//! at most one percent.
 //!
 //! Four of the servers are killed or shut down in turn, and restart at the same address. The other
-//! servers and the client, which is this process, run all the time; memory and tasks are measured
-//! there. `SOAK_SERVERS` (19), `SOAK_RATE` (100 calls a second) and `SOAK_EVERY` (10 seconds from
-//! one departure to the next) change the load. It needs the program `node` beside it, and Linux.
+//! servers and the client, which is this process, run throughout; memory and tasks are measured on
+//! them. `SOAK_SERVERS` (19), `SOAK_RATE` (100 calls per second) and `SOAK_EVERY` (10 seconds
+//! between departures) change the load. Requires Linux, and the `node` binary in the same
+//! directory.
 //!
-//! It fails if an idempotent call failed. It also fails if, after the last call, calls are still
-//! running or more tasks are alive than before. The slope is that of the second half, and does not
-//! decide the result: a short run says little, so the standard error of the slope is printed with
-//! it. (Samples a minute apart are not independent, so the true error is rather larger.) The slope
-//! is given for the resident memory, which the allocator keeps, and for the heap in use; a leak
-//! shows in both.
+//! The test fails if an idempotent call failed. It also fails if, after the last call, calls are
+//! still running or more tasks are alive than before. The slope is fitted to the second half of the
+//! run and does not decide the result: a short run says little, so the slope is printed with its
+//! standard error. (Samples a minute apart are not independent, so the true error is rather
+//! larger.) The slope is given for resident memory, which the allocator retains, and for heap
+//! usage; a leak shows in both.
 
 use std::alloc::System;
 use std::error::Error;
@@ -113,8 +114,8 @@ async fn soak(site: &Site, time: Duration, servers: usize) -> Result<(), Box<dyn
     }
 }
 
-/// Samples the servers that stay, 360 times in all, at least every minute and at most every two
-/// seconds. Memory use varies, so more samples give a more exact slope.
+/// Samples the long-lived servers 360 times in total, at least every minute and at most every two
+/// seconds. Memory use varies, so more samples give a more precise slope.
 async fn sample(
     site: &Site,
     node: &Node,
@@ -212,8 +213,8 @@ async fn call(site: Site, node: Node, calls: Arc<Calls>, stop: Arc<AtomicBool>) 
     under_way.join_all().await;
 }
 
-/// Stops servers in turn, one with SIGKILL and the next one in order, and restarts them. Returns
-/// the number of stops and the final servers.
+/// Stops servers in turn, alternating SIGKILL and graceful shutdown, and restarts them. Returns the
+/// number of stops and the final servers.
 async fn churn(
     site: &Site,
     node: &Node,
@@ -266,14 +267,14 @@ impl Sample {
     }
 }
 
-/// The running calls and tasks of the servers that stay, and of the client.
+/// The running calls and tasks of the long-lived servers and the client.
 #[derive(Clone, Copy, Debug, Default)]
 struct Alive {
     tasks: u64,
     calls: u64,
 }
 
-/// Returns `None` while one of them has not reported it yet.
+/// Returns `None` until all of these nodes have reported their counts.
 fn alive(node: &Node, stay: &[Process]) -> Option<Alive> {
     let nodes = node.nodes();
     let mut sum = Alive::default();
@@ -302,7 +303,7 @@ async fn settled(node: &Node, stay: &[Process], most: Option<u64>) -> u64 {
     tasks
 }
 
-/// Returns the resident memory of a process in KiB, or `None` after its end.
+/// Returns the resident memory of a process in KiB, or `None` if it has exited.
 fn resident_kib(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
@@ -319,7 +320,7 @@ fn verdict(slope: f64, error: f64) -> &'static str {
     }
 }
 
-/// Returns the mean of the points, the slope of the line that fits them best, and its standard
+/// Returns the mean of the points, the slope of the least-squares line, and the slope's standard
 /// error.
 fn slope(points: &[(f64, f64)]) -> (f64, f64, f64) {
     let count = points.len() as f64;

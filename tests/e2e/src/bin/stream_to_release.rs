@@ -1,6 +1,6 @@
-//! Calls a method of a node of an earlier release as if it returned a stream: `stream_to_release
-//! ADDRESS`. `tests/released/mixed` runs it beside `hello_server` of that release, which must refuse the
-//! call before anything runs.
+//! Calls a method on a node of an earlier release as if it returned a stream:
+//! `stream_to_release ADDRESS`. `tests/released/mixed` runs this against that release's
+//! `hello_server`, which must reject the call before anything runs.
 
 use nebula::call::Executed;
 use nebula::prelude::*;
@@ -26,7 +26,7 @@ async fn main() -> nebula::Result<()> {
     println!("{refused:#}");
     let refused = greeter.hear(nebula::stream::iter(["Ada".to_owned()])).await.unwrap_err();
     assert_eq!(refused.executed(), Executed::No, "{refused:#}");
-    // The connection still works, so the release was sent nothing that it does not know.
+    // The connection still works, so the old release received nothing that it does not understand.
     assert_eq!(node.nodes().len(), 2);
     node.shutdown().await
 }

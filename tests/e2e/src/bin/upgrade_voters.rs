@@ -1,8 +1,11 @@
-//! Upgrades three voters of an earlier release one after the other, in each of the six orders: `upgrade_voters LOCKS [--beta]`,
-//! with the program `locks` of that release, and `--beta` if that is 0.1.0-beta.
-//! The new voters are the program `rolling` beside this one.
+//! Rolling upgrade of three Raft voters from an earlier release, in each of the six orders:
+//! `upgrade_voters LOCKS [--beta]`.
 //!
-//! Meanwhile a node holds a lock, and a client of each release takes others again and again.
+//! Pass that release's `locks` binary, and `--beta` if the release is 0.1.0-beta. The new voters
+//! run the `rolling` binary in the same directory as this one.
+//!
+//! During the upgrade a node holds a lock, and a client of each release repeatedly acquires other
+//! locks.
 
 use std::env;
 use std::error::Error;
@@ -29,8 +32,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         held += usize::from(upgrade(&dir, Path::new(&old), is_beta, order).await?);
         fs::remove_dir_all(dir)?;
     }
-    // Voters of 0.1.0-beta take two or three seconds to elect another leader, and a lock is lost after 4.5 s. So a slow
-    // machine may lose it now and then.
+    // Voters of 0.1.0-beta take two or three seconds to elect a new leader, and a lock is lost
+    // after 4.5 s, so a slow machine may occasionally lose the lock.
     println!("a lock was held during {held} of {} upgrades", ORDERS.len());
     if held == 0 { Err("no lock has survived an upgrade".into()) } else { Ok(()) }
 }
@@ -41,7 +44,8 @@ async fn restart(site: &Site, voter: Process) -> Process {
     site.serve_at(&name, addr).await
 }
 
-/// Voters of 0.1.0-beta cannot say which locks are free, so a node must queue for more jobs than it does with new ones.
+/// Voters of 0.1.0-beta cannot report which locks are free, so a node must queue for more jobs than
+/// with new voters.
 async fn queue_for_all_jobs(site: &Site) -> Result<(), Box<dyn Error>> {
     const JOBS: usize = 12;
     let nodes = [site.node("jobs-1").start().await?, site.node("jobs-2").start().await?];
@@ -67,7 +71,7 @@ async fn queue_for_all_jobs(site: &Site) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Returns whether the lock was held all the time.
+/// Returns whether the lock was held throughout.
 async fn upgrade(
     dir: &Path,
     old: &Path,
@@ -107,8 +111,9 @@ async fn upgrade(
     let upgraded = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_micros();
     let is_held = held.is_held();
 
-    // The voters keep the runs of a job now, by a command that the old ones do not know. So the next one to lead knows that
-    // it may let tokens rise above the time, which is another such command.
+    // The voters now record the runs of a job, using a command that the old voters do not know. The
+    // next leader therefore knows that it may raise fencing tokens above the current time, which is
+    // another such command.
     let mut restarts = 0;
     let last = loop {
         let voter = &mut voters[restarts % 3];

@@ -16,7 +16,7 @@ pub fn folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus")
 }
 
-/// Returns the inputs of a target, in the order of their names.
+/// Returns the inputs of a target, sorted by name.
 pub fn corpus(target: &str) -> Vec<Vec<u8>> {
     let Ok(files) = fs::read_dir(folder().join(target)) else { return Vec::new() };
     let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
@@ -77,7 +77,7 @@ pub fn mutate(one: &[u8], other: &[u8], mutations: &[Mutation]) -> Vec<u8> {
                 bytes.drain(at..end);
             }
             Mutation::Number(at, number) => {
-                // This is the number encoding of postcard and of the messages.
+                // The varint encoding used by postcard and by the messages.
                 let at = place(at, bytes.len());
                 let varint = postcard::to_stdvec(number).unwrap();
                 let end = (at + varint.len()).min(bytes.len());

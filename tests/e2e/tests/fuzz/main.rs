@@ -16,7 +16,7 @@ use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
-/// It counts for the whole process, so each test that reads it starts with `isolate!()`.
+/// The allocator counts for the whole process, so each test that reads it starts with `isolate!()`.
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 

@@ -1,4 +1,4 @@
-//! Limits the memory that the fuzz targets allocate: for n bytes of a peer at most 4 n + 64 KiB.
+//! Bounds the memory that the fuzz targets allocate: at most 4 n + 64 KiB for n bytes from a peer.
 
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};

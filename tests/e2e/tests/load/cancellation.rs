@@ -1,4 +1,4 @@
-//! Calls that are cancelled at any moment leave nothing behind.
+//! Calls that are cancelled at any point leak nothing.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -50,7 +50,7 @@ async fn given_up<C: IntoFuture>(call: C, draw: &mut Draw) -> Option<C::Output> 
     }
 }
 
-/// Makes one call of any kind. Returns whether it ended before it was cancelled.
+/// Makes one call of any kind. Returns whether it finished before it was cancelled.
 async fn call(node: &Node, call: u64, draw: &mut Draw) -> bool {
     let shop = ShopClient::new(node).with(|o| o.policy(Policy::Random).timeout(PATIENCE));
     let wait = Duration::from_micros(draw.below(9_000));
@@ -71,7 +71,7 @@ async fn call(node: &Node, call: u64, draw: &mut Draw) -> bool {
     }
 }
 
-/// Makes a call that takes a place on this server for a second.
+/// Makes a call that occupies a slot on this server for a second.
 async fn hold(client: Node, server: Node, write: bool) -> Result<u64, CallError> {
     let shop = ShopClient::new(&client).with(|o| o.timeout(PATIENCE));
     match write {
@@ -157,7 +157,7 @@ async fn calls_cancelled_at_any_moment_leak_no_tasks_and_no_concurrency_slots() 
     assert!(began > ended, "none was given up while it ran");
 }
 
-/// Measures how long a body continues to run after its call was cancelled.
+/// Measures how long a handler keeps running after its call was cancelled.
 #[tokio::test(start_paused = true)]
 async fn handler_stops_soon_after_its_call_was_cancelled() {
     const WAY: Duration = Duration::from_millis(50);
@@ -170,7 +170,7 @@ async fn handler_stops_soon_after_its_call_was_cancelled() {
     let (mut draw, mut stops) = (Draw(19), Vec::new());
     for number in 0..calls {
         let call = shop.write(number, PATIENCE / 2).into_future();
-        // The body starts after 50 ms, and would run for half a minute.
+        // The handler starts after 50 ms, and would run for half a minute.
         let moment = 2 * WAY + Duration::from_micros(draw.below(1_000_000));
         assert!(timeout(moment, call).await.is_err());
         let gone = Instant::now();

@@ -1,4 +1,4 @@
-//! Repeated calls of each kind leave no memory behind. It uses an in-memory network and a paused clock.
+//! Repeated calls of each kind leak no memory. Uses an in-memory network and a paused clock.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ const CALLS: usize = 80;
 /// Enough calls that each of three connections has used all of its 64 streams for large messages,
 /// which keep their buffers.
 const LARGE: usize = 220;
-/// The memory that a call may leave on average. The heap varies by a kilobyte, since the nodes
-/// exchange messages all the time. A leak of twenty bytes per call would exceed that.
+/// The memory that a call may retain on average. The heap varies by a kilobyte, because the nodes
+/// constantly exchange messages. A leak of twenty bytes per call would exceed that.
 const NOISE: isize = 20;
 /// The number of measurements if the limit seems exceeded. A leak would show in each of them.
 const TRIES: usize = 5;
@@ -29,7 +29,7 @@ fn in_use() -> isize {
     stats.bytes_allocated as isize - stats.bytes_deallocated as isize
 }
 
-/// Checks how many more bytes are in use after `calls` calls, when as many were made before.
+/// Checks the heap growth over `calls` calls, after a warm-up of as many calls.
 async fn grows(name: &str, calls: usize, site: &Site, call: impl AsyncFn(ShopClient)) {
     let shop =
         ShopClient::new(&site.client).with(|o| o.policy(Policy::RoundRobin).timeout(5000 * MS));

@@ -1,4 +1,5 @@
-//! Nodes that leave and return leave no memory behind on the others. It uses an in-memory network and a paused clock.
+//! Nodes that leave and rejoin leak no memory on the other nodes. Uses an in-memory network and a
+//! paused clock.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use crate::HEAP;
 
 /// The number of times a node leaves and returns before the heap is measured.
 const TIMES: usize = 4;
-/// This is longer than a connection or a record of a dead node is kept. Tombstones last ten
-/// minutes, and foca's entries for nodes that left for good a day; both are small.
+/// Longer than a connection or a record of a dead node is kept. Tombstones last ten minutes, and
+/// foca's entries for nodes that left permanently last a day; both are small.
 const FORGOTTEN: Duration = Duration::from_secs(90);
 /// The normal variation of the heap, since nodes exchange messages all the time. A leaked
 /// connection takes 30 KiB.
@@ -25,8 +26,8 @@ fn in_use() -> isize {
     stats.bytes_allocated as isize - stats.bytes_deallocated as isize
 }
 
-/// Returns how many more bytes are in use after a node has left and returned `TIMES` times, when it
-/// had done so before.
+/// Returns the heap growth in bytes after a node has left and rejoined `TIMES` times, following a
+/// warm-up.
 async fn grows(
     go: &mut TestNode,
     client: &TestNode,

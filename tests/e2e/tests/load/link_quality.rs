@@ -21,15 +21,15 @@ const DEADLINE: Duration = Duration::from_secs(30);
 struct Step {
     name: &'static str,
     faults: Faults,
-    /// Whether the link is that between all nodes, or only between the client and the others.
+    /// Whether the faults apply between all nodes, or only between the client and the other nodes.
     everywhere: bool,
     /// Whether members may sometimes be declared dead. A probe that is answered after half a second
     /// is late, and outages also affect the nodes that could confirm it.
     gives_up: bool,
 }
 
-/// Returns the steps, starting with the best link. Bursts are outages in time, not a number of
-/// packets, since those would last longer when less is sent.
+/// Returns the steps, starting with the best link. Bursts are defined by duration, not by packet
+/// count, because a count would last longer when less is sent.
 fn ladder() -> [Step; 7] {
     let step = |name, way: u64, jitter: u64| {
         let ms = Duration::from_millis;
@@ -57,7 +57,7 @@ fn ladder() -> [Step; 7] {
 /// The number of a call, its result, and its duration.
 type Outcome = (u64, Result<u64, CallError>, Duration);
 
-/// Makes calls over links of this kind. Half of them may run twice.
+/// Makes calls over links of this kind. Half of the calls are idempotent.
 async fn climb(step: &Step, calls: u64) -> Vec<Outcome> {
     let site = Site::start(3).await;
     let client = site.client.local_addr();

@@ -1,5 +1,5 @@
-//! Clusters under load on an in-memory network with a paused clock, whose times show what waits for
-//! what, not how fast a processor is. Most tests print their results as a row of a table.
+//! Clusters under load on an in-memory network with a paused clock, so timings show what waits for
+//! what, not CPU speed. Most tests print their results as a table row.
 
 mod cancellation;
 mod fixture;
@@ -15,6 +15,6 @@ use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
-/// It counts for the whole process, so each test that reads it starts with `isolate!()`.
+/// The allocator counts for the whole process, so each test that reads it starts with `isolate!()`.
 #[global_allocator]
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;

@@ -1,5 +1,5 @@
-//! Measures how soon all nodes know that a node has left, and can call one that has returned. The
-//! clusters have ten nodes on a paused clock, with links of 10 ms.
+//! Measures how soon all nodes detect that a node has left, and can call a node that has rejoined.
+//! The clusters have ten nodes on a paused clock, with 10 ms links.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -119,8 +119,8 @@ async fn all_nodes_can_call_a_restarted_node_within_three_periods() {
     for round in 0..rounds as usize {
         let (place, victim) = (round % NODES, nodes[round % NODES].clone());
         cluster.kill(&victim);
-        // The node restarts at once, before any node has noticed; while it is suspected; and when
-        // it is declared dead.
+        // The node restarts immediately, before any node has noticed; while it is suspected; and
+        // after it is declared dead.
         sleep(T.mul_f64([0.0, 0.7, 1.6, 3.0, 4.5, 6.0, 20.0][round % 7])).await;
         lives[place] += 1;
         let begun = Instant::now();

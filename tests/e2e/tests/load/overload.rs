@@ -1,4 +1,4 @@
-//! A service under twice its load runs as many calls as before, and refuses the rest at once.
+//! A service at twice its capacity runs as many calls as before, and sheds the rest immediately.
 
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ async fn service_under_double_load_keeps_its_throughput_and_refuses_the_rest_at_
     }
     let idle = Figures::of(idle);
 
-    // The number of callers equals the places and the queue, so that the service is always busy and
-    // refuses no call.
+    // There are as many callers as slots plus queue capacity, so that the service is always busy
+    // and rejects no call.
     let end = Instant::now() + time;
     let callers: JoinSet<_> = (0..PLACES + SEATS)
         .map(|_| {
@@ -50,7 +50,7 @@ async fn service_under_double_load_keeps_its_throughput_and_refuses_the_rest_at_
         .collect();
     let peak: usize = callers.join_all().await.iter().sum();
 
-    // These are twice as many calls, at a steady rate.
+    // Twice as many calls, at a steady rate.
     let began = keeper.count().began;
     let mut ticks = interval(5 * MS);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -102,7 +102,7 @@ async fn service_under_double_load_keeps_its_throughput_and_refuses_the_rest_at_
     assert_eq!((count.most, count.running), (PLACES, 0));
     assert!(queued <= SEATS, "{queued} waited");
     assert!(share >= 90, "{share} % of what it does at its best");
-    // On this clock a refusal takes one round trip and nothing else.
+    // On the paused clock a rejection takes exactly one round trip.
     assert!(refusals.longest() < 5 * MS, "{refusals}");
     // An accepted call waits for earlier ones, and then runs.
     assert!(accepted.longest() < 5 * WORK, "{accepted}");

@@ -27,7 +27,7 @@ async fn network_that_loses_one_packet_in_ten_fails_no_call() {
                 let mut outcomes = Vec::new();
                 for call in (caller..calls).step_by(CALLERS as usize) {
                     let start = Instant::now();
-                    // Half of the calls may run twice.
+                    // Half of the calls are idempotent.
                     let answer = match call % 2 {
                         0 => shop.look(call, Duration::ZERO).await,
                         _ => shop.write(call, Duration::ZERO).await,

@@ -1,4 +1,4 @@
-//! A service that counts its running bodies at every moment.
+//! A service that tracks how many of its handlers are running.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +27,11 @@ pub trait Shop {
     async fn carry(&self, bytes: Vec<u8>) -> Vec<u8>;
 }
 
-/// The numbers of bodies on a node, by their state.
+/// The number of handlers on a node, by state.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Count {
     pub(crate) running: usize,
-    /// The largest number of bodies that ran at once.
+    /// The peak number of concurrent handlers.
     pub(crate) most: usize,
     pub(crate) began: usize,
     pub(crate) ended: usize,
@@ -78,7 +78,7 @@ impl Shop for ShopHandler {
     }
 }
 
-/// Counts a body while it exists.
+/// A guard that counts a handler as running.
 struct Body<'k>(&'k watch::Sender<Count>);
 
 impl<'k> Body<'k> {

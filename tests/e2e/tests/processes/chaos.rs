@@ -1,8 +1,8 @@
 //! Real processes that are killed and restarted repeatedly under a steady load, and one that gets
 //! twice as many calls as it can run.
 //!
-//! The results of the callers are compared with the logs of the servers. Each test prints its
-//! figures as a row of a table. The figures have no limits here, since they depend on the machine.
+//! The callers' outcomes are compared with the servers' logs. Each test prints its measurements as
+//! a table row. The measurements are not asserted here, because they depend on the machine.
 
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ fn site() -> (TempDir, Site) {
     (dir, site)
 }
 
-/// Makes calls at the rate of this tier while one of three servers is killed every two seconds and
-/// restarted at once at its old address. All servers have stopped at the end. Returns the results
-/// and the number of kills.
+/// Makes calls at this tier's rate while one of three servers is killed every two seconds and
+/// immediately restarted at its old address. All servers have stopped on return. Returns the
+/// outcomes and the number of kills.
 async fn under_kills(site: &Site, work: Work, timeout: Duration) -> (Vec<Outcome>, u32) {
     let (seconds, rate) = (by_profile(6, 6, 60), 1000);
     let names = ["s1", "s2", "s3"];
@@ -86,7 +86,7 @@ async fn failed_calls_tell_truly_whether_they_ran_when_servers_are_killed() {
     for outcome in failed() {
         let error = outcome.result.as_ref().unwrap_err();
         let expected = match error {
-            // Two other servers were available, so no call fails that certainly did not run.
+            // Two other servers were available, so a call that certainly did not run never fails.
             CallError::Disconnected(_) => error.executed() == Executed::Unknown,
             // On a busy machine, some calls wait until their deadline.
             CallError::Deadline(_) => true,
@@ -105,13 +105,13 @@ async fn failed_calls_tell_truly_whether_they_ran_when_servers_are_killed() {
     );
 }
 
-/// The number of lost datagrams in a thousand.
+/// The datagram loss rate, in thousandths.
 const LOST: u64 = 50;
 const SEED: u64 = 17;
 
-/// All datagrams between three servers and a client pass a relay that loses a part of them, and one
-/// of the servers is killed every two seconds. One call in five goes to a method that gets half as
-/// many calls again as it can run, so that some are refused.
+/// All datagrams between three servers and a client pass through a lossy relay, and one of the
+/// servers is killed every two seconds. One call in five goes to a method that is loaded to 150% of
+/// its capacity, so that some calls are rejected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload() {
     let (_dir, site) = site();
@@ -131,7 +131,7 @@ async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload(
 
     relay.lose(LOST, SEED);
     let narrow = (rate / 5).max(1);
-    // The number is three times eight places.
+    // 24 is three servers with eight slots each.
     let wait = Duration::from_secs(24 * 3 / 2) / narrow as u32;
     let loads = [
         Load::start(&site, &node, rate - narrow, Work::AddSlowly(5 * MS), 3 * SECOND),
@@ -186,7 +186,7 @@ async fn failed_calls_tell_truly_whether_they_ran_under_kills_loss_and_overload(
     assert!(outcomes.len() as u64 >= calls && relay.strangers() == 0);
 }
 
-/// Eight concurrent calls of 20 ms each are 400 a second; twice as many come.
+/// Eight concurrent calls of 20 ms each are 400 per second; the load is twice that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_under_double_load_refuses_calls_as_overloaded_without_running_them() {
     const WORK: Work = Work::AddNarrowly(Duration::from_millis(20));
@@ -196,7 +196,7 @@ async fn server_under_double_load_refuses_calls_as_overloaded_without_running_th
     let node = site.node("client").start().await.unwrap();
     site.sees(&node, &["s1"]).await;
 
-    // The number of callers equals the places and the queue, so that no call is refused.
+    // There are as many callers as slots plus queue capacity, so that no call is rejected.
     let start = Instant::now();
     let most = Traffic::start(&site, &node, 24, WORK, 10 * SECOND);
     sleep(time).await;

@@ -53,8 +53,8 @@ async fn three_processes_answer_every_kind_of_call() {
     let picked = ledger.whoami().pick(|nodes| nodes.by_name("s2")).await.unwrap();
     assert_eq!(picked.name, "s2");
 
-    // With one of three configured nodes a majority cannot be reached, so it is refused before any
-    // call.
+    // One of three configured nodes cannot form a majority, so the quorum is rejected before any
+    // request is sent.
     let [s1, s2, s3] = servers;
     s1.kill().await;
     s2.leave().await;
@@ -78,7 +78,7 @@ async fn idempotent_calls_survive_a_kill_and_others_run_at_most_once() {
     let steady = Traffic::start(&site, &node, 2, Work::Find, 15 * SECOND);
     let mut slow = JoinSet::new();
     until("s1 runs calls of both kinds", async || {
-        // The target of a call is random, so calls are made until it is s1.
+        // The target of a call is random, so keep calling until s1 is chosen.
         for work in [Work::FindSlowly(2 * SECOND), Work::AddSlowly(2 * SECOND)] {
             let (site, node) = (site.clone(), node.clone());
             slow.spawn(async move { work.once(&site, &node, 15 * SECOND).await });
@@ -130,7 +130,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     until("the frozen node is suspected", async || node.mesh().peer(&id).suspect).await;
     let before = served();
 
-    // A call that must not run twice, to this node only, waits for it until the deadline.
+    // A non-idempotent call pinned to this node waits for it until the deadline.
     let (call, start) = (site.call(), Instant::now());
     let error = ledger.add(call).to(id).timeout(SECOND).await.unwrap_err();
     let elapsed = start.elapsed();
@@ -150,7 +150,7 @@ async fn calls_avoid_a_suspected_frozen_node_until_it_continues() {
     frozen.thaw().await;
     until("the thawed node is used again", async || served() > before + 10).await;
 
-    // The results are the same until all nodes have declared it dead.
+    // The results are the same until all nodes have declared the node dead.
     while events.try_recv().is_ok() {}
     let frozen = s1.freeze().await;
     until(
@@ -190,7 +190,7 @@ async fn node_restarted_with_its_key_keeps_its_id_on_any_port() {
     let id = node.nodes().by_name("s1").unwrap().id();
     assert_eq!(id.to_string(), s1.id());
 
-    // The node returns on the same port, before any other node has noticed.
+    // The node restarts on the same port, before any other node has noticed.
     let (addr, pid) = (s1.addr(), s1.pid());
     s1.kill().await;
     let s1 = site.serve_at("s1", addr).await;
@@ -199,7 +199,7 @@ async fn node_restarted_with_its_key_keeps_its_id_on_any_port() {
     site.reaches(&node, &s1).await;
     site.sees(&node, &["s1", "s2"]).await;
 
-    // The node returns on another port, after all nodes have noticed.
+    // The node restarts on another port, after all nodes have noticed.
     s1.kill().await;
     site.sees(&node, &["s2"]).await;
     let s1 = site.serve("s1").await;

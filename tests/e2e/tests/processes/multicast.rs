@@ -1,8 +1,8 @@
-//! Five processes, two of which are killed, stopped or cut off during calls to all nodes, to the
-//! first, to a majority and to four of them.
+//! Five processes, two of which are killed, suspended or partitioned during multicast calls: to all
+//! nodes, to the first, to a majority and to a quorum of four.
 //!
-//! The bodies of these calls wait at a gate. The order of events is therefore certain: all five
-//! have begun, then two are gone, and then the first reply comes. No test depends on timing.
+//! The handlers wait at a gate, so the order of events is deterministic: all five have started,
+//! then two are gone, and then the first reply arrives. No test depends on timing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use tokio::join;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// The timeout of calls that must end at their deadline. A node that is silent for this time is not
-/// yet declared dead.
+/// The timeout of calls that must reach their deadline. A node that is unresponsive for this long
+/// is not yet declared dead.
 const SHORT: Duration = Duration::from_secs(2);
 
 /// The seed of the order of the pairs, which determines the pairs of the longer scenarios.
@@ -46,7 +46,7 @@ async fn five(relay: Option<Relay>) -> (TempDir, Five) {
     (dir, five)
 }
 
-/// One running call of each kind, all of which wait at their gates.
+/// One in-flight call of each kind, all waiting at their gates.
 struct Calls {
     numbers: [u64; 4],
     /// The timeout of the calls that may have to wait for all nodes.
@@ -87,8 +87,8 @@ impl Calls {
         calls
     }
 
-    /// Lets the bodies continue, now that two servers are gone. The calls to the first node and to
-    /// a majority end at once, with the replies of the other three.
+    /// Releases the handlers, now that two servers are gone. The `first` and majority calls
+    /// complete immediately, with the replies of the other three.
     async fn without(&mut self, five: &Five, pair: Pair) {
         self.release(five);
         let [_, first, most, _] = self.numbers;
@@ -98,13 +98,14 @@ impl Calls {
         expect_written(five, first, &answer.node.name);
         let votes = (&mut self.most).await.unwrap().unwrap();
         assert_eq!(voters(five, &votes, most), Five::others(&pair).into_iter().collect());
-        // The end of a process is known at once.
+        // A process exit is detected immediately.
         let failures = votes.failures().iter();
         assert!(failures.clone().all(|entry| pair.contains(&&*entry.node.name)), "{votes:?}");
     }
 
-    /// Checks the other calls when two processes have ended. The call to all nodes ends with the
-    /// last reply of the others. The quorum of four fails as soon as it cannot be reached.
+    /// Checks the other calls when two processes have exited. The `all` call completes with the
+    /// last reply of the remaining servers. The quorum of four fails as soon as it cannot be
+    /// reached.
     async fn lost(self, five: &Five, pair: Pair) {
         let [all, _, _, four] = self.numbers;
         let replies = self.all.await.unwrap().unwrap();
@@ -125,7 +126,7 @@ impl Calls {
                     Err(CallError::Disconnected(_)) if is_lost => {
                         assert!(*elapsed < self.time, "{node} after {elapsed:?}");
                     }
-                    // The quorum was no longer waiting for it.
+                    // The quorum was no longer waiting for this node.
                     Err(CallError::Cancelled(_)) if !is_lost && call == four => {}
                     Err(error) => panic!("{node}: {error:#}"),
                 }
@@ -133,15 +134,15 @@ impl Calls {
         }
     }
 
-    /// Lets the bodies continue.
+    /// Releases the handlers.
     fn release(&self, five: &Five) {
         for number in self.numbers {
             five.gate().open(&Five::NAMES, number);
         }
     }
 
-    /// Checks the other calls when two servers stay away until the deadline. The call to all nodes
-    /// ends then, and the quorum of four fails.
+    /// Checks the other calls when two servers stay unresponsive until the deadline. The `all` call
+    /// completes at the deadline, and the quorum of four fails.
     async fn expect_silent_pair(self, five: &Five, pair: Pair) {
         let [all, _, _, four] = self.numbers;
         let replies = self.all.await.unwrap().unwrap();
@@ -219,7 +220,7 @@ fn expect_missing_replies(
 }
 
 /// The client knows that only these servers are available. Only they are called, and larger quorums
-/// are refused before any call. `most` tells whether they are a majority of the five.
+/// are rejected before any request is sent. `most` is whether they are a majority of the five.
 async fn without_the_dead(five: &Five, there: &[&str], most: bool) {
     let replica = five.replica().with(|options| options.timeout(PATIENCE));
 
@@ -252,8 +253,8 @@ async fn without_the_dead(five: &Five, there: &[&str], most: bool) {
     }
 }
 
-/// Returns the result of a quorum when these servers are known to be available. On a busy machine
-/// one of them may be declared dead for a while; then the call is repeated.
+/// Returns the result of a quorum when these servers are known to be available. On a busy machine a
+/// server may be declared dead for a while; the call is then retried.
 async fn known(
     five: &Five,
     there: &[&str],
@@ -319,7 +320,7 @@ async fn fan_out_calls_return_true_results_when_two_of_five_servers_are_killed()
 async fn fan_out_calls_return_true_results_when_any_two_of_five_servers_are_frozen() {
     let (_dir, five) = five(None).await;
     for (number, pair) in pairs().into_iter().enumerate() {
-        // For two of the pairs, the calls end before the stopped servers continue.
+        // For two of the pairs, the calls finish before the suspended servers resume.
         let short = number < 2;
         let mut calls = Calls::begin(&five, if short { SHORT } else { PATIENCE }).await;
         let frozen = join!(five.server(pair[0]).freeze(), five.server(pair[1]).freeze());

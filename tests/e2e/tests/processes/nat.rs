@@ -1,12 +1,12 @@
-//! Two machines with the same private address, behind two NATs, which call each other. Needs Linux, root, iproute2 and
-//! nftables; `macula/tests/mesh/nat/mod.rs` simulates the same without them. The nightly profile repeats each case for the
-//! figures of docs/reliability.md.
+//! NAT traversal: two machines with the same private address call each other from behind two NATs.
+//! Needs Linux, root, iproute2 and nftables; `macula/tests/mesh/nat/mod.rs` simulates the same
+//! without them. The nightly profile repeats each case for the measurements in docs/reliability.md.
 
 use std::collections::BTreeMap;
 
 use test_support::{by_profile, require, wide_network};
 
-/// Starts a relay and a server. They end with the script.
+/// Starts a relay and a server, which exit with the script.
 const START: &str = r#"
 (exec ip netns exec r "$REACH" relay 10.99.0.1:9443) &
 first=$!
@@ -14,10 +14,10 @@ on b "$REACH" serve "$SEEDS" &
 sleep 1
 "#;
 
-/// What a caller has printed.
+/// The statistics that a caller has printed.
 type Figures = BTreeMap<String, String>;
 
-/// Runs a script between two NATs of these kinds, and returns the figures of its caller.
+/// Runs a script between two NATs of these kinds, and returns its caller's statistics.
 fn run([a, b]: [&str; 2], seeds: &str, script: &str) -> Figures {
     let script = format!("{START}\n{script}");
     let mut lines = run_script([a, b], seeds, &script);
@@ -25,7 +25,7 @@ fn run([a, b]: [&str; 2], seeds: &str, script: &str) -> Figures {
     lines.remove(0)
 }
 
-/// Runs a script, and returns the figures in each line that it prints.
+/// Runs a script, and returns the statistics in each line that it prints.
 fn run_script([a, b]: [&str; 2], seeds: &str, script: &str) -> Vec<Figures> {
     let mut command = wide_network([a, b], script);
     command.env("REACH", env!("CARGO_BIN_EXE_reach")).env("SEEDS", seeds);
@@ -47,7 +47,7 @@ fn runs() -> usize {
     by_profile(1, 1, 20)
 }
 
-/// The median of a figure in milliseconds.
+/// The median of a measurement, in milliseconds.
 fn median(figures: &[Figures], name: &str) -> f64 {
     let mut values: Vec<f64> = figures.iter().filter_map(|run| run[name].parse().ok()).collect();
     values.sort_by(f64::total_cmp);
@@ -127,7 +127,7 @@ fn calls_arrive_when_their_relay_is_known_by_its_second_address() {
     }
 }
 
-/// Lets nothing but TCP to port 443 leave both networks.
+/// Blocks all outbound traffic from both networks except TCP to port 443.
 const ONLY_TCP: &str = r#"
 for nat in na nb; do
   on $nat nft add rule ip filter cut iifname lan tcp dport 443 accept
@@ -146,7 +146,7 @@ fn machines_with_only_tcp_use_all_parts_and_return_to_udp_when_it_passes() {
         for nat in na nb; do on $nat nft flush chain ip filter cut; done
         both
     "#;
-    // The second firewall says that it refuses packets.
+    // The second firewall rejects packets instead of silently dropping them.
     for verdict in ["drop", "reject"] {
         let script = format!("VERDICT={verdict}\n{ONLY_TCP}{members}");
         let lines = run_script(["easy", "easy"], "10.99.0.1:9443", &script);
@@ -203,7 +203,7 @@ fn calls_arrive_when_nginx_has_port_443_of_the_relay() {
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn nodes_in_one_local_network_find_only_those_of_their_realm() {
-    // The last one has another cookie.
+    // The last node has a different cluster secret.
     let look = r#"
         on r "$REACH" lan "one cookie of this test" 5 &
         on r2 "$REACH" lan "one cookie of this test" 5 &

@@ -1,9 +1,9 @@
-//! Eleven processes, one of which stops repeatedly for a while, each time for less than it takes to
-//! be declared dead. Calls continue, and no node may declare another running node dead.
+//! Eleven processes, one of which is repeatedly suspended, each time for less than it takes to be
+//! declared dead. Calls continue, and no node may declare another running node dead.
 //!
-//! A process that continues finds its own probes unanswered, and must not blame their targets.
-//! At the end one server leaves and one is killed and restarted.
-//! The resulting figures are only printed here; other tests check them on a paused clock.
+//! A resumed process finds its own probes unanswered, and must not blame their targets. At the end
+//! one server leaves, and one is killed and restarted. The measurements are only printed here;
+//! other tests check them on a paused clock.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 const SECOND: Duration = Duration::from_secs(1);
 const SEED: u64 = 4;
 const NAMES: [&str; 10] = ["s0", "s1", "s2", "s3", "s4", "s5", "s6", "s7", "s8", "s9"];
-/// The one server in ten that stops.
+/// The one server in ten that is suspended.
 const SLOW: usize = 7;
 
 /// Measures the delays of this process itself: if the machine stalls, all processes do.
@@ -45,7 +45,7 @@ impl Lateness {
     }
 }
 
-/// Returns the member events of each server and of the client.
+/// Returns the membership events of each server and of the client.
 fn seen(site: &Site) -> Vec<Vec<Seen>> {
     let names = NAMES.iter().chain(&["client"]);
     names.map(|name| Members::read(&site.members(), name)).collect()
@@ -81,8 +81,9 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
     let start = Instant::now();
     while start.elapsed() < time {
         let frozen = servers[SLOW].freeze().await;
-        // It is suspected after a period of at least a second, and then has more than three seconds
-        // to refute that. After about half of them it is probed on its connection.
+        // The node is suspected after a probe period of at least a second, and then has more than
+        // three seconds to refute the suspicion. About halfway through, it is probed on its
+        // connection.
         let block = draw.between(SECOND / 2, 7 * SECOND / 2);
         sleep(block).await;
         frozen.thaw().await;
@@ -90,7 +91,7 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
         sleep(draw.between(SECOND / 2, 3 * SECOND / 2)).await;
     }
     let outcomes = load.stop().await;
-    // Pending suspicions have ended by then.
+    // Pending suspicions are resolved by then.
     sleep(6 * SECOND).await;
     let late = lateness.longest();
 
@@ -134,7 +135,7 @@ async fn running_nodes_are_not_declared_dead_when_another_one_stops_repeatedly()
         format!("1 departure from 11 processes; it had exited after {} ms", exited.as_millis()),
     );
 
-    // One server is killed, and restarts at once.
+    // One server is killed, and restarts immediately.
     let victim = servers.remove(0);
     let (name, addr) = (victim.name().to_owned(), victim.addr());
     victim.kill().await;

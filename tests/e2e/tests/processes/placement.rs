@@ -1,5 +1,5 @@
-//! One unchanged service in several places: in a client without a node, on the calling node, on an
-//! in-memory network, and on real processes.
+//! Location transparency: the same service runs in a client without a node, on the calling node, on
+//! an in-memory network, and in real processes.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,7 +11,7 @@ use nebula::call::Executed;
 use nebula::prelude::*;
 use tempfile::TempDir;
 
-/// Checks a ledger in any place. `places` is the number of nodes that serve it.
+/// Checks a ledger wherever it runs. `places` is the number of nodes that serve it.
 async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
     let ledger = ledger.with(|options| options.timeout(PATIENCE));
     let call = site.call();
@@ -20,7 +20,7 @@ async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
     assert_eq!(ledger.find(call).hedge().await, Ok(call * 2));
     assert_eq!(ledger.spend(site.call(), 100).await.map(|_| ()), Ok(()));
 
-    // This is the method's own error, with its value.
+    // The method's application error, with its value.
     let error = ledger.spend(site.call(), 101).await.unwrap_err();
     assert_eq!(error, CallError::App(Overdrawn { amount: 101 }));
     assert_eq!(error.executed(), Executed::Yes);
@@ -34,13 +34,14 @@ async fn check(site: &Site, ledger: &LedgerClient, places: usize) {
         other => panic!("{other:?}"),
     }
 
-    // These arguments need several packets, and more than small calls have on their shared stream.
+    // These arguments span several packets, and exceed the limit for small calls on their shared
+    // stream.
     let bytes: Vec<u8> = (0..200_000_u32).map(|n| n as u8).collect();
     let mut reversed = bytes.clone();
     reversed.reverse();
     assert_eq!(ledger.reversed(bytes).await, Ok(reversed));
 
-    // A deadline ends a running call, whose error must not claim that nothing ran.
+    // A deadline aborts a running call, whose error must not claim that nothing ran.
     let wait = Duration::from_secs(3600);
     let late = ledger.add_slowly(site.call(), wait).timeout(Duration::from_millis(300)).await;
     let late = late.unwrap_err();

@@ -1,5 +1,5 @@
-//! Services of three processes are managed one after the other while they receive 500 calls a
-//! second and more. No call fails.
+//! The services of three processes are reconfigured in turn while they receive at least 500 calls
+//! per second. No call fails.
 //!
 //! No test depends on timing: each step waits for its condition with a long timeout, and an oracle
 //! compares the results of the callers with the logs of the servers.
@@ -11,7 +11,7 @@ use e2e::{Load, OpsClient, Process, Site, Traffic, Work, until};
 use nebula::Node;
 use tokio::time::Instant;
 
-/// The timeout of a call, all attempts included.
+/// The timeout of a call, across all attempts.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// The rate of idempotent calls per second.
@@ -19,10 +19,10 @@ const RATE: u64 = 500;
 
 const NAMES: [&str; 3] = ["s1", "s2", "s3"];
 
-/// The continuous calls.
+/// The background load.
 struct Calls {
     steady: Load,
-    /// Callers of methods that must not run twice, short and long ones.
+    /// Callers of non-idempotent methods, short and long.
     once: [Traffic; 2],
 }
 
@@ -35,7 +35,7 @@ impl Calls {
         }
     }
 
-    /// Waits until this number of further calls has begun and ended.
+    /// Waits until `calls` more calls have started and finished.
     async fn more(&self, calls: u64) {
         for traffic in &self.once {
             traffic.more(calls).await;
@@ -64,7 +64,7 @@ async fn offers(node: &Node, server: &Process, offered: bool) {
     .await;
 }
 
-/// Runs all management operations on a service, except its end.
+/// Runs all management operations on a service, except stopping it.
 async fn manage(site: &Site, node: &Node, calls: &Calls, server: &Process) {
     let at = nebula::nodes::node(server.name());
     let ops = OpsClient::new(node).with(|options| options.on(at).timeout(e2e::PATIENCE));

@@ -1,5 +1,5 @@
-//! Five processes are restarted one after the other, as a supervisor does it, while others call them, hold locks, publish
-//! events and write to shared state.
+//! A rolling restart of five processes, as a supervisor performs it, while other nodes call them,
+//! hold locks, publish events and write to shared state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Calls the singleton again and again. Returns how long each call has taken.
+/// Calls the singleton in a loop. Returns the duration of each call.
 async fn call_singleton(node: Node, stop: Arc<AtomicBool>) -> Vec<Duration> {
     let billing = BillingClient::new(&node).with(|options| options.timeout(PATIENCE));
     let (mut last, mut times) = (None, Vec::new());
@@ -31,7 +31,7 @@ async fn call_singleton(node: Node, stop: Arc<AtomicBool>) -> Vec<Duration> {
     times
 }
 
-/// Has the nodes write one number after the other to shared state. Returns how many.
+/// Has the nodes write sequential numbers to shared state. Returns how many were written.
 async fn write_notes(node: Node, stop: Arc<AtomicBool>) -> u64 {
     let notes = NotesClient::new(&node).with(|options| options.timeout(PATIENCE));
     let mut number = 0;
@@ -55,7 +55,7 @@ async fn publish(node: Node, log: EventLog, started: u64, stop: Arc<AtomicBool>)
     number
 }
 
-/// A short program that adds 1 to a counter.
+/// A short-lived program that increments a counter.
 async fn visit(site: &Site, number: i64) {
     let node = site.node(&format!("visitor-{number}")).start().await.unwrap();
     node.shared(VISITS).add(1).unwrap();
@@ -75,7 +75,7 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let [a, b, c] = VOTERS;
     let mut servers = Vec::from(site.serve_all([a, b, c, "other-1", "other-2"]).await);
     let registers = Registers::serve(dir.path()).unwrap();
-    // They take and release locks all the time.
+    // These clients acquire and release locks continuously.
     let lockers = Site::new(dir.path(), env!("CARGO_BIN_EXE_locks"));
     let lockers = lockers.serve_all(["client-1", "client-2"]).await;
 
@@ -144,7 +144,7 @@ async fn nothing_fails_or_is_lost_when_five_processes_are_restarted_one_after_th
     let lost_locks = history.lost + usize::from(is_lost);
     let yearly_runs = JobLog::read(dir.path(), yearly).len();
     let runs = JobLog::read(dir.path(), often);
-    // A run may write its time late, but not later than the next one begins.
+    // A run may log its time late, but not after the next run starts.
     let period = period.as_micros() as u64;
     let too_early = runs.array_windows().filter(|[a, _, c]| c - a < period).count();
     row(

@@ -1,5 +1,5 @@
-//! Five processes are upgraded to another release, one after the other, while they receive calls.
-//! No call fails, and no value changes.
+//! A rolling upgrade of five processes to another release while they receive calls. No call fails,
+//! and no value changes.
 
 use e2e::{Orders, Site};
 

@@ -1,4 +1,5 @@
-//! Processes that run a singleton are killed, and all processes of a cluster are restarted at once.
+//! Processes that run a singleton are killed, and all processes of a cluster are restarted
+//! simultaneously.
 
 use std::path::Path;
 
@@ -12,7 +13,7 @@ async fn next_token(registers: &Registers) {
     timeout(PATIENCE, registers.next_token(LOCKS[0])).await.expect("another grant");
 }
 
-/// Checks what all processes have written down. Returns the number of grants.
+/// Checks the logs of all processes. Returns the number of grants.
 fn check_logs(dir: &Path) -> usize {
     let grants = LockHistory::read(dir).grants;
     if let Err(fault) = check_grants(&grants) {

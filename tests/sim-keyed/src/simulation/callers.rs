@@ -1,4 +1,4 @@
-//! The callers. Each calls one key again and again, on the first node that it knows for it.
+//! The callers. Each repeatedly calls one key, on the first node for that key in its view.
 
 use rand::RngExt;
 
@@ -6,16 +6,17 @@ use super::nodes::Call;
 use super::world::{Event, KEYS, NODES, Record, Scenario, World};
 use crate::logic::peers::Member;
 
-/// The number of places that have callers, each with its own view. With one, hardly anything could overlap.
+/// The number of sites with callers, each with its own view. With one site, hardly anything could
+/// overlap.
 const SITES: usize = 3;
 
 pub(super) struct Caller {
     key: usize,
-    /// Its number among the observers.
+    /// The site's index among the observers.
     site: usize,
-    /// The number of the attempt that it waits for.
+    /// The number of the attempt in flight.
     attempt: u64,
-    /// The nodes that it has asked for this call.
+    /// The nodes already tried for this call.
     asked: [bool; NODES],
 }
 
@@ -60,7 +61,7 @@ impl World {
         }
     }
 
-    /// Ends an attempt whose node does not answer, when the connection has fallen silent.
+    /// Fails an attempt to an unresponsive node, once the connection is detected as unresponsive.
     pub(super) fn lose(&mut self, call: Call) {
         self.after(self.silence_time(), Event::Reply { call, has_run: false });
     }

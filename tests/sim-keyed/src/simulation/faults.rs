@@ -1,10 +1,10 @@
-//! What happens to the nodes and the network.
+//! Fault injection for the nodes and the network.
 
 use rand::RngExt;
 
 use super::world::{Event, MAX_LAG, NODES, Record, Scenario, World};
 
-/// The time after which the others give up a node that does not answer.
+/// The time after which an unresponsive node is declared dead.
 const DECLARED_DEAD: u64 = 4000;
 
 impl World {
@@ -17,7 +17,7 @@ impl World {
         }
     }
 
-    /// The time from which each key must have answered once more.
+    /// The time after which each key must reply once more.
     pub(super) fn quiet_from(&self) -> u64 {
         self.last_fault() + MAX_LAG
     }
@@ -30,7 +30,7 @@ impl World {
         }
     }
 
-    /// Starts with nodes that all know.
+    /// Starts with nodes that every observer knows.
     pub(super) fn begin(&mut self) {
         let count = if self.scenario == Scenario::Kill { 4 } else { self.rng.random_range(1..=3) };
         (0..count).for_each(|node| self.start(node));
@@ -61,7 +61,7 @@ impl World {
             _ if !record.is_member => self.start(node),
             _ if self.nodes[node].is_shutting_down => {}
             0 if !record.serves => self.set_serves(node, true),
-            // Nodes that start at the same moment need one that they both know.
+            // Nodes that start simultaneously need a third node that both know.
             _ if !(0..NODES).any(|other| other != node && self.is_settled(other)) => {}
             0 => self.set_serves(node, false),
             1 => self.shut_down(node),
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Whether a node serves, and has been known to all for some time.
+    /// Whether a node serves, and has been known to all observers for some time.
     fn is_settled(&self, node: usize) -> bool {
         let node = &self.nodes[node];
         node.record.serves && (node.known_from == 0 || node.known_from + MAX_LAG < self.now)
@@ -105,16 +105,16 @@ impl World {
         self.announce(node, DECLARED_DEAD);
     }
 
-    /// The time in which a connection that is in use is found to be silent.
+    /// The time to detect that an active connection is unresponsive.
     pub(super) fn silence_time(&self) -> u64 {
         match self.scenario {
-            // The port of a process that has ended refuses packets.
+            // The port of an exited process rejects packets.
             Scenario::Kill => 250,
             _ => 500.max(8 * self.max_delay),
         }
     }
 
-    /// Whether the callers of a site know that a node does not answer.
+    /// Whether the callers of a site know that a node is unresponsive.
     pub(super) fn is_silent(&self, site: usize, node: usize) -> bool {
         let since = self.nodes[node].ended_at.or(self.cut_since(site, node));
         since.is_some_and(|since| self.now >= since + self.silence_time())

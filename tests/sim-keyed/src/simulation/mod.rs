@@ -1,8 +1,10 @@
 //! Five nodes, a few keys with three callers each, and a database, in simulated time.
 //!
-//! Each node has the real table. The directory tells each node and caller of a change after a random time, and the first
-//! connection between two nodes takes up to 0.7 s. The database refuses a write that does not follow the saved version, as
-//! in the example `carts`, so no version goes back. The simulation counts how often code of one key begins on a node while it runs on another one.
+//! Each node runs the real table. The directory propagates a change to each node and caller after a
+//! random delay, and the first connection between two nodes takes up to 0.7 s. The database uses
+//! optimistic concurrency control, as in the `carts` example: it rejects a write that does not
+//! follow the saved version, so versions never regress. The simulation counts how often a key's
+//! code starts on one node while it is running on another.
 
 mod callers;
 mod faults;
@@ -11,7 +13,7 @@ mod world;
 
 use self::world::{Outcome, Scenario, World};
 
-/// Runs so many schedules on all cores, and adds up their outcomes.
+/// Runs `schedules` schedules on all cores, and sums their outcomes.
 fn run_all(scenario: Scenario, schedules: u64) -> Outcome {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -26,7 +28,7 @@ fn run_all(scenario: Scenario, schedules: u64) -> Outcome {
     })
 }
 
-/// The number of schedules with kills and cuts.
+/// The number of schedules with kills and partitions.
 fn schedules() -> u64 {
     test_support::by_profile(1000, 1000, 100_000)
 }

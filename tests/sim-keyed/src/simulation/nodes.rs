@@ -1,4 +1,5 @@
-//! A node: the real table, and in place of the tasks of `nebula/src/keyed` the same steps as events.
+//! A simulated node: the real table, with events that perform the same steps as the tasks of
+//! `nebula/src/keyed`.
 
 mod turns;
 
@@ -20,7 +21,7 @@ pub(super) struct Call {
     pub(super) key: usize,
 }
 
-/// A call in a queue. The node refuses it if the table has dropped it.
+/// A call in a mailbox. The node rejects the call if the table has dropped it.
 struct Queued(Arc<Call>);
 
 impl Waiter for Queued {
@@ -32,17 +33,17 @@ impl Waiter for Queued {
 struct Object {
     key: usize,
     version: u64,
-    /// The grant of the lock of its part.
+    /// The grant of its shard's lock.
     lock: Option<Arc<u64>>,
 }
 
-/// The lock of a part of the keys, as the voters know it.
+/// The lock of a shard, as the Raft voters see it.
 #[derive(Default)]
 pub(super) struct PartLock {
     token: u64,
-    /// The node, its life, and the grant, of which each object and claim has a clone.
+    /// The node, its incarnation, and the grant, of which each actor and claim has a clone.
     holder: Option<(usize, u64, Arc<u64>)>,
-    /// When the holder stops counting on it, and when the voters give it to another one.
+    /// When the holder's lease expires, and when the voters grant the lock to another node.
     ends: Option<(u64, u64)>,
 }
 
@@ -54,20 +55,20 @@ pub(super) struct Task {
     number: u64,
 }
 
-/// What has the turn of a key.
+/// The task with exclusive access to a key.
 struct Turn {
     number: u64,
     id: u32,
     key: usize,
-    /// `None` if it ends the object.
+    /// `None` if the task deactivates the actor.
     call: Option<Call>,
     object: Option<Object>,
     lock: Option<Arc<u64>>,
-    /// When the code of the object that runs now ends.
+    /// When the actor's currently running code finishes.
     runs_until: Option<u64>,
     is_making: bool,
     round: u32,
-    /// The nodes that were asked in this round and have not answered, and since when.
+    /// The nodes that were queried in this round and have not replied, and when they were queried.
     open: Vec<usize>,
     asked_at: u64,
 }
@@ -81,14 +82,14 @@ pub(super) struct Node {
     queued: Vec<Arc<Call>>,
     pub(super) is_shutting_down: bool,
     pub(super) ended_at: Option<u64>,
-    /// The time from which all know this life.
+    /// The time from which all observers know this incarnation.
     pub(super) known_from: u64,
-    /// The time from which it has a connection to each node.
+    /// The time from which this node has a connection to each node.
     pub(super) connected_from: [Option<u64>; NODES],
 }
 
 impl Node {
-    /// Whether it has an object that is not just being made or ended.
+    /// Whether the node has an actor that is not being activated or deactivated.
     pub(super) fn has_settled_object(&self, key: usize) -> bool {
         self.table.as_ref().is_some_and(|table| table.find(KEYS[key]).is_some())
             && self.turns.iter().all(|turn| turn.key != key)
@@ -185,7 +186,8 @@ impl World {
                 self.tell_heirs(node);
                 self.later(node, TICK.as_millis() as u64, Local::Tick);
             }
-            // It asks the members that it knows, which those that have just started may not be.
+            // The node queries the members that it knows, which may exclude nodes that have just
+            // started.
             Local::Refreshed => {
                 for of in (0..NODES).filter(|of| *of != node) {
                     if self.nodes[of].known_from <= self.now {
@@ -244,7 +246,7 @@ impl World {
         }
     }
 
-    /// Refuses the calls that the table has dropped, ends objects, and completes a shutdown.
+    /// Rejects the calls that the table has dropped, deactivates actors, and completes a shutdown.
     fn tidy(&mut self, node: usize) {
         while let Some(at) =
             self.nodes[node].queued.iter().position(|it| Arc::strong_count(it) == 1)

@@ -18,16 +18,16 @@ pub(super) const NODES: usize = 5;
 pub(super) const KEYS: [&str; 4] = ["0", "1", "2", "3"];
 /// The number of locks of an exclusive service. Some keys must share one.
 pub(super) const PARTS: usize = 3;
-/// The longest time until all know of a change, in milliseconds like all times here.
+/// The longest time for a change to propagate everywhere, in milliseconds like all times here.
 pub(super) const MAX_LAG: u64 = 1000;
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Scenario {
-    /// Nodes start, pause, go on and shut down.
+    /// Nodes start, pause, resume and shut down.
     Orderly,
     /// One node of a quiet cluster in one data centre is killed.
     Kill,
-    /// Like `Orderly`, with kills and cuts.
+    /// Like `Orderly`, with kills and partitions.
     Faults { is_exclusive: bool },
 }
 
@@ -44,7 +44,7 @@ impl Member for u8 {
     }
 }
 
-/// What the directory says of a node.
+/// A node's record in the directory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Record {
     pub(super) version: u64,
@@ -73,7 +73,7 @@ pub(super) enum Event {
         call: Call,
         has_run: bool,
     },
-    /// Something of one life of a node.
+    /// An event local to one incarnation of a node.
     Local {
         node: usize,
         life: u64,
@@ -96,7 +96,7 @@ pub(super) enum Event {
 pub(super) enum Local {
     Tick,
     Refreshed,
-    /// A task looks at its claim again, or its code has ended.
+    /// A task polls its claim again, or its code has finished.
     Wake {
         task: u64,
     },
@@ -123,9 +123,9 @@ pub(super) struct Outcome {
     pub(super) questions: u64,
     pub(super) overlaps: u64,
     pub(super) refused_writes: u64,
-    /// Keys that do not answer when all is quiet again.
+    /// Keys that do not reply after the faults have stopped.
     pub(super) unserved_keys: u64,
-    /// Objects that outlast a cut beside another one of their key.
+    /// Actors that outlive a partition alongside another actor for the same key.
     pub(super) stale_objects: u64,
     /// The longest time without a reply, for each key of each schedule.
     pub(super) silences: Vec<u64>,
@@ -172,11 +172,11 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// The row of a key in the database, and what the simulation watches of it.
+/// The database row of a key, and the simulation's observations of that key.
 #[derive(Default)]
 pub(super) struct Row {
     pub(super) version: u64,
-    /// How many tasks run code of the object now.
+    /// How many tasks are currently running the actor's code.
     pub(super) running: u32,
     pub(super) replied_at: u64,
     pub(super) longest_silence: u64,
@@ -187,18 +187,19 @@ pub(super) struct World {
     pub(super) scenario: Scenario,
     pub(super) rng: SmallRng,
     pub(super) now: u64,
-    /// The time, a running number, and the place in `events`.
+    /// The time, a sequence number, and the index into `events`.
     queue: BinaryHeap<Reverse<(u64, u32, u32)>>,
     events: Vec<Option<Event>>,
     vacant: Vec<u32>,
     scheduled: u32,
-    /// The longest way of a message.
+    /// The maximum latency of a message.
     pub(super) max_delay: u64,
     pub(super) nodes: [Node; NODES],
     pub(super) callers: Vec<Caller>,
     /// What each node and site knows of each node.
     pub(super) views: Vec<[Record; NODES]>,
-    /// The nodes and sites that are cut off from the others and from the voters, and since when.
+    /// The nodes and sites that are partitioned from the others and from the voters, and since
+    /// when.
     pub(super) cut: Option<(Vec<bool>, u64)>,
     pub(super) places: [u64; KEYS.len()],
     pub(super) rows: [Row; KEYS.len()],
@@ -287,17 +288,17 @@ impl World {
         self.queue.push(Reverse((self.now + time, self.scheduled, place)));
     }
 
-    /// The time of a message. Messages overtake each other.
+    /// The latency of a message. Messages may be reordered.
     pub(super) fn delay(&mut self) -> u64 {
         self.rng.random_range(1..=self.max_delay)
     }
 
-    /// Since when two nodes or sites are cut off from each other, if they are.
+    /// Since when two nodes or sites have been partitioned from each other, if they are.
     pub(super) fn cut_since(&self, one: usize, other: usize) -> Option<u64> {
         self.cut.as_ref().filter(|(side, _)| side[one] != side[other]).map(|(_, since)| *since)
     }
 
-    /// Tells everybody the present record of a node, each after a time of its own.
+    /// Sends a node's current record to every observer, each with its own delay.
     pub(super) fn announce(&mut self, of: usize, at_least: u64) {
         self.nodes[of].record.version += 1;
         let record = self.nodes[of].record;
@@ -322,7 +323,7 @@ impl World {
         }
     }
 
-    /// Notes that code of an object begins: its making, a call, or its end.
+    /// Records that an actor's code starts: its activation, a call, or its deactivation.
     pub(super) fn code_begins(&mut self, key: usize) {
         self.outcome.overlaps += u64::from(self.rows[key].running > 0);
         self.rows[key].running += 1;

@@ -1,8 +1,9 @@
-//! Three voters, three nodes that want one lock, and bad luck, in simulated time.
+//! Three Raft voters, three nodes that contend for one lock, and random faults, in simulated time.
 //!
-//! The voters run a small Raft that sends its whole log each time. The table and the leases are the real ones. After
-//! each event, a node that counts on its session must have one, and at most one node may believe that it holds the
-//! lock. Each rule of sessions is also left out once, and the simulation must find that.
+//! The voters run a minimal Raft that sends its whole log each time. The table and the leases are
+//! the real ones. After each event two invariants must hold: a session that a node relies on
+//! exists, and at most one node believes that it holds the lock. Each session rule is also disabled
+//! once, and the simulation must detect that.
 
 mod nodes;
 mod rolling;
@@ -14,12 +15,12 @@ use self::world::{Fault, World};
 /// The simulated duration of a run, in seconds.
 const RUN_SECONDS: u64 = 40;
 
-/// The first of these runs in which a node counts on something that it has not.
+/// The first of these runs in which a node relies on something that it does not have.
 fn first_failure(fault: Fault, mut seeds: impl Iterator<Item = u64>) -> Option<(u64, String)> {
     seeds.find_map(|seed| Some((seed, World::new(seed, fault).run(RUN_SECONDS).err()?)))
 }
 
-/// Calls `run` with so many seeds, and panics with one that fails.
+/// Calls `run` with `runs` seeds, and panics with a failing seed.
 fn run_all(runs: u64, run: impl Fn(u64) -> Result<(), String> + Sync) {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -48,7 +49,8 @@ fn no_lock_and_no_run_is_lost_or_doubled_when_all_machines_are_restarted_one_by_
 
 #[test]
 fn simulation_finds_each_rule_that_is_left_out() {
-    // The first seed that finds it. With another generator of random numbers, the search goes on from there.
+    // The first seed that detects each fault. With a different RNG, the search continues from
+    // there.
     let seeds = [
         (Fault::NoRound, 2),
         (Fault::NoMargin, 3),

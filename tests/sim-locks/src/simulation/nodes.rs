@@ -1,4 +1,4 @@
-//! The nodes that want the lock.
+//! The nodes that contend for the lock.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ pub(super) const LOCK: &str = "x";
 
 #[derive(Default)]
 pub(super) struct SimulatedNode {
-    /// The voter that it asks.
+    /// The voter to which the node sends requests.
     pub(super) asks: usize,
     pub(super) session: SessionId,
     /// `None` until the session is open.
     pub(super) lease: Option<Lease>,
-    /// When it first asked to open the session.
+    /// When the node first asked to open the session.
     opening: Duration,
     ticket: u64,
-    /// The token of the lock, if it believes that it holds it.
+    /// The fencing token, if the node believes that it holds the lock.
     pub(super) token: Option<u64>,
     releases_at: u64,
 }
@@ -43,8 +43,8 @@ impl World {
         self.ask(node, Message::Apply { node, command });
     }
 
-    /// Once a second, a node says what it wants, and that it is still there. In a rolling restart it does so more often,
-    /// as nodes do that get no answer.
+    /// Once a second, a node sends its requests and renews its session. In a rolling restart it
+    /// does so more often, like a node that gets no reply.
     pub(super) fn node_timer(&mut self, at: usize) {
         let is_rolling = self.rolling.is_some();
         let period = if is_rolling { 250 } else { 1000 };
@@ -55,7 +55,7 @@ impl World {
                 return;
             }
         } else if self.below(60) == 0 {
-            // Its process dies, and another one takes its place.
+            // The node's process dies, and a new process replaces it.
             let node = &mut self.nodes[at];
             (node.session, node.lease, node.token) = (0, None, None);
         }
@@ -98,7 +98,7 @@ impl World {
                     Some(lease) => lease.renew(sent, now),
                     None => {}
                 }
-                // A request that came late may have got what nobody wants any more.
+                // A delayed request may have acquired a claim that is no longer wanted.
                 let ticket = node.ticket;
                 for (name, ticket) in claims.into_iter().filter(|(_, old)| *old < ticket) {
                     let claim = Claim { session, ticket };

@@ -1,7 +1,8 @@
-//! Three machines, each with a voter and a node, that are stopped in good order and started again, one by one.
+//! A graceful rolling restart of three machines, each with a voter and a node.
 //!
-//! All nodes run the same job, on the one that has the lock. That keeps its lock until it stops, whatever the voters
-//! do. Messages are delayed, lost and repeated, and the clocks of the voters show different times of day.
+//! All nodes schedule the same periodic job, which runs on the lock holder. The holder keeps its
+//! lock until it stops, whatever the voters do. Messages are delayed, lost and duplicated, and the
+//! voters' wall clocks are skewed.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ const RUN_SECONDS: u64 = 110;
 const STEP: u64 = 50;
 const ORDERS: [[usize; 3]; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
-/// How far the restart is.
+/// The progress of the restart.
 pub(super) struct RollingRestart {
     /// The machines that are still to be restarted. The last one is the next.
     order: Vec<usize>,
@@ -33,9 +34,9 @@ pub(super) struct RollingRestart {
 enum Step {
     /// The next machine stops after this time, once all voters vote again.
     Next(u64),
-    /// The node gives its lock back.
+    /// The node releases its lock.
     Stopping(usize),
-    /// The machine starts again at this time.
+    /// The machine restarts at this time.
     Down(usize, u64),
 }
 
@@ -43,14 +44,14 @@ enum Step {
 #[derive(Clone, Copy, Default)]
 struct SimulatedJob {
     state: NodeState,
-    /// When the node was told that it has the lock.
+    /// When the node learned that it holds the lock.
     held_since: Option<Duration>,
-    /// Whether the voters have told when the job has last run.
+    /// Whether the voters have reported the job's last run.
     knows_last: bool,
     last: Option<LastRun>,
     /// The session that the node has asked the voters to close.
     closing: SessionId,
-    /// The voters must know that the last run began so many milliseconds ago, or more.
+    /// The voters must record that the last run began at least this many milliseconds ago.
     unkept: Option<u64>,
 }
 
@@ -65,7 +66,7 @@ enum NodeState {
 #[derive(Clone, Copy)]
 struct LastRun {
     run: JobRun,
-    /// When the node knew this.
+    /// When the node learned this.
     at: Duration,
 }
 
@@ -93,7 +94,7 @@ pub(super) fn run(seed: u64) -> Result<(), String> {
     if !order.is_empty() {
         return Err(format!("{order:?} were not restarted"));
     }
-    // The clocks differ by a tenth, and the lock may be on its way when the job is due.
+    // The clock rates differ by a tenth, and the lock may be changing holders when the job is due.
     let is_due = |pair: &[u64]| (25_000..40_000).contains(&((pair[1] - pair[0]) / MS));
     let has_ended = runs.last().is_none_or(|last| last / MS + 40_000 < RUN_SECONDS * 1000);
     match runs.windows(2).all(is_due) && !has_ended {
@@ -117,7 +118,7 @@ impl World {
                 let Some(at) = order.pop() else { return };
                 *step = Step::Stopping(at);
                 jobs[at].state = NodeState::Stops;
-                // The voters count the time anew.
+                // The voters restart their count of the elapsed time.
                 let clock = self.node_clock(at);
                 let job = self.job(at);
                 job.unkept = job.last.map(|last| last.ago(clock));
@@ -128,7 +129,7 @@ impl World {
                 self.crash(at);
             }
             Step::Down(at, time) if now >= time => {
-                // Until then, the node that has the lock now knows it.
+                // By then, the new lock holder knows that it holds the lock.
                 *step = Step::Next(now + 1500 * MS + pause);
                 jobs[at] = SimulatedJob::default();
                 self.nodes[at] = SimulatedNode::default();
@@ -138,7 +139,8 @@ impl World {
         }
     }
 
-    /// Runs the job if it is due, and tells the voters. Returns whether the node wants its session.
+    /// Runs the job if it is due, and reports the run to the voters. Returns whether the node wants
+    /// its session.
     pub(super) fn job_timer(&mut self, at: usize) -> bool {
         let (time, now) = (self.now, self.node_clock(at));
         let SimulatedNode { asks, session, token, .. } = self.nodes[at];
@@ -154,11 +156,11 @@ impl World {
         let unkept = job.unkept.and(job.last).filter(|_| token.is_some());
         match job.state {
             NodeState::HasStopped => return false,
-            // It tells the next node too.
+            // The node must also pass the last run on to the next holder.
             NodeState::Stops if token.is_some() && !job.knows_last => {}
             NodeState::Stops if unkept.is_none() => {
                 if session != 0 {
-                    // Nobody counts on it any more.
+                    // Nothing relies on the session any more.
                     job.closing = session;
                     self.nodes[at] = SimulatedNode::default();
                     self.nodes[at].asks = asks;
@@ -173,14 +175,14 @@ impl World {
         }
         if let Some(last) = unkept {
             let run = JobRun { ago: last.ago(now), ..last.run };
-            // The voter that leads adds the rest.
+            // The leader fills in the remaining fields.
             let run = KeptRun { run, written: 0, by: 0 };
             self.request(at, Command::KeepRun { claim, name: LOCK.to_owned(), run });
         }
         true
     }
 
-    /// The node has got the lock.
+    /// The node has acquired the lock.
     pub(super) fn job_begins(&mut self, at: usize) {
         let now = self.node_clock(at);
         if self.rolling.is_some() {
@@ -188,7 +190,7 @@ impl World {
         }
     }
 
-    /// A renewal that was sent at this time has told the last run.
+    /// The reply to a renewal sent at `sent` has reported the last run.
     pub(super) fn job_learns(&mut self, at: usize, sent: Duration, run: Option<JobRun>) {
         let now = self.node_clock(at);
         if self.rolling.is_none() {
@@ -203,7 +205,7 @@ impl World {
         }
     }
 
-    /// The voters have done what the node has asked for.
+    /// The voters have applied the node's command.
     pub(super) fn job_applied(&mut self, at: usize, command: &Command, outcome: Outcome) {
         if self.rolling.is_none() || outcome != Outcome::Done {
             return;
@@ -221,7 +223,8 @@ impl World {
         }
     }
 
-    /// Whether a node that has not stopped has lost its lock. Little may be left of a new session until it is renewed.
+    /// Whether a node that has not stopped has lost its lock. A new session may have little time
+    /// left until it is renewed.
     pub(super) fn has_lost_lock(&self, at: usize, holds: bool) -> bool {
         let job = self.rolling.as_ref().map(|rolling| &rolling.jobs[at]);
         job.is_some_and(|job| job.state == NodeState::Runs && job.knows_last && !holds)

@@ -1,4 +1,4 @@
-//! The voters: a small Raft, and the answers to renewals.
+//! The voters: a minimal Raft, and the replies to lease renewals.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ type LogEntries = Rc<Vec<(u64, Command)>>;
 
 #[derive(Clone)]
 pub(super) enum Message {
-    /// Asks for a vote. `last` is the term and number of the candidate's last entry.
+    /// Requests a vote. `last` is the term and index of the candidate's last entry.
     RequestVote {
         term: u64,
         from: usize,
@@ -26,7 +26,8 @@ pub(super) enum Message {
         term: u64,
         from: usize,
     },
-    /// The whole log. Without it, the message only asks whether `from` still leads.
+    /// The whole log. Without it, the message is a heartbeat that only confirms that `from` is
+    /// still the leader.
     Append {
         term: u64,
         from: usize,
@@ -51,7 +52,7 @@ pub(super) enum Message {
     },
 }
 
-/// A renewal that waits for its answer.
+/// A renewal that awaits its reply.
 struct PendingRenewal {
     node: usize,
     session: SessionId,
@@ -59,7 +60,7 @@ struct PendingRenewal {
     term: u64,
     /// The round that must succeed.
     round: u64,
-    /// The term and number of the entry that must be applied, once the round has succeeded.
+    /// The term and index of the entry that must be applied, once the round has succeeded.
     applied: Option<(u64, usize)>,
 }
 
@@ -79,7 +80,7 @@ pub(super) struct Voter {
     term: u64,
     voted_for: Option<usize>,
     log: LogEntries,
-    /// The last term in which it led.
+    /// The last term in which this voter was the leader.
     led: u64,
     // In memory:
     leads: bool,
@@ -88,7 +89,7 @@ pub(super) struct Voter {
     agreed: usize,
     applied: usize,
     table: LockTable,
-    /// The lengths of the logs of all voters, and the last rounds that they have answered.
+    /// The log lengths of all voters, and the last rounds that they have acknowledged.
     lengths: [usize; VOTERS],
     answered: [u64; VOTERS],
     round: u64,
@@ -103,7 +104,7 @@ impl Voter {
         (self.log.last().map_or(0, |(term, _)| *term), self.log.len())
     }
 
-    /// The last round that a majority has answered.
+    /// The last round that a majority has acknowledged.
     fn majority_round(&self) -> u64 {
         let mut answered = self.answered;
         answered.sort_unstable();
@@ -137,17 +138,17 @@ impl World {
     pub(super) fn restart(&mut self, at: usize) {
         let now = self.now;
         let voter = &mut self.voters[at];
-        // `openraft` goes on leading the term that it led, if it knows of no other.
+        // `openraft` resumes leadership of the term that it led, if it knows of no other term.
         voter.leads |= !voter.is_up && voter.term > 0 && voter.led == voter.term;
         voter.lengths[at] = voter.log.len();
-        // Greater than before, so that late answers to old rounds do not count for new ones.
+        // Higher than before, so that late replies to old rounds do not count for new rounds.
         voter.round = now;
         voter.is_up = true;
         self.postpone_election(at);
     }
 
     pub(super) fn voter_timer(&mut self, at: usize) {
-        // Voters that look for a leader at the same moments often stand for election together.
+        // Voters that check for a leader at the same moments often become candidates together.
         let looks_often = self.rolling.is_some() && !self.voters[at].leads;
         let next = self.after_on_voter(at, if looks_often { 50 } else { 200 });
         self.schedule(next, SimulatedEvent::VoterTimer(at));
@@ -177,14 +178,15 @@ impl World {
         }
     }
 
-    /// Whether a voter has applied everything that was agreed on in the present term.
+    /// Whether a voter has applied everything that was committed in the current term.
     pub(super) fn is_up_to_date(&self, at: usize) -> bool {
         let Voter { is_up, applied, log, term, .. } = &self.voters[at];
         let has_own = applied.checked_sub(1).is_some_and(|last| log[last].0 == *term);
         *is_up && has_own && *applied >= self.agreed.0
     }
 
-    /// A leader that stops lets the one with the longest log stand for election at once.
+    /// Leadership transfer: a stopping leader has the voter with the longest log start an election
+    /// immediately.
     pub(super) fn hand_over(&mut self, at: usize) {
         let others = (0..VOTERS).filter(|other| *other != at);
         let successor = others.max_by_key(|other| self.voters[*other].last_entry());
@@ -199,12 +201,13 @@ impl World {
         let voter = &mut self.voters[at];
         let (open, by): (Vec<_>, _) = (voter.table.sessions().collect(), leader(voter.term));
         for session in voter.times.expired(&open, now, limit) {
-            // It may be late on its way to the log, even into another term.
+            // The proposal may be delayed on its way to the log, even into another term.
             self.send(SimulatedEvent::Propose(at, Command::Expire { session, by }));
         }
     }
 
-    /// Asks all others whether this voter still leads, and sends them its log. Returns the number of the round.
+    /// Asks all other voters to confirm this voter's leadership, and sends them its log. Returns
+    /// the round number.
     fn begin_round(&mut self, at: usize, with_log: bool) -> u64 {
         let with_log = with_log && !self.disks_stall;
         let voter = &mut self.voters[at];
@@ -219,7 +222,7 @@ impl World {
         round
     }
 
-    /// Appends a command to the log, if the voter leads. Returns the length of the log with it.
+    /// Appends a command to the log, if the voter is the leader. Returns the new length of the log.
     pub(super) fn propose(&mut self, at: usize, command: Command) -> Option<usize> {
         let is_leader = |voter: &Voter| voter.is_up && voter.leads;
         if !is_leader(&self.voters[at]) {
@@ -246,7 +249,7 @@ impl World {
         let voter = &mut self.voters[at];
         if term > voter.term {
             (voter.term, voter.voted_for, voter.leads) = (term, None, false);
-            // Those whose round has succeeded only wait for the log.
+            // Renewals whose round has succeeded only wait for the log.
             voter.renewals.retain(|renewal| renewal.applied.is_some());
         }
     }
@@ -269,7 +272,7 @@ impl World {
                 if term != voter.term || voter.leads || voter.voted_for != Some(at) {
                     return;
                 }
-                // One bit for each voter, and the lowest one for itself.
+                // One bit per voter; the lowest is this voter's own vote.
                 voter.votes |= 1 << (from + 1);
                 if voter.votes.count_ones() as usize > VOTERS / 2 {
                     self.lead(at);
@@ -296,7 +299,7 @@ impl World {
                     && self.rolling.is_some()
                     && self.voters[at].leads
                 {
-                    // As the service does, so that a node that waits does not fill the log.
+                    // Mirrors the real service, so that a waiting node does not fill the log.
                     let outcome = self.voters[at].table.claim_state(*claim, name);
                     if outcome == Outcome::Waiting {
                         return;
@@ -367,7 +370,7 @@ impl World {
         self.send_to_voter(at, from, Message::Appended { term, from: at, length, round });
     }
 
-    /// Entries that a majority has are agreed on, if the last of them is from the leader's own term.
+    /// Commits the entries that a majority has, if the last of them is from the leader's own term.
     fn agree(&mut self, at: usize) {
         let voter = &mut self.voters[at];
         let mut lengths = voter.lengths;
@@ -378,7 +381,7 @@ impl World {
             let ((agreed, table), mut changed) = (&mut self.agreed, Vec::new());
             for (term, command) in &voter.log[(*agreed).min(length)..length] {
                 table.apply(leader(*term), command, &mut changed);
-                // One command may give the lock away several times.
+                // One command may grant the lock several times.
                 let last = changed.drain(..).next_back();
                 if let Some(lock) = last.filter(|lock| lock.holder.is_some()) {
                     let token = table.lock(&lock.name).map_or(0, |lock| lock.token);
@@ -417,12 +420,13 @@ impl World {
         self.answer_renewals(at);
     }
 
-    /// Answers the renewals whose round has succeeded, as soon as all is applied that was agreed on by then.
+    /// Replies to the renewals whose round has succeeded, as soon as everything committed by then
+    /// is applied.
     fn answer_renewals(&mut self, at: usize) {
         let waits = self.fault != Fault::NoWait;
         let voter = &mut self.voters[at];
         let majority = voter.majority_round();
-        // The first entry of its own term.
+        // The first entry of the leader's own term.
         let first = voter.log.partition_point(|(term, _)| *term < voter.term) + 1;
         let applied =
             (voter.applied.checked_sub(1).map_or(0, |last| voter.log[last].0), voter.applied);
@@ -461,7 +465,7 @@ impl World {
                 voter.run_times.applied(name, voter.applied as u64, now);
             }
             let done = voter.pending.extract_if(.., |pending| pending.length == voter.applied);
-            // Another leader may have written another command in this place.
+            // Another leader may have written a different command at this index.
             let own = done.filter(|pending| pending.term == term);
             replies
                 .extend(own.map(|PendingCommand { node, command, .. }| (node, command, outcome)));

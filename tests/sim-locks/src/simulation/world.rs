@@ -1,4 +1,4 @@
-//! Time, messages, and what goes wrong.
+//! Simulated time, messages and faults.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -18,21 +18,21 @@ pub(super) const NODES: usize = 3;
 /// A millisecond, in the unit of simulated time.
 pub(super) const MS: u64 = 1000;
 
-/// A rule that is left out.
+/// A rule that is disabled.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Fault {
     None,
-    /// Renewals are answered without asking the other voters whether this one still leads.
+    /// Renewals are answered without confirming leadership with the other voters.
     NoRound,
     /// The leader waits no longer than the holder.
     NoMargin,
     /// Times from an earlier term count.
     OldTimes,
-    /// A renewal joins a round that began before it came.
+    /// A renewal joins a round that began before the renewal arrived.
     EarlierRound,
-    /// The answer does not wait until the leader has applied its first entry.
+    /// The reply does not wait until the leader has applied its first entry.
     NoWait,
-    /// A late answer revives a session that its holder had given up.
+    /// A late reply revives a session that its holder had abandoned.
     Revival,
     /// `Expire` has an effect in any term.
     AnyTerm,
@@ -44,9 +44,9 @@ pub(super) enum SimulatedEvent {
     Propose(usize, Command),
     Crash(usize),
     Restart(usize),
-    /// A voter can send and receive nothing, or can again.
+    /// A voter is partitioned from everything, or reconnected.
     Cut(usize, bool),
-    /// Voters answer, but take no entries, because their disks stand still.
+    /// Voters reply but accept no entries, because their disks stall.
     DisksStall(bool),
     ToVoter(usize, Message),
     NodeTimer(usize),
@@ -55,7 +55,7 @@ pub(super) enum SimulatedEvent {
     RestartStep,
 }
 
-/// The answer of a voter to a command or a renewal of a node.
+/// A voter's reply to a node's command or renewal.
 #[derive(Clone)]
 pub(super) enum VoterReply {
     Renewed {
@@ -78,21 +78,21 @@ pub(super) struct World {
     pub(super) rng: SmallRng,
     pub(super) fault: Fault,
     pub(super) disks_stall: bool,
-    /// The times of events, with their places in `events`.
+    /// The times of events, with their indices into `events`.
     queue: BinaryHeap<Reverse<(u64, usize)>>,
     /// All events of the run. `None` for those that have happened.
     events: Vec<Option<SimulatedEvent>>,
-    /// How fast the clocks of voters and nodes run, in thousandths.
+    /// The clock rates of voters and nodes, in thousandths.
     rates: [u64; VOTERS + NODES],
     pub(super) voters: [Voter; VOTERS],
     pub(super) nodes: [SimulatedNode; NODES],
-    /// How many entries are agreed on, and the table after them.
+    /// The number of committed entries, and the table after applying them.
     pub(super) agreed: (usize, LockTable),
-    /// The last token, and whether one was not greater than those before.
+    /// The last fencing token, and whether any token failed to increase.
     pub(super) last_token: u64,
     pub(super) has_old_token: bool,
     pub(super) rolling: Option<RollingRestart>,
-    /// What the voters take for the time of day when the simulation begins, in milliseconds.
+    /// The voters' wall clocks at the start of the simulation, in milliseconds.
     pub(super) time_of_day: [u64; VOTERS],
     began: Instant,
 }
@@ -102,7 +102,7 @@ impl World {
         let mut world = Self::without_faults(seed, fault);
         for _ in 0..world.below(6) {
             let (voter, begin) = (world.below(VOTERS as u64) as usize, world.below(30_000 * MS));
-            // One rule only matters if disks stand still while leaders change.
+            // One rule only matters if disks stall during a leader change.
             let stalls = if fault == Fault::NoWait { 3 } else { 1 };
             let (begins, ends) = match world.below(7) {
                 luck if luck < stalls => {
@@ -121,7 +121,7 @@ impl World {
         world
     }
 
-    /// Nothing goes wrong but messages and clocks.
+    /// A world whose only faults are unreliable messages and clock drift.
     pub(super) fn without_faults(seed: u64, fault: Fault) -> Self {
         let mut world = Self {
             now: 0,
@@ -140,7 +140,7 @@ impl World {
             time_of_day: [0; VOTERS],
             began: Instant::now(),
         };
-        // All within 10 % of each other, and often as far apart as that.
+        // All rates are within 10 % of each other, and often that far apart.
         for at in 0..world.rates.len() {
             let any = 1000 + world.below(101);
             world.rates[at] = [1000, 1100, any][world.below(3) as usize];
@@ -157,7 +157,7 @@ impl World {
         world
     }
 
-    /// Runs for so many seconds. An error says what was wrong, and when.
+    /// Runs for `seconds` seconds. An error says what was wrong, and when.
     pub(super) fn run(&mut self, seconds: u64) -> Result<(), String> {
         while let Some(Reverse((time, number))) = self.queue.pop() {
             if time > seconds * 1000 * MS {
@@ -205,7 +205,7 @@ impl World {
                 _,
                 Message::Renew { node, .. } | Message::Apply { node, .. },
             ) if self.rolling.is_some() => {
-                // The node is told that nobody listens there.
+                // The node learns that nothing is listening at that address.
                 self.send(SimulatedEvent::ToNode(node, VoterReply::NotLeading));
             }
             SimulatedEvent::ToVoter(..) => {}
@@ -224,7 +224,8 @@ impl World {
         self.events.push(Some(event));
     }
 
-    /// Sends something over the network. Most of it takes milliseconds, one in 12 up to 4 s, and one in 20 is lost.
+    /// Sends an event over the network. Most take milliseconds, one in 12 takes up to 4 s, and one
+    /// in 20 is lost.
     pub(super) fn send(&mut self, event: SimulatedEvent) {
         if self.rolling.is_some() {
             return self.send_twice(event);
@@ -237,8 +238,8 @@ impl World {
         self.schedule(self.now + delay, event);
     }
 
-    /// The same for a network in which a restart may go well: one in 15 takes up to 300 ms, one in 60 is lost, and one in
-    /// 15 arrives twice.
+    /// Like `send`, for a network in which a restart can succeed: one in 15 takes up to 300 ms, one
+    /// in 60 is lost, and one in 15 arrives twice.
     fn send_twice(&mut self, event: SimulatedEvent) {
         let copies = match self.below(60) {
             0 => 0,
@@ -260,7 +261,7 @@ impl World {
         self.clock(voter)
     }
 
-    /// The same time as its timers have it, and as the time of day in milliseconds.
+    /// A voter's time as an `Instant` for its timers, and as wall-clock milliseconds.
     pub(super) fn voter_times(&self, voter: usize) -> (Instant, u64) {
         let clock = self.voter_clock(voter);
         (self.began + clock, self.time_of_day[voter] + clock.as_millis() as u64)
@@ -270,7 +271,7 @@ impl World {
         self.clock(VOTERS + node)
     }
 
-    /// When the clock of a voter will have counted so many milliseconds.
+    /// The time at which a voter's clock will have advanced by `ms` milliseconds.
     pub(super) fn after_on_voter(&self, voter: usize, ms: u64) -> u64 {
         self.now + ms * MS * 1000 / self.rates[voter]
     }

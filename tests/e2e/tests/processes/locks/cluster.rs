@@ -20,7 +20,7 @@ pub(crate) const CLIENTS: [&str; 4] = ["client-1", "client-2", "client-3", "clie
 pub(crate) struct LockCluster {
     site: Site,
     relay: Relay,
-    /// The address of each process, and the one that it announces.
+    /// The listen address and the advertised address of each process.
     addresses: BTreeMap<&'static str, (SocketAddr, SocketAddr)>,
     processes: BTreeMap<&'static str, Process>,
 }
@@ -46,7 +46,7 @@ impl LockCluster {
         (name, self.site.serve_among(&[], name, address, Some(announced)).await)
     }
 
-    /// Causes faults, and returns when they are over. `holder` is a client that holds a lock.
+    /// Injects faults, and returns when they are over. `holder` is a client that holds a lock.
     pub(crate) async fn disturb(&mut self, round: &FaultRound, holder: &str) {
         println!("{} µs: {round:?}, {holder} holds a lock", monotonic_us());
         let stop = round.stop_holder.map(|time| (holder, ProcessFault::Stop(time)));
@@ -97,7 +97,7 @@ impl LockCluster {
         self.relay.heal();
     }
 
-    /// Ends all processes in good order.
+    /// Shuts all processes down gracefully.
     pub(crate) async fn stop(self) {
         let ends =
             self.processes.into_iter().map(async |(name, process)| (name, process.leave().await));

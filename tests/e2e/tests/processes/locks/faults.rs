@@ -7,23 +7,23 @@ use e2e::lock_log::VOTERS;
 
 use crate::locks::cluster::CLIENTS;
 
-/// The longest time for which a process is stopped, away or cut off.
+/// The longest time for which a process is suspended, down or partitioned.
 const LONGEST: Duration = Duration::from_secs(10);
 
 /// What happens to a process.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ProcessFault {
-    /// SIGKILL, and a new start after this time.
+    /// SIGKILL, and a restart after this time.
     Kill(Duration),
     /// SIGSTOP for this time.
     Stop(Duration),
 }
 
-/// Processes that do not reach the others for a while.
+/// A temporary partition, in which these processes cannot reach the others.
 #[derive(Clone, Debug)]
 pub(crate) struct Cut {
     pub(crate) names: Vec<&'static str>,
-    /// Whether the others still reach them.
+    /// Whether the partition is asymmetric: the others still reach these processes.
     pub(crate) is_one_way: bool,
     pub(crate) time: Duration,
 }
@@ -35,7 +35,7 @@ pub(crate) struct FaultRound {
     /// SIGSTOP for this time, for a client that holds a lock.
     pub(crate) stop_holder: Option<Duration>,
     pub(crate) cut: Option<Cut>,
-    /// Whether clients keep the locks that they have. Then those lose their locks that are cut off.
+    /// Whether clients keep the locks that they hold. Partitioned clients then lose their locks.
     pub(crate) keeps_locks: bool,
 }
 
@@ -62,7 +62,7 @@ impl FaultRound {
     }
 }
 
-/// About half of them are longer than the 4.5 s for which a node that is cut off keeps its locks.
+/// About half of the durations exceed the 4.5 s for which a partitioned node keeps its locks.
 fn duration(draw: &mut Draw) -> Duration {
     draw.between(Duration::ZERO, LONGEST)
 }

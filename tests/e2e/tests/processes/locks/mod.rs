@@ -1,6 +1,6 @@
-//! Locks of real processes that are killed, stopped and cut off.
+//! Locks in real processes that are killed, suspended and partitioned.
 //!
-//! `LOCKS_SECONDS` makes the run longer, and `LOCKS_SEED` repeats its faults.
+//! `LOCKS_SECONDS` makes the run longer, and `LOCKS_SEED` replays its faults.
 
 mod cluster;
 mod faults;
@@ -17,9 +17,9 @@ use tokio::time::{Instant, timeout};
 use self::cluster::LockCluster;
 use self::faults::FaultRound;
 
-/// So many locks are granted between some of the faults.
+/// The number of grants between some of the faults.
 const CALM_GRANTS: usize = 40;
-/// A run has at least so many grants.
+/// The minimum number of grants in a run.
 const MIN_GRANTS: usize = 200;
 
 /// Waits until each lock was granted again, and then until the clients have worked for a while. Returns how long the
@@ -58,7 +58,7 @@ async fn locks_have_one_holder_when_processes_are_killed_stopped_and_cut_off() {
     while start.elapsed() < time {
         cluster.disturb(&FaultRound::draw(&mut draw), &registers.last_client()).await;
         rounds += 1;
-        // Otherwise the next faults come at once.
+        // Otherwise the next faults follow immediately.
         if draw.below(2) == 0 {
             recoveries.push(recover(&registers).await);
         }

@@ -1,4 +1,4 @@
-//! Processes that keep copies of shared state on disk, and are all killed at the same moment.
+//! Processes that persist replicas of shared state, and are all killed simultaneously.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,20 +14,20 @@ const NAMES: [&str; 3] = ["one", "two", "three"];
 /// How long the processes write before they are killed.
 const ROUND: Duration = Duration::from_secs(4);
 
-/// What was written so long before a crash must be there afterwards, in milliseconds. A copy is written four
-/// times a second, but a disk that other programs use may need more than a second for it.
+/// Writes made this many milliseconds before a crash must survive it. A replica is saved four times
+/// a second, but a save may take more than a second on a disk shared with other programs.
 const SAVED_AFTER: u64 = 3000;
 
-/// What the logs say.
+/// The contents of the logs.
 #[derive(Debug, Default)]
 struct Logs {
     /// How many lines of each log were read.
     read: [usize; 3],
-    /// The time at which each entry was written first, by writer and number.
+    /// The time at which each entry was first written, by writer and number.
     written: BTreeMap<(String, u64), u64>,
-    /// How often nodes have added to the counter.
+    /// How many times nodes have incremented the counter.
     added: u64,
-    /// The largest age at which an entry was lost, in milliseconds.
+    /// The age of the oldest lost entry, in milliseconds.
     lost_age: u64,
 }
 
@@ -65,7 +65,7 @@ impl Logs {
         let is_old = |time: &&u64| **time + SAVED_AFTER <= crashed_at;
         let least = self.written.values().filter(is_old).count() as u64;
         self.added += written.len() as u64;
-        // An addition may have been made and not logged.
+        // An increment may have been applied but not logged.
         let most = self.added + 3;
         assert!(
             counted.iter().all(|sum| (least..=most).contains(sum)),
@@ -73,7 +73,7 @@ impl Logs {
         );
         self.added = self.added.max(counted.into_iter().max().unwrap_or(0));
         for (entry, time) in written {
-            // A node that starts before the others goes on where its own copy ends.
+            // A node that starts before the others resumes from the end of its own replica.
             self.written.entry(entry).or_insert(time);
         }
     }
@@ -87,7 +87,7 @@ async fn shared_state_survives_when_all_processes_are_killed_at_once() {
     let (rounds, mut logs, mut crashed_at) = (by_profile(2, 2, 30), Logs::default(), 0);
     for _ in 0..=rounds {
         let processes = site.serve_all(NAMES).await;
-        // What is written in the last round is not judged.
+        // Writes of the last round are not checked.
         sleep(ROUND).await;
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let killed = processes.map(|process| tokio::spawn(process.kill()));

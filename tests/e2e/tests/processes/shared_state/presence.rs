@@ -1,4 +1,4 @@
-//! Real processes with users who are online, while one after the other is killed and started again.
+//! Real processes with online users, which are killed and restarted in turn.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -55,8 +55,8 @@ async fn users_of_killed_nodes_vanish_and_those_of_living_nodes_stay() {
         let victim = running.remove(0);
         let (name, addr) = (victim.process.name().to_owned(), victim.process.addr());
         lives.push(victim.kill().await);
-        // The others notice at once that a node has started again. Every second one stays away, so
-        // that they must find out by themselves.
+        // The other nodes notice a restart immediately. Every second killed node stays down for a
+        // while, so that they must detect the failure themselves.
         if kills % 2 == 1 {
             sleep(EVERY).await;
         }

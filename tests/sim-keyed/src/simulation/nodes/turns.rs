@@ -1,4 +1,4 @@
-//! The way of a call through a node: its turn, the claim, the lock, and the code of the object.
+//! The path of a call through a node: the mailbox, the claim, the lock, and the actor's code.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::logic::peers::PeerLiveness;
 use crate::logic::table::Arrival;
 use crate::simulation::world::{Event, KEYS, Local, PARTS, Scenario, World};
 
-/// How often a claim looks at its connections, or at its lock.
+/// How often a claim polls its connections, or its lock.
 const LOOK: u64 = 50;
 
 impl World {
@@ -118,7 +118,7 @@ impl World {
             let contact = self.contact(node, *peer, asked_at);
             !self.nodes[node].table().unanswered(id, *peer as u8, contact, waited)
         });
-        // A question has a timeout, after which it is asked again.
+        // A query has a timeout, after which it is retried.
         let waits = !turn.open.is_empty() && waited < Duration::from_secs(2);
         if !waits || self.nodes[node].table().is_refused(id) {
             match self.nodes[node].table().claim(id, turn.lock.is_some()) {
@@ -166,7 +166,7 @@ impl World {
         let is_connected = self.nodes[node].connected_from[peer].is_some() && gone.is_none();
         match gone {
             _ if !self.views[node][peer].is_member && !is_connected => PeerLiveness::NoMember,
-            // Only a connection that is in use is found to be silent.
+            // Only an active connection can be detected as unresponsive.
             Some(since) if self.now >= since.max(asked_at) + self.silence_time() => {
                 PeerLiveness::Silent
             }
@@ -224,7 +224,7 @@ impl World {
             return self.refuse(node, turn);
         };
         if object.version != row.version {
-            // The object discards itself.
+            // The actor discards itself.
             self.outcome.refused_writes += 1;
             return self.refuse(node, turn);
         }
@@ -232,14 +232,14 @@ impl World {
         row.version = object.version;
         self.outcome.calls += 1;
         self.reply(node, call, true);
-        // Some calls are cut off at their end, which ends the object.
+        // Some calls are aborted at their end, which deactivates the actor.
         let object = turn.object.take().filter(|_| !self.rng.random_ratio(1, 30));
         let id = turn.id;
         drop(turn);
         self.finish(node, id, object);
     }
 
-    /// Ends a turn without its object.
+    /// Finishes a `Turn` without its actor.
     fn refuse(&mut self, node: usize, turn: Turn) {
         let Turn { id, call, .. } = { turn };
         call.inspect(|call| self.reply(node, *call, false));
