@@ -12,8 +12,8 @@ const DONE: u8 = 13;
 /// More bytes than a connection accepts without a reader.
 const LONG: usize = 4 << 20;
 
-/// Requests a long reply, reads it or not, and leaves. Returns whether the victim then reports that
-/// no unanswered call has run.
+/// Requests a long reply, optionally reads it, and leaves. Returns whether the victim then reports
+/// that none of the unanswered calls has run.
 async fn receives_done(reads: bool) -> bool {
     let victim = Victim::with(|limits| limits.max_body = 2 * LONG).await;
     let (rude, mut lane) = RawPeer::member(&victim, 10).await;
@@ -44,8 +44,8 @@ async fn receives_done(reads: bool) -> bool {
     false
 }
 
-/// A caller may stop reading because the body makes no progress by its own clock. It keeps waiting,
-/// and must not receive the message that its call has not run.
+/// A caller may stop reading because the body has stalled according to its own clock. The caller
+/// keeps waiting, and its call must not be reported as not run.
 #[tokio::test(start_paused = true)]
 async fn call_with_an_unread_reply_is_not_reported_as_not_run() {
     assert!(receives_done(true).await);

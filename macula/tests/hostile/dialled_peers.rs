@@ -94,8 +94,8 @@ async fn silent_listener_does_not_delay_the_node_for_long() {
     assert!(seeker.unwrap().joining().borrow().joined, "by the other seed");
 }
 
-/// A member announces the address of another member as its own, or an address without a node, or
-/// that of a stranger that listens.
+/// A member announces a false address: that of another member, an unused address, or that of a
+/// listening non-member.
 #[tokio::test(start_paused = true)]
 async fn listener_with_another_key_is_not_taken_for_the_dialled_node() {
     let victim = Victim::new().await;
@@ -115,7 +115,7 @@ async fn listener_with_another_key_is_not_taken_for_the_dialled_node() {
         timeout(PATIENCE, told).await.expect("the victim does not hear of it");
         rude.connection.close(0_u32.into(), b"");
     }
-    // The victim dials them at the announced addresses and does not find them.
+    // The victim dials these members at their announced addresses and does not find them.
     let knocks = async {
         let mut knocks = 0;
         while let Some(incoming) = listener.accept().await {

@@ -56,7 +56,7 @@ impl Liar {
         self.lane.send_frame(&table(claims)).await;
     }
 
-    /// Returns how often the victim has lost the honest node until now.
+    /// Returns how many times the victim has marked the honest node as down so far.
     fn losses(&mut self) -> usize {
         let honest = MemberEvent::Down(self.victim.honest.id());
         std::iter::from_fn(|| self.events.try_recv().ok()).filter(|event| *event == honest).count()
@@ -143,7 +143,7 @@ async fn node_that_is_declared_dead_renews_its_generation_at_most_once_a_second(
     let (victim, _) = liar.lives().await;
     let lives = victim.2 - first;
     assert!((1..=4).contains(&lives), "{lives} lives in three seconds");
-    // No node loses it meanwhile.
+    // The honest node is never marked as down in the meantime.
     liar.expect_both_healthy().await;
     assert_eq!(liar.losses(), 0);
 }

@@ -1,4 +1,4 @@
-//! The node under attack, and an honest node beside it.
+//! The node under attack, and an honest peer.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -22,7 +22,7 @@ pub(crate) const HANG: u64 = 2;
 pub(crate) const KEY: [u8; 8] = *b"a shape!";
 /// Timeout for expected events; only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-/// The time within which a stranger must authenticate.
+/// The time within which an incoming peer must authenticate.
 pub(crate) const ADMISSION: Duration = Duration::from_millis(700);
 const HONEST: &[u8] = b"from an honest client";
 
@@ -136,7 +136,7 @@ impl Victim {
         assert_eq!(response.result.unwrap(), HONEST);
     }
 
-    /// Waits until a peer at this address was refused and returns the reason.
+    /// Waits until a peer at this address has been rejected, and returns the reason.
     pub(crate) async fn refusal(&self, addr: SocketAddr) -> String {
         let known = || self.mesh.refusals().into_iter().rfind(|refusal| refusal.addr == addr);
         let wait = async {

@@ -1,5 +1,4 @@
-//! Members that send too much: streams, cancellations, directory requests, and slightly changed
-//! valid frames.
+//! Members that flood a node with streams, cancellations, directory requests and mutated frames.
 
 use std::time::Duration;
 
@@ -60,8 +59,8 @@ async fn calls_that_are_cancelled_at_once_leave_no_running_handler_or_taken_slot
     let mut seen = 0;
     for round in 0..40 {
         for id in 0..100 {
-            // The cancellation sometimes arrives before the request. This is supported for odd
-            // numbers.
+            // The cancellation sometimes arrives before the request. This is supported for odd call
+            // ids.
             let call = long_request(id, HANG);
             match id % 6 {
                 3 => {
@@ -165,7 +164,7 @@ async fn request_number_tells_whether_the_request_has_its_own_stream() {
     }
 }
 
-/// The peer requests the directory again and again and reads no reply.
+/// The peer requests the directory repeatedly and reads no reply.
 #[tokio::test(start_paused = true)]
 async fn peer_that_requests_the_directory_without_reading_delays_only_itself() {
     let victim = Victim::new().await;
@@ -188,7 +187,7 @@ async fn peer_that_requests_the_directory_without_reading_delays_only_itself() {
     victim.expect_healthy(0).await;
 }
 
-/// Frames of an honest conversation, each with a small change.
+/// Valid frames from an honest exchange, each slightly mutated.
 #[tokio::test(start_paused = true)]
 async fn changed_valid_frames_do_no_harm() {
     let victim = Victim::new().await;
@@ -220,7 +219,8 @@ async fn changed_valid_frames_do_no_harm() {
                     frame.splice(place..place, [0xff; 4]);
                 }
             }
-            // None of them may run a method, which a change of the arguments could do.
+            // No mutated frame may run a method, as a request with only its arguments changed
+            // could.
             if frame.first() == Some(&REQUEST) {
                 frame.truncate(17);
             }
@@ -243,7 +243,7 @@ async fn hello_with_one_changed_byte_is_refused() {
             crate::raw_client::hello(crate::fixture::REALM, &rude.proof(1, crate::fixture::COOKIE));
         let mut frame = [&50_u32.to_le_bytes()[..], &hello].concat();
         frame[usize::from(at)] ^= 1 << (at % 8);
-        // A newer version at the end of the range is still a version.
+        // Raising the upper bound of the version range leaves the `Hello` valid.
         if (12..14).contains(&at) || (14..16).contains(&at) {
             continue;
         }

@@ -13,7 +13,7 @@ pub(crate) const PULL: u8 = 9;
 pub(crate) const MEMBERS: u8 = 10;
 pub(crate) const EXTEND: u8 = 12;
 
-/// A request with a number below 128, this timeout in microseconds, and no extensions.
+/// A request with an id below 128, this timeout in microseconds, and no deadline extensions.
 pub(crate) fn request(id: u8, method: u64, key: [u8; 8], micros: u8, body: &[u8]) -> Vec<u8> {
     [&[REQUEST, id][..], &method.to_le_bytes(), &key, &[micros, 0, 0], body].concat()
 }
@@ -42,7 +42,7 @@ pub(crate) async fn expect_open(lane: &mut FrameStream) {
     }
 }
 
-/// Returns pseudo-random bytes, the same for each seed.
+/// Returns pseudo-random bytes that are deterministic for a given seed.
 pub(crate) fn noise(seed: u32, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes);

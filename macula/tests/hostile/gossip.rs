@@ -1,4 +1,4 @@
-//! Membership messages as they are sent: postcard, in foca's order of fields.
+//! Wire format of membership messages: postcard, in foca's field order.
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ pub(crate) enum State {
 /// A claim about a node: its identity, incarnation and state.
 pub(crate) type Claim = (MemberIdentity, u16, State);
 
-/// The message kinds, in the order of their numbers.
+/// The message kinds, in discriminant order.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[expect(dead_code, reason = "they hold the places of those that are used")]
 pub(crate) enum Kind {

@@ -1,6 +1,6 @@
-//! Tests a node against broken and malicious peers: first strangers, then members of the realm. No
-//! handler may run that such a peer must not start, and an honest client must be served afterwards.
-//! Everything runs on an in-memory network with a paused clock.
+//! Tests a node against broken and malicious peers: first non-members, then members of the realm.
+//! Such a peer must not be able to start a handler that it is not entitled to, and an honest client
+//! must be served afterwards. Everything runs on an in-memory network with a paused clock.
 
 mod connection_close;
 mod dialled_peers;
@@ -20,6 +20,6 @@ use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
-/// It counts for the whole process, so each test that reads it starts with `isolate!()`.
+/// The statistics are process-wide, so each test that reads them starts with `isolate!()`.
 #[global_allocator]
 static HEAP: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;

@@ -1,4 +1,4 @@
-//! Peers that know the cookie and break every other rule.
+//! Peers that know the cluster secret and break every other rule.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ async fn invalid_frames_end_the_connection() {
     let mut too_often = request(1, ECHO, KEY, 9, b"");
     too_often.pop();
     too_often.extend_from_slice(&[0xff, 0xff, 0xff, 0xff, 0x1f]);
-    // A request that announces headers and ends there.
+    // A request that is truncated after announcing headers.
     let headers = |block: &[u8]| {
         let plain = request(1, ECHO, KEY, 9, b"");
         [&[14][..], &plain[1..], &[block.len() as u8], block].concat()
@@ -56,8 +56,8 @@ async fn invalid_frames_end_the_connection() {
     victim.expect_healthy(0).await;
 }
 
-/// Too many, too long or invalid headers in a reply end the connection before they are processed.
-/// Headers within the limits do no harm, even if no call waits for the reply.
+/// Too many, too long or invalid headers in a reply close the connection before they are processed.
+/// Headers within the limits are harmless, even if no call is waiting for the reply.
 #[tokio::test(start_paused = true)]
 async fn reply_with_invalid_or_excessive_headers_ends_the_connection() {
     let victim = Victim::new().await;
@@ -115,7 +115,7 @@ async fn frame_over_the_limit_ends_the_connection_unless_it_is_a_long_request() 
         lane.send.write_all(&length.to_le_bytes()).await.unwrap();
         assert_eq!(rude.closed().await, VIOLATION);
     }
-    // The same holds on a separate stream, unless the frame is a call that can be refused.
+    // The same holds on a separate stream, unless the frame is a call that can be rejected.
     let (rude, _lane) = RawPeer::member(&victim, 12).await;
     let mut alone = rude.connection.open_uni().await.unwrap();
     let _ = alone.write_all(&[&u32::MAX.to_le_bytes()[..], &[RECORD; 100]].concat()).await;

@@ -1,6 +1,6 @@
-//! A member that speaks only version 1 of the protocol, as 0.1.0-alpha and 0.1.0-beta
-//! do. They close the connection at long headers, so it must never get any. The same holds for the status
-//! of an unknown outcome.
+//! A member that speaks only protocol version 1, as 0.1.0-alpha and 0.1.0-beta do. Those releases
+//! close the connection on long headers, so such a member must never receive any. The same holds
+//! for the status that reports an unknown outcome.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ fn request(lengths: &[usize], body: usize) -> Request {
     }
 }
 
-/// Checks that no message with headers has come.
+/// Checks that no message with headers has arrived.
 async fn expect_no_headers(lane: &mut FrameStream) {
     lane.send_frame(&[PING, 43]).await;
     loop {
@@ -79,7 +79,7 @@ async fn call_with_long_headers_is_not_sent_when_the_node_has_an_old_release() {
     assert!(sent.ends_with(&[b'v'; 1024]));
 }
 
-/// Replies with a long header, although it is told that the caller does not take it.
+/// Replies with a long header, ignoring the indication that the caller does not support it.
 struct LongReply;
 
 impl Handler for LongReply {
@@ -101,13 +101,14 @@ async fn reply_with_long_headers_becomes_an_error_when_the_caller_has_an_old_rel
     let (_old, mut lane) = RawPeer::member(&victim, 10).await;
     lane.send_frame(&long_request(2, TOKEN)).await;
     let reply = timeout(PATIENCE, lane.frame_of(REPLY)).await.unwrap();
-    // The kind, the number and the load come before the status.
+    // The frame kind, the call id and the load precede the status.
     assert_eq!(reply[4], REPLY_UNWRITABLE);
     assert!(reply.ends_with(b"upgrade that node"));
     expect_no_headers(&mut lane).await;
 }
 
-/// Has passed its call on to a node that was then lost. If it is `true`, items were flowing by then.
+/// A handler that has forwarded its call to a node that was then lost. The field is `true` if items
+/// were already streaming.
 struct LosesItsWay(bool);
 
 impl Handler for LosesItsWay {
@@ -134,7 +135,7 @@ async fn old_release_is_told_that_a_method_began_only_when_that_is_known() {
     let (_old, mut lane) = RawPeer::member(&victim, 10).await;
     lane.send_frame(&long_request(2, TOKEN)).await;
     lane.send_frame(&long_request(4, TOKEN + 1)).await;
-    // Both handlers end at once, so a reply to the first request would come first.
+    // Both handlers finish immediately, so a reply to the first request would arrive first.
     let reply = timeout(PATIENCE, lane.frame_of(REPLY)).await.unwrap();
     assert_eq!((reply[1], reply[4]), (4, ABORTED));
     expect_open(&mut lane).await;

@@ -1,5 +1,5 @@
-//! A client that speaks QUIC and TLS as a node does and then sends arbitrary bytes. It implements
-//! the protocol a second time, from its description.
+//! A client that speaks QUIC and TLS as a node does and then sends arbitrary bytes. It is an
+//! independent implementation of the protocol, written from its description.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -26,7 +26,7 @@ async fn replayed_record_neither_replaces_a_newer_one_nor_revives_a_node_that_le
     };
     let named = || victim.mesh.record(&key.id()).map(|record| record.name.clone());
 
-    // The newest record of a node counts, whichever peer sends it and however often.
+    // The newest record of a node wins, whichever peer sends it and however often.
     lane.send_frame(&sealed(&with(9, "newer"), &key, REALM)).await;
     expect_open(&mut lane).await;
     assert_eq!(named().as_deref(), Some("newer"));
@@ -35,7 +35,7 @@ async fn replayed_record_neither_replaces_a_newer_one_nor_revives_a_node_that_le
     }
     lane.send_frame(&sealed(&with(99, "elsewhere"), &key, "another realm")).await;
     lane.send_frame(&sealed(&with(99, "forged"), &rude.key, REALM)).await;
-    // The right key signed it for another purpose.
+    // A record signed with the right key, but for another purpose.
     let bytes = postcard::to_stdvec(&with(99, "another purpose")).unwrap();
     lane.send_frame(&[&[6][..], &bytes, &key.sign(&bytes)].concat()).await;
     expect_open(&mut lane).await;

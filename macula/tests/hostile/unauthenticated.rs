@@ -93,8 +93,8 @@ async fn invalid_proof_gets_no_reply() {
         let (said, expected) = match host {
             10 => (hello(REALM, &[0; 32]), "its cookie is not that of this realm"),
             11 => (hello(REALM, &rude.proof(1, b"a guess")), "its cookie is not"),
-            // The cookie is right, but the proof is for another connection or for the role of the
-            // listener.
+            // The cluster secret is right, but the proof is for another connection or for the
+            // listener role.
             12 => (hello(REALM, &other.proof(1, COOKIE)), "its cookie is not"),
             13 => (hello(REALM, &rude.proof(2, COOKIE)), "its cookie is not"),
             _ => (hello("elsewhere", &rude.proof(1, COOKIE)), "it belongs to another realm"),

@@ -1,7 +1,7 @@
-//! Processes that end without a goodbye, on real sockets of this machine.
+//! Processes that exit without leaving gracefully, on real local sockets.
 //!
-//! Each node that crashes has its own runtime. When the runtime ends, the system closes the socket
-//! and nothing more is sent, as after SIGKILL.
+//! Each node that crashes has its own runtime. When the runtime shuts down, the OS closes the
+//! socket and nothing more is sent, as after SIGKILL.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -20,11 +20,11 @@ use tokio::time::{Instant, timeout};
 use crate::fixture::{KEY, PATIENCE, Site, request, until};
 
 const HANG: u64 = 1;
-/// Less time than membership needs to declare a node dead, which only a timeout can tell from a bad
-/// path.
+/// Shorter than membership's failure detection, which needs a timeout to distinguish a dead node
+/// from a bad path.
 const SOON: Duration = Duration::from_secs(3);
 
-/// Counts the running calls; none ends by itself.
+/// Counts calls in flight. The calls never complete on their own.
 #[derive(Clone, Default)]
 struct Hanging(Arc<AtomicUsize>);
 

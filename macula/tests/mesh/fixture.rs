@@ -15,7 +15,7 @@ pub(crate) const KEY: [u8; 8] = *b"a shape!";
 /// Timeout for expected events; only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The runtime directory, realm and cookie of one cluster.
+/// The runtime directory, realm and secret of one cluster.
 pub(crate) struct Site {
     dir: TempDir,
     cookie: Cookie,
@@ -34,7 +34,7 @@ impl Site {
         self.cookie.clone()
     }
 
-    /// Returns the builder of a node of the cluster on this machine.
+    /// Returns a builder for a node of this local cluster.
     pub(crate) fn builder(&self, name: &str) -> MeshBuilder {
         Mesh::builder(name)
             .realm("test")

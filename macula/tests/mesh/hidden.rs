@@ -1,4 +1,4 @@
-//! Hidden nodes: they see the cluster, which does not see them.
+//! Hidden nodes, which observe the cluster without being listed in it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ async fn hidden_node_sees_and_calls_all_members_and_none_learns_of_it() {
         assert!(matches!(events.try_recv(), Err(TryRecvError::Empty)));
     }
 
-    // A call ends with the node that waits for it.
+    // A call is cancelled when the calling node stops.
     let call = hidden.call_to(second.id(), request(HANG, ""));
     let running = async {
         while second.serving() == 0 {
@@ -82,7 +82,7 @@ async fn hidden_node_follows_the_cluster_when_its_contact_stops() {
 
     members.remove(0).shutdown(Duration::ZERO).await;
     until(&hidden, PATIENCE, "the contact has gone", |mesh| sees(mesh, 2)).await;
-    // Without a goodbye.
+    // The member crashes instead of leaving gracefully.
     network.unplug(addr(2));
     members.remove(0).abort();
     until(&hidden, PATIENCE, "the next has gone", |mesh| sees(mesh, 1)).await;
@@ -94,7 +94,7 @@ async fn hidden_node_follows_the_cluster_when_its_contact_stops() {
     until(&hidden, PATIENCE, "the new one is known", |mesh| sees(mesh, 2)).await;
 }
 
-/// Returns keys in the order of their ids. Of the connected members, the first one is the contact.
+/// Returns keys sorted by id. The contact is the first connected member in that order.
 fn ordered_keys<const N: usize>() -> [SecretKey; N] {
     let mut keys = std::array::from_fn(|_| SecretKey::generate());
     keys.sort_by_key(SecretKey::id);
@@ -116,7 +116,7 @@ async fn call_of_a_hidden_node_goes_on_while_its_contact_does_not_know_the_resta
     former.abort();
     until(&contact, PATIENCE, "the server has gone", |mesh| sees(mesh, 1)).await;
 
-    // Without a seed, the new run stays unknown to the contact.
+    // Without a seed, the new generation stays unknown to the contact.
     let later = Arc::new(Semaphore::new(0));
     let server = site.server_until("server", later.clone()).0.identity_in_life(key, 1000);
     let server = server.memory(network.clone(), addr(3)).start().await.unwrap();
@@ -178,14 +178,15 @@ async fn member_that_the_contact_does_not_know_leaves_the_view_when_it_is_silent
     tokio::time::sleep(GOSSIP_TIME).await;
     assert_eq!(events.try_recv(), Err(TryRecvError::Empty));
 
-    // No call shows that it is silent, and its connection stays open for much longer.
+    // No call reveals that the member is unresponsive, and its connection stays open for much
+    // longer.
     network.unplug(addr(2));
     members[1].abort();
     until(&hidden, Duration::from_secs(3), "the silent one has gone", lists(2)).await;
     assert_eq!(events.try_recv(), Ok(MemberEvent::Down(members[1].id())));
     members[2].shutdown(Duration::ZERO).await;
     assert_eq!(events.try_recv(), Ok(MemberEvent::Down(members[2].id())));
-    // It is a seed, so it may be dialled once more before it has closed its socket.
+    // The member is a seed, so it may be dialled once more before it has closed its socket.
     until(&hidden, Duration::from_secs(2), "the other one has gone", lists(1)).await;
 }
 

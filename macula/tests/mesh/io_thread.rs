@@ -20,10 +20,10 @@ const LATER: u64 = 2;
 const SPAWNED: u64 = 3;
 const HANG: u64 = 4;
 
-/// The tests count the threads and panics of their process, so each has its own.
+/// The tests count threads and panics per process, so each test runs in its own process.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 
-/// The number of handler runs on another runtime than the one that started the node.
+/// The number of handlers that ran outside the runtime that started the node.
 static ASTRAY: AtomicUsize = AtomicUsize::new(0);
 
 struct Tester(tokio::runtime::Id);
@@ -39,7 +39,7 @@ impl Handler for Tester {
         Box::pin(async move {
             look();
             match call.method {
-                // The result is ready at once, and a spawned task runs on the same runtime.
+                // The result is ready immediately, and a spawned task runs on the same runtime.
                 0 => drop(tokio::spawn(async move { look() })),
                 // This method uses a timer and a task.
                 1 | 2 => {
@@ -118,13 +118,13 @@ async fn all_kinds(client: &Mesh) {
 fn threads() -> usize {
     let tasks = std::fs::read_dir("/proc/self/task").unwrap();
     let name = |task: std::io::Result<std::fs::DirEntry>| {
-        // A thread that ends meanwhile has no name.
+        // A thread that exits in the meantime has no name.
         std::fs::read_to_string(task.ok()?.path().join("comm")).ok()
     };
     tasks.filter_map(name).filter(|name| name.trim_end() == "macula-io").count()
 }
 
-/// Waits for the I/O threads to end. A joined thread may still be listed for a moment.
+/// Waits for the I/O threads to exit. A joined thread may still be listed for a moment.
 fn threads_end() {
     let began = Instant::now();
     while threads() > 0 {
@@ -153,7 +153,7 @@ fn handlers_run_on_the_starting_runtime_and_io_threads_end_with_their_nodes() {
                 all_kinds(&client).await;
                 client.shutdown(Duration::ZERO).await;
                 server.shutdown(Duration::ZERO).await;
-                // A second call changes nothing.
+                // A second shutdown is a no-op.
                 server.shutdown(Duration::ZERO).await;
                 threads_end();
                 let gone = call(&client, ECHO, Bytes::new()).await;
@@ -198,7 +198,7 @@ fn io_thread_ends_with_the_runtime_of_its_handlers() {
             runtime.shutdown_background();
             let hung = tokio::time::timeout(PATIENCE, hung).await.unwrap().unwrap();
             assert!(hung.result.is_err());
-            // The handle of an ended node does no harm.
+            // Using the handle of a stopped node is harmless.
             server.shutdown(Duration::ZERO).await;
             client.shutdown(Duration::ZERO).await;
         });

@@ -229,7 +229,7 @@ async fn node_delivers_its_last_replies_when_it_leaves() {
             }
         };
         timeout(PATIENCE, running).await.unwrap();
-        // The calls end at the same moment at which the node leaves.
+        // The calls complete just as the node leaves.
         later.add_permits(CALLS);
         server.shutdown(PATIENCE).await;
         for result in calls.join_all().await {
@@ -241,8 +241,8 @@ async fn node_delivers_its_last_replies_when_it_leaves() {
     }
 }
 
-/// A crashed node sends no goodbye. Callers of its former generation learn of the end from the next
-/// generation.
+/// A crashed node does not announce its departure. Callers of its previous generation detect the
+/// crash when the next generation appears.
 #[tokio::test(start_paused = true)]
 async fn calls_to_a_crashed_node_end_when_it_is_back() {
     let site = Site::new();
@@ -342,7 +342,7 @@ async fn start_on_a_taken_port_fails_with_advice() {
     assert!(error.contains("choose another address"), "{error}");
 }
 
-/// A message between two nodes may be lost, or repeat what the receiver knows already.
+/// A message between two nodes may be lost or redundant.
 #[tokio::test(start_paused = true)]
 async fn four_nodes_discover_each_other_despite_packet_loss() {
     for seed in 0..20 {

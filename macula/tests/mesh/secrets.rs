@@ -1,5 +1,5 @@
-//! Checks that no cookie or key appears in the log at its most verbose level, in a `Debug` output,
-//! in an error, or in a file that other users may read.
+//! Checks that no cluster secret or private key leaks into the log at its most verbose level,
+//! `Debug` output, an error, or a file that other users can read.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex};
@@ -41,7 +41,7 @@ fn forms(secret: &[u8]) -> Vec<Vec<u8>> {
 }
 
 fn holds(text: &[u8], secret: &[u8]) -> bool {
-    // A third of the secret is too much already. Fewer than eight bytes may match by chance.
+    // A third of the secret already counts as a leak. Fewer than eight bytes may match by chance.
     let part = &secret[..(secret.len() / 3).max(8).min(secret.len())];
     let found = |form: &Vec<u8>| text.windows(form.len()).any(|window| window == form);
     forms(part).iter().any(found)

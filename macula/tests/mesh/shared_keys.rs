@@ -1,4 +1,4 @@
-//! Nodes that have the same key, as after copying a disk, or replicas with one secret.
+//! Nodes with the same private key, as with a cloned disk or replicas that share one secret.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -71,7 +71,7 @@ async fn start_fails_when_a_running_node_has_the_identity_file() {
     let first = builder("first").start().await.unwrap();
     let error = builder("second").start().await.unwrap_err();
     assert!(matches!(error, StartError::Key(KeyError::InUse { .. })), "{error}");
-    // The start waits for a node that is about to end.
+    // Startup waits for a node that is about to stop.
     let (again, ()) = tokio::join!(builder("first").start(), first.shutdown(Duration::ZERO));
     assert_eq!(again.unwrap().id(), first.id());
 }

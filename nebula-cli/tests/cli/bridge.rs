@@ -19,10 +19,11 @@ use test_support::{assert_rerun_passed, rerun_args, wide_network};
 use tokio::time::{Instant, sleep, timeout};
 
 const NEBULA: &str = env!("CARGO_BIN_EXE_nebula");
-/// The test runs itself again: as the `till` in the network, and there as the server of each cluster.
+/// The test re-executes itself: as the `till` inside the network, and from there as the server of
+/// each cluster.
 const PART: &str = "BRIDGE_PART";
 const RELAY: &str = "10.99.0.1:9443";
-/// Only a failure takes so long.
+/// Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 #[service(global)]
@@ -104,11 +105,11 @@ async fn serve(cluster: &str) {
     node.run_until_signal().await.unwrap();
 }
 
-/// The processes end with the network.
+/// The processes exit when the network is torn down.
 struct Machines(TempDir);
 
 impl Machines {
-    /// A command on the machine of a realm, which has its secret.
+    /// Returns a command that runs on a realm's machine, with that realm's cluster secret.
     fn command(&self, realm: &str) -> Command {
         let machines = [("shop", "a"), ("hq", "b"), ("us", "r2"), ("world", "r")];
         let (_, machine) = machines.into_iter().find(|(known, _)| *known == realm).unwrap();
@@ -134,7 +135,7 @@ impl Machines {
         command.spawn().unwrap()
     }
 
-    /// Runs the tool until what it prints has all of these parts, and returns that.
+    /// Reruns the CLI until its output contains all `parts`, and returns that output.
     async fn expect(&self, realm: &str, args: &str, parts: &[&str]) -> String {
         let began = Instant::now();
         loop {
@@ -185,7 +186,8 @@ async fn till() {
     let count = |service| node.cluster().instances(service).len();
     until("all is offered", || count("Stock") == 1 && count("Stock@hq") == 2).await;
     let stock = StockClient::new(&node).with(|options| options.wait_for_provider());
-    // On a loaded machine the near server may seem silent, and these calls would then rightly go far.
+    // On a loaded machine the local server may seem unresponsive, and these calls would then
+    // correctly go to a remote cluster.
     assert_eq!(stock.left().near_only().await.unwrap(), "shop");
     let way = RingClient::new(&node).pass().near_only().wait_for_provider().await.unwrap();
     assert!(way.starts_with("shop hq us ") && way.contains("would go there in a loop"), "{way}");

@@ -1,4 +1,4 @@
-//! How the tool finds a cluster that is not that of its user on this machine.
+//! How the CLI discovers a cluster other than the current user's local cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,7 @@ use nebula::Node;
 
 use crate::{assert_says, output, text};
 
-/// The tool of a user who has nothing but this home.
+/// Returns a CLI command for a user who has nothing but this home directory.
 fn nebula(home: &Path) -> Command {
     let mut nebula = Command::new(env!("CARGO_BIN_EXE_nebula"));
     nebula.env_clear().env("MACULA_CONFIG_DIR", home).env("MACULA_RUNTIME_DIR", home.join("run"));

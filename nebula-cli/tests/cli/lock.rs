@@ -9,7 +9,8 @@ use tokio::task::spawn_blocking;
 use crate::common::TestCluster;
 use crate::{assert_says, run, text};
 
-/// Starts a command under the lock `mail` whose own child keeps the output open, and waits until it runs.
+/// Starts a command under the lock `mail`, and waits until it runs. The command's own child keeps
+/// the output open.
 async fn hold(cluster: &TestCluster) -> Child {
     let mut nebula = cluster.nebula();
     nebula.args(["lock", "mail", "--", "sh", "-c", "sleep 600 & echo runs; wait"]);
@@ -36,7 +37,7 @@ async fn command_runs_with_the_token_and_gives_its_status() {
     let busy = run(&cluster, &["lock", "mail", "--no-wait", "--", "echo", "ran"]).await;
     assert_eq!((busy.status.code(), text(&busy.stderr)), (Some(75), ""));
     let late = run(&cluster, &["lock", "mail", "--timeout", "1", "--", "echo", "ran"]).await;
-    // On a busy machine, it may not have learned of the holder.
+    // On a busy machine, the CLI may not have learned of the holder.
     assert!(matches!(late.status.code(), Some(75 | 4)), "{late:?}");
     assert!(busy.stdout.is_empty() && late.stdout.is_empty());
     assert_says(&run(&cluster, &["lock", "other", "--", "/no/such"]).await, 4, "does not start");

@@ -1,4 +1,4 @@
-//! Runs the commands against a cluster on this machine.
+//! Runs CLI commands against a local cluster.
 
 #[cfg(target_os = "linux")]
 mod bridge;
@@ -166,7 +166,7 @@ async fn events_are_printed_as_they_come_when_a_type_is_followed() {
     let mut nebula = command.spawn().unwrap();
     let out = BufReader::new(nebula.stdout.take().unwrap());
     let first = tokio::task::spawn_blocking(move || out.lines().next().unwrap().unwrap());
-    // It does not say when it has begun to listen.
+    // The CLI gives no signal when it has subscribed.
     let mut number = 0;
     while !first.is_finished() {
         for room in ["lobby", "kitchen"] {
@@ -221,7 +221,7 @@ async fn status_is_not_0_when_ctrl_c_cuts_a_command_off() {
     for (args, status) in [
         (&["call", "Queue.wait", "--timeout", "600"][..], 5),
         (&["call", "Queue.follow"], 5),
-        // It has no other end.
+        // This command would otherwise never exit.
         (&["events", "Message"], 0),
     ] {
         let mut command = cluster.nebula();
@@ -256,7 +256,7 @@ trait Queue {
     async fn follow(&self) -> impl Stream<Item = u8>;
 }
 
-/// Says when a method has begun. None of them ends.
+/// Signals when a method has started. The methods never return.
 #[derive(Clone, Default)]
 #[cfg_attr(windows, expect(dead_code, reason = "its test sends a signal of Unix"))]
 struct Waits(Arc<Notify>);

@@ -5,7 +5,7 @@ use nebula_voter::Voter;
 use crate::common::{FOR_TERMINALS, Store, TestCluster, visits};
 use crate::{assert_says, output, run, text};
 
-/// Repeats a command until the node from which the tool learns has heard of a change.
+/// Retries a command until the change has reached the CLI's contact node.
 async fn expect_soon(cluster: &TestCluster, args: &[&str], status: i32, expected: &str) {
     for _ in 0..50 {
         let ran = run(cluster, args).await;
@@ -103,7 +103,7 @@ async fn shell_completes_services_methods_and_nodes() {
     for (command, begun, expected) in
         [("describe", "U", "Users"), ("call", "Users.f", "Users.find"), ("drain", "d", "db-1")]
     {
-        // It gives up after 2 s, which may not do on a busy machine.
+        // Completion times out after 2 s, which may be too short on a busy machine.
         let mut answer = String::new();
         for _ in 0..20 {
             let mut nebula = cluster.nebula();

@@ -1,4 +1,4 @@
-//! The options for scripts that were written for 0.1.0-beta, as flags and as variables.
+//! Compatibility options for scripts written for 0.1.0-beta, as flags and as environment variables.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;

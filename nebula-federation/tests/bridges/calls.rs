@@ -1,4 +1,4 @@
-//! Which calls cross a bridge, and where they go.
+//! Which calls cross a bridge, and how they are routed.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ async fn call_goes_far_within_its_deadline_when_the_near_nodes_fall_silent() {
         }
         nodes.iter().for_each(|node| shop.world.kill(node));
         assert_eq!(shop.stock.left(0).timeout(3 * SECOND).await.unwrap(), "far", "{count}");
-        // A method that may not run twice is not sent to a node that is known to be silent.
+        // A non-idempotent call is not sent to a node that is known to be unresponsive.
         until(|| nodes.iter().all(|node| shop.till.mesh().peer(&node.id()).suspect)).await;
         assert_eq!(shop.stock.take(0, false).timeout(SECOND).await.unwrap(), "far");
     }
@@ -45,7 +45,7 @@ async fn call_goes_far_within_its_deadline_when_the_near_nodes_fall_silent() {
 
 #[tokio::test(start_paused = true)]
 async fn call_stays_near_when_the_next_node_is_silent_and_a_later_one_answers() {
-    // One of the two nodes that were not asked is the next one.
+    // One of the two nodes that were not called is next in line.
     for silent in 0..2 {
         let mut shop = Shop::start(1).await;
         let mut near = Vec::new();
@@ -86,7 +86,7 @@ async fn call_goes_far_when_the_near_node_or_its_own_refuses_it() {
     let near = node.serve(Service::new(Shelf::new("near"))).await.unwrap();
     offered(&shop.till, "Stock", 1).await;
     assert_eq!(StockClient::new(&node).left(0).await.unwrap(), "near");
-    // The till has not heard of it yet.
+    // The till has not learned of the pause yet.
     near.pause("inventory").await.unwrap();
     assert_eq!(shop.stock.take(0, false).await.unwrap(), "far");
     assert_eq!(StockClient::new(&node).take(0, false).await.unwrap(), "far");
@@ -120,7 +120,7 @@ async fn bridge_is_no_replica_for_a_fan_out_a_quorum_or_an_older_caller() {
     let named = StockClient::named(&shop.till, "Stock@hq").unwrap();
     assert!(named.left(0).all().await.is_err());
     assert_eq!(shop.far.runs(), 0);
-    // Older releases ask the nodes of this list, and no others.
+    // Older releases call only the nodes in this list.
     let view = shop.till.mesh().view();
     assert_eq!(view.providers(nebula::bridging::method_id("Stock", "left")).len(), 1);
 }

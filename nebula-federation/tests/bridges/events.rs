@@ -26,7 +26,8 @@ async fn publish(node: &Node, item: &str, all: impl IntoIterator<Item = u32>) {
     }
 }
 
-/// What comes until nothing does for two seconds: the cents of events, and the numbers of missed ones.
+/// Collects items until none arrives for two seconds: the cents of each event, and the counts of
+/// missed events.
 async fn received(prices: &mut Subscription<Price>) -> Vec<Result<u32, u64>> {
     let mut all = Vec::new();
     while let Ok(Some(next)) = timeout(2 * SECOND, prices.next()).await {
@@ -52,7 +53,7 @@ async fn start(world: &mut World) -> ([Node; 2], Vec<Bridge>) {
     (nodes, bridges)
 }
 
-/// Waits until one stream is read from these bridges, and has been for two seconds.
+/// Waits until exactly one stream is being read from these bridges, and then two more seconds.
 async fn flowing(bridges: &[Bridge]) {
     let is_read =
         || bridges.iter().map(|bridge| bridge.outer().mesh().serving()).sum::<usize>() == 1;

@@ -1,4 +1,4 @@
-//! Bridges and far nodes that are lost, cut off or stopped.
+//! Bridges and remote nodes that are lost, partitioned or stopped.
 
 use std::cell::Cell;
 
@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::fixture::{SECOND, Shop, offered, until};
 
-/// Makes calls in 16 loops until `change` and three more seconds are over. None may fail.
+/// Makes calls in 16 concurrent loops until three seconds after `change` completes. No call may
+/// fail.
 async fn under_load(shop: &Shop, is_idempotent: bool, change: impl Future<Output = ()>) -> u32 {
     let (is_over, count) = (Cell::new(false), Cell::new(0));
     let calls = (0..16).map(async |_| {

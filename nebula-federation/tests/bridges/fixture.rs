@@ -43,7 +43,7 @@ pub(crate) trait Stock {
 #[derive(Clone)]
 pub(crate) struct Shelf {
     name: &'static str,
-    /// The calls that began, or the pieces that were made.
+    /// The number of calls started, or of pieces produced.
     runs: Arc<AtomicU32>,
 }
 
@@ -131,7 +131,7 @@ impl World {
         Bridge::builder(cluster, self.node(cluster, name), self.node(OUTER, name))
     }
 
-    /// Ends a node as when its machine loses power: nothing says that it is gone.
+    /// Kills a node as a power loss would, without notifying its peers.
     pub(crate) fn kill(&self, node: &Node) {
         self.network.unplug(node.local_addr());
         node.mesh().abort();
@@ -143,7 +143,7 @@ impl World {
     }
 }
 
-/// A shop without a stock of its own, which imports that of the headquarters.
+/// A shop cluster without a local `Stock` service, which imports the one of the headquarters.
 pub(crate) struct Shop {
     pub(crate) world: World,
     pub(crate) till: Node,
@@ -155,7 +155,7 @@ pub(crate) struct Shop {
 }
 
 impl Shop {
-    /// With so many bridges on each side.
+    /// Starts the clusters with `bridges` bridges on each side.
     pub(crate) async fn start(bridges: usize) -> Self {
         let mut world = World::new();
         let (far_node, far) = world.stock("hq", "far").await;
@@ -175,7 +175,7 @@ impl Shop {
         Self { world, till, stock, far_node, far, shop_bridges, hq_bridges }
     }
 
-    /// Starts a stock in the shop.
+    /// Starts a `Stock` provider in the shop.
     pub(crate) async fn add_near(&mut self, name: &'static str) -> (Node, Shelf) {
         let before = self.till.cluster().instances("Stock").len();
         let near = self.world.stock("shop", name).await;
@@ -197,13 +197,13 @@ pub(crate) fn until(is_so: impl Fn() -> bool) -> impl Future<Output = ()> {
     }
 }
 
-/// Waits until a node knows so many instances of a service.
+/// Waits until a node knows `count` instances of a service.
 #[track_caller]
 pub(crate) fn offered(node: &Node, service: &str, count: usize) -> impl Future<Output = ()> {
     until(move || node.cluster().instances(service).len() == count)
 }
 
-/// A service whose only method has the wire id of another one, as if their names had the same hash.
+/// A service whose only method has the wire id of another method, to simulate a hash collision.
 pub(crate) fn with_id_of(name: &str, other: &str, method: &str) -> rpc::Service {
     struct NeverAnswers;
 

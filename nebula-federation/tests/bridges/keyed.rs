@@ -1,4 +1,4 @@
-//! Calls of keyed services, of which each cluster has its own objects.
+//! Calls to keyed services. Each cluster has its own actors.
 
 use std::sync::{Arc, OnceLock};
 
@@ -52,7 +52,7 @@ async fn serve(world: &mut World, cluster: &'static str, name: &str) -> Node {
     started.get_or_init(|| node).clone()
 }
 
-/// A shop with one node of carts, which imports those of the headquarters.
+/// A shop with one node that serves carts. It also imports the carts of the headquarters.
 struct Clusters {
     _world: World,
     _bridges: [Bridge; 2],

@@ -1,4 +1,4 @@
-//! Clusters and their bridges on a network in memory, in virtual time.
+//! Clusters and their bridges on an in-memory network, in virtual time.
 
 mod calls;
 mod events;

@@ -71,7 +71,7 @@ async fn stream_ends_with_an_error_when_a_bridge_stops_or_is_lost() {
     }
 }
 
-/// Reads one item, and then says that the method has not run.
+/// Reads one item, and then claims that the method has not run.
 struct RefusesLate;
 
 impl Handler for RefusesLate {
@@ -97,7 +97,7 @@ async fn call_goes_to_no_other_node_when_one_refuses_it_after_reading_its_input(
     node.mesh().serve(rpc::Service::new("Stock", [method], Arc::new(RefusesLate))).unwrap();
     offered(shop.hq_bridges[0].inner(), "Stock", 2).await;
     sleep(SECOND).await;
-    // The bridge takes the two nodes in turn.
+    // The bridge alternates between the two nodes.
     let mut refused = 0;
     for _ in 0..4 {
         if let Err(error) = shop.stock.sum(9, stream::iter([1, 2])).await {

@@ -1,4 +1,4 @@
-//! What may cross, who asks, how much, and how far.
+//! What may cross a bridge, caller identity, quotas and hop limits.
 
 use std::sync::{Arc, OnceLock};
 
@@ -41,7 +41,7 @@ async fn service_can_be_neither_listed_nor_called_unless_both_sides_name_it() {
     assert!(matches!(StockClient::new(&till).left(0).await, Err(CallError::NoProvider(_))));
     assert_eq!(till.cluster().services(), ["nebula.bridge"]);
 
-    // A bridge that asks without looking into the directory.
+    // A bridge that calls without consulting the directory.
     for (service, method) in [
         ("Payroll", "total"),
         ("Payroll@hq", "total"),
@@ -116,7 +116,7 @@ async fn call_does_not_cross_when_another_import_has_its_id() {
 async fn callee_sees_the_bridge_as_caller_and_the_origin_as_its_claim() {
     let mut shop = Shop::start(1).await;
     assert_eq!(shop.stock.origin().await.unwrap(), ("hq-1".into(), Some("shop".into())));
-    // A node of the outer realm that is no bridge has no cluster, and so no quota.
+    // A node of the outer realm that is not a bridge has no cluster, and so no quota.
     let stranger = shop.world.start(OUTER, "stranger").await;
     offered(&stranger, "Stock@hq", 1).await;
     let stock = StockClient::named(&stranger, "Stock@hq").unwrap();
@@ -174,7 +174,7 @@ impl Ring for Link {
     }
 }
 
-/// Lets a call go round these clusters, each of which imports from all others.
+/// Forwards a call around this ring of clusters, each of which imports from all others.
 async fn go_round(clusters: &[&'static str]) -> String {
     let (mut world, mut nodes) = (World::new(), Vec::new());
     for (at, cluster) in clusters.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Callers and callees whose types differ. The bridges have none of them.
+//! Callers and callees whose types differ. The bridges know none of the types.
 
 use bytes::Bytes;
 use macula::rpc::{DeadlineBudget, Headers, Request};
@@ -55,7 +55,7 @@ async fn call_crosses_when_the_types_differ_and_is_refused_when_they_do_not_fit(
     assert!(matches!(error, CallError::Incompatible { .. }), "{error}");
     assert_eq!(error.executed(), Executed::No);
 
-    // An upgrade in the far cluster is half done.
+    // The remote cluster is halfway through an upgrade.
     world.node("hq", "old").serve(old::List).start().await.unwrap();
     offered(hq.inner(), "Prices", 2).await;
     for _ in 0..8 {
@@ -82,7 +82,7 @@ async fn request_as_of_the_first_release_crosses_when_it_names_the_cluster() {
     let shop = Shop::start(1).await;
     let method = method_id("Stock@hq", "left");
     let bridge = shop.till.mesh().view().providers(method)[0];
-    // It has the key of the signature, postcard, and no header.
+    // The request has the signature's key, a postcard body and no headers.
     let request = Request {
         method,
         key: bridge.key,

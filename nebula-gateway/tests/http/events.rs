@@ -1,4 +1,4 @@
-//! What browsers get of events: also those that come late, and those that connect again.
+//! Event delivery to browsers, including late subscribers and reconnecting clients.
 
 use axum::Router;
 use axum::body::{Body, BodyDataStream};
@@ -32,7 +32,7 @@ fn said(room: u64, text: impl ToString) -> Said {
     Said { room, text: text.to_string() }
 }
 
-/// Reads events as the HTML standard says.
+/// Parses server-sent events as the HTML standard specifies.
 struct Browser {
     parts: BodyDataStream,
     text: String,
@@ -130,7 +130,7 @@ async fn late_browser_gets_the_last_event_of_each_key() {
         assert_eq!(states, expected.iter().map(json).collect::<Vec<_>>(), "{path}");
         late.push(browser);
     }
-    // Then they get the next ones.
+    // The late subscribers then receive live events.
     for machine in ["drill", "press"] {
         office.publish(state(machine, true)).await.unwrap();
     }
@@ -152,7 +152,7 @@ async fn browser_that_connects_again_gets_what_it_has_missed_or_is_told() {
     cluster.settle().await;
     let app = Gateway::new(&gateway).expose_events("Said").router();
     let mut browser = Browser::open(&app, "/events/Said?key=1", "").await;
-    // The watch begins in the background.
+    // The subscription starts in the background.
     let second = nebula::testing::ms(1000);
     while tokio::time::timeout(second, browser.next()).await.is_err() {
         hall.publish(said(1, "begin")).await.unwrap();
@@ -168,15 +168,15 @@ async fn browser_that_connects_again_gets_what_it_has_missed_or_is_told() {
         hall.publish(said(1, number)).await.unwrap();
         hall.publish(said(2, number)).await.unwrap();
     }
-    // Also if it takes some time.
+    // Resuming also works after a delay.
     tokio::time::sleep(nebula::testing::ms(40_000)).await;
     let mut again = Browser::open(&app, "/events/Said?key=1", &id).await;
     assert_eq!(again.read(7).await, texts(1, 3..10));
-    // It can begin anywhere, also twice.
+    // A client can resume from any id, even twice.
     let mut twice = Browser::open(&app, "/events/Said?key=2", &id).await;
     assert_eq!(twice.read(7).await, texts(2, 3..10));
 
-    // More than are kept.
+    // More events than the gateway retains.
     for number in 0..2000 {
         hall.publish(said(3, number)).await.unwrap();
         if number % 100 == 0 {
@@ -189,7 +189,7 @@ async fn browser_that_connects_again_gets_what_it_has_missed_or_is_told() {
     assert_eq!((&*kind, count.parse::<u64>().unwrap() > 900), ("missed", true));
     assert!(slow.next().await.unwrap().1.contains(r#""room":3"#));
 
-    // Ids of another gateway or an earlier run, and what is no id.
+    // Ids from another gateway or an earlier run, and malformed ids.
     let other = format!("{:016x}-7", 7);
     let later = format!("{}-{}", id.split_once('-').unwrap().0, u64::MAX);
     for wrong in [&*other, &later, "7", "-", "x-y"] {

@@ -1,4 +1,4 @@
-//! Results are compressed and streams are not, and bodies of requests may be gzip.
+//! Results are compressed and streams are not. Request bodies may be gzip-encoded.
 
 use std::io::{Read as _, Write as _};
 
@@ -51,7 +51,7 @@ async fn post(app: &Router, method: &str, header: (&str, &str), body: Vec<u8>) -
     app.clone().oneshot(request.unwrap()).await.unwrap()
 }
 
-/// The arguments for a text of this length.
+/// Returns the arguments for a string of this length.
 fn arguments(length: usize) -> Vec<u8> {
     json!(["n".repeat(length)]).to_string().into_bytes()
 }

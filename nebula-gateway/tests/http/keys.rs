@@ -1,4 +1,4 @@
-//! Requests for the objects of a keyed service.
+//! Requests to the actors of a keyed service.
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -119,7 +119,7 @@ async fn document_requires_the_key_unless_the_gateway_may_choose_it() {
     }
 }
 
-/// Returns the result of a request of MCP.
+/// Returns the result of an MCP request.
 async fn mcp(router: &Router, method: &str, params: Value) -> Value {
     let body = json!({ "jsonrpc": "2.0", "id": 1, "method": method, "params": params });
     let request = Request::post("/mcp").header("content-type", "application/json");

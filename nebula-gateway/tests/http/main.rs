@@ -1,4 +1,4 @@
-//! What clients and proxies see of a gateway: streams, events, and a server that stops.
+//! The gateway as seen by clients and proxies: streams, events and server shutdown.
 
 mod events;
 mod gzip;
@@ -22,7 +22,7 @@ use nebula::stream;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Only a failure takes so long.
+/// Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[service(global)]
@@ -51,7 +51,7 @@ impl Player for Recorder {
     }
 }
 
-/// The head of a `POST` with this body, and the body.
+/// Returns a raw `POST` request with this body.
 fn post(path: &str, version: &str, body: &str) -> String {
     let length = body.len();
     format!(
@@ -60,8 +60,8 @@ fn post(path: &str, version: &str, body: &str) -> String {
     )
 }
 
-/// Sends a request, and reads until the server closes the connection. Returns what has come, and whether that was a
-/// regular end.
+/// Sends a request, and reads until the server closes the connection. Returns the response, and
+/// whether the connection closed cleanly.
 async fn exchange(at: SocketAddr, request: &str) -> (String, bool) {
     let mut connection = TcpStream::connect(at).await.unwrap();
     connection.write_all(request.as_bytes()).await.unwrap();

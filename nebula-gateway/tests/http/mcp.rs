@@ -1,4 +1,5 @@
-//! Methods as tools of MCP, and what their route refuses. `.ci/clients` runs the official client.
+//! Methods as MCP tools, and the requests that the MCP route rejects. `.ci/clients` runs the
+//! official client.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,7 +87,7 @@ type Header<'h> = (&'h str, &'h str);
 
 const VERSION: Header = ("mcp-protocol-version", "2026-07-28");
 
-/// Returns the status and the body, which is `null` unless it is JSON, and the body as text.
+/// Returns the status, the body as JSON (`null` if it is not JSON), and the body as a string.
 async fn post(
     app: &Router,
     path: &str,
@@ -109,7 +110,7 @@ fn request(method: &str, params: Value) -> String {
     json!({ "jsonrpc": "2.0", "id": 7, "method": method, "params": params }).to_string()
 }
 
-/// A request of the version without a handshake.
+/// Builds a request for the stateless protocol version, which has no handshake.
 fn stateless(method: &str, mut params: Value) -> String {
     params["_meta"] = json!({
         "io.modelcontextprotocol/protocolVersion": VERSION.1,

@@ -105,7 +105,7 @@ impl Orders for Shop {
 mod stock {
     use super::*;
 
-    /// How often a `Counted` was read.
+    /// How many times a `Counted` was deserialized.
     pub(super) static READ: AtomicUsize = AtomicUsize::new(0);
 
     /// Another type with the name of one of the orders.

@@ -1,4 +1,4 @@
-//! Two gateways behind nginx as it is configured by default.
+//! Two gateways behind nginx in its default configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ struct Said {
     room: String,
 }
 
-/// A gateway as a process would run it: with a node of its own.
+/// A gateway with its own node, as a process would run it.
 struct RunningGateway {
     node: Node,
     stop: oneshot::Sender<()>,
@@ -60,7 +60,7 @@ impl RunningGateway {
 }
 
 const NAMES: [&str; 2] = ["one", "two"];
-/// The time between two restarts. nginx leaves out a server that it could not reach for 10 s.
+/// The interval between restarts. nginx skips an unreachable upstream for 10 s.
 const APART: Duration = Duration::from_secs(12);
 
 fn served_by(response: &str) -> &str {
@@ -82,7 +82,7 @@ async fn nginx_passes_items_and_events_on_at_once_and_shows_what_was_cut() {
     let nginx = Nginx::start("streams", &addresses).await;
     let one = RunningGateway::start(&realm, NAMES[0], addresses[0]).await;
     let two = RunningGateway::start(&realm, NAMES[1], addresses[1]).await;
-    // nginx takes the gateways in turn.
+    // nginx picks the gateways round-robin.
     for (script, is_whole) in [("123", true), ("", true), ("123e", false), ("1x", false)] {
         let mut names = BTreeSet::new();
         for _ in NAMES {
@@ -95,7 +95,7 @@ async fn nginx_passes_items_and_events_on_at_once_and_shows_what_was_cut() {
         assert_eq!(names.len(), NAMES.len());
     }
 
-    // Neither the stream nor the events end by themselves.
+    // Neither the stream nor the event subscription ends on its own.
     for _ in NAMES {
         let mut items = nginx.connect().await;
         items.write_all(play(&format!("12{}", "p".repeat(1000))).as_bytes()).await.unwrap();
@@ -105,7 +105,8 @@ async fn nginx_passes_items_and_events_on_at_once_and_shows_what_was_cut() {
         let mut events = nginx.connect().await;
         let request = "GET /events/Said HTTP/1.1\r\nhost: x\r\naccept-encoding: gzip\r\n\r\n";
         events.write_all(request.as_bytes()).await.unwrap();
-        // The watch begins in the background. So few events fill no buffer of nginx in the time of the test.
+        // The subscription starts in the background. These few events cannot fill an nginx buffer
+        // during the test.
         let publish = async {
             loop {
                 server.publish(Said { room: "lobby".into() }).await.unwrap();
@@ -153,7 +154,7 @@ async fn restarts_of_gateways_behind_nginx_lose_no_request() {
             (Arc::clone(&nginx), Arc::clone(&is_over), Arc::clone(&served));
         tokio::spawn(async move {
             while !is_over.load(Ordering::Relaxed) {
-                // It is not idempotent, so nginx does not repeat a request that may have arrived.
+                // The request is not idempotent, so nginx does not retry it if it may have arrived.
                 let response = nginx.exchange(&play("12")).await;
                 let is_whole =
                     response.starts_with("HTTP/1.1 200 ") && response.ends_with("\r\n0\r\n\r\n");

@@ -1,4 +1,4 @@
-//! What passes through a gateway unchanged, and what it refuses.
+//! What a gateway forwards unchanged, and what it rejects.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -173,7 +173,7 @@ async fn requests_of_all_kinds_of_clients_are_answered() {
     let origin = ("origin", "https://evil.example");
     for (path, headers, body, status, text) in [
         ("/Values/headers", &[][..], "", 200, "{}"),
-        // A browser could send this one for any site, without asking.
+        // A browser could send this request from any origin, without a preflight.
         ("/Values/headers", &[origin], "", 415, "application/json"),
         ("/Values/wide", &[], "[1]", 415, "application/json"),
         ("/Values/wide", &[("content-type", "text/plain")], "", 415, "application/json"),
@@ -196,7 +196,7 @@ async fn requests_of_all_kinds_of_clients_are_answered() {
         (405, &"method_not_allowed".into())
     );
 
-    // A body that does not arrive is not waited for, unless it makes progress.
+    // A slow body times out unless it makes progress.
     for (parts, status) in [(1, 408), (3, 408), (0, 200)] {
         let step = std::time::Duration::from_secs(if parts == 0 { 20 } else { 31 });
         let parts = if parts == 0 { 5 } else { parts };
@@ -310,7 +310,7 @@ async fn token_of_a_user_reaches_the_method_when_it_has_8_kib() {
     }
 }
 
-/// Refuses all calls with this reason.
+/// Rejects all calls with this reason.
 struct Refusing(String);
 
 impl Handler for Refusing {
@@ -321,7 +321,7 @@ impl Handler for Refusing {
 
 #[tokio::test(start_paused = true)]
 async fn status_is_502_when_the_program_of_a_node_lacks_what_the_call_needs() {
-    // All programs of a workspace have the same features, so the refusals are made here.
+    // All programs of a workspace have the same features, so the test mocks the rejections.
     let without_json = "they are JSON, and the program of this node is built without the feature \
                         `json` of nebula: add it there";
     for (reason, status) in [

@@ -198,7 +198,7 @@ async fn check_answers(node: &Node, hangs: &Notify) {
         let response = app.clone().oneshot(post(path, body.to_owned())).await.unwrap();
         let shown =
             (response.status().as_u16(), response.headers().get("nebula-executed").cloned());
-        // Only the node that runs a method knows whether it has begun.
+        // Only the node that runs a method knows whether the method has started.
         let executed = match (executed, &shown.1) {
             (Some("yes"), Some(other)) if path == "/Users/late" && other == "unknown" => {
                 Some("unknown")
@@ -299,7 +299,7 @@ async fn probes_tell_whether_the_node_takes_calls() {
     assert_eq!(status("/ready").await, 503);
 }
 
-/// Starts once, and then never again.
+/// A plugin that can start only once.
 #[derive(Default)]
 struct OneDisk(AtomicBool);
 

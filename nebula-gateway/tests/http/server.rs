@@ -1,4 +1,4 @@
-//! A server that stops loses no request.
+//! Graceful shutdown of the server loses no request.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use super::{PATIENCE, exchange, read_all};
 
-/// A server in this thread, which runs only while the test awaits something.
+/// A server on the test's thread, so it runs only while the test awaits something.
 struct Server {
     at: SocketAddr,
     stop: oneshot::Sender<()>,
@@ -100,7 +100,7 @@ async fn requests_that_run_when_the_server_stops_are_answered() {
     })
     .await
     .unwrap();
-    // A proxy uses a connection again just when the server stops.
+    // A proxy reuses a connection just as the server stops.
     send(&mut kept, "/");
     let ended = tokio::spawn(server.stop());
     let response = answer(kept).await;
@@ -108,7 +108,7 @@ async fn requests_that_run_when_the_server_stops_are_answered() {
     go.notify_one();
     let response = answer(running).await;
     assert!(response.ends_with("done") && response.contains("connection: close"), "{response}");
-    // Nothing was asked on this one.
+    // No request was sent on this connection.
     assert_eq!(answer(idle).await, "");
     ended.await.unwrap();
 }
@@ -154,7 +154,7 @@ async fn streams_of_events_end_when_the_server_stops() {
         send(&mut client, path);
         client
     });
-    // Each has begun.
+    // Wait until every response has started.
     let clients = tokio::task::spawn_blocking(move || {
         for client in &mut clients {
             let (mut response, mut byte) = (Vec::new(), [0]);
@@ -169,7 +169,7 @@ async fn streams_of_events_end_when_the_server_stops() {
     node.publish(Tick(1)).await.unwrap();
     let ended = tokio::spawn(server.stop());
     for client in clients {
-        // A regular end.
+        // The response ends cleanly.
         assert!(answer(client).await.ends_with("0\r\n\r\n"));
     }
     ended.await.unwrap();

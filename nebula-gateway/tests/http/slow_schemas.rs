@@ -1,4 +1,4 @@
-//! A node that needs longer to find its schemas than a call waits for them.
+//! A node that takes longer to derive its schemas than a call waits for them.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -54,7 +54,7 @@ async fn stream_document_and_tools_wait_when_schemas_take_some_seconds() {
     };
     let list = r#"{"jsonrpc": "2.0", "id": 1, "method": "tools/list"}"#;
     let finish = async {
-        // The clock does not advance by itself while a blocking thread works.
+        // The paused clock does not auto-advance while a blocking task runs.
         for _ in 0..50 {
             tokio::time::advance(Duration::from_millis(100)).await;
         }

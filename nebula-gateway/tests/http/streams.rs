@@ -1,4 +1,4 @@
-//! A client sees whether it has got all items of a stream.
+//! A client can tell a complete stream from a truncated one.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use tower::ServiceExt as _;
 
 use super::{Recorder, exchange, post};
 
-/// A response: its status, what has arrived, whether it ended regularly, and the seconds to the status and to the end.
+/// A response: its status, the body received, whether it ended cleanly, and the seconds until the
+/// status and until the end.
 #[derive(Debug, PartialEq)]
 struct Seen {
     status: u16,
@@ -53,7 +54,7 @@ async fn response_says_how_its_stream_has_ended() {
         ("x", 500, "", true, (0, 0)),
         ("1e2", 200, "1\n", false, (0, 0)),
         ("123x", 200, "1\n2\n3\n", false, (0, 0)),
-        // The status does not wait longer than a second, and a quiet stream sends spaces.
+        // The status is sent within a second, and an idle stream sends spaces.
         ("p1", 200, " 1\n", true, (1, 20)),
         ("1ppp2", 200, "1\n   2\n", true, (0, 60)),
         ("pe", 200, " ", false, (1, 20)),
@@ -83,8 +84,8 @@ async fn response_says_how_its_stream_has_ended() {
             _ => assert_eq!((seen.status, &last["http"]), (status, &json!(status)), "{script}"),
         }
     }
-    // In HTTP/1.0, the end of the connection is the end of the response. `axum::serve` cannot reset it, so a response that
-    // has failed does not end before its client gives up.
+    // In HTTP/1.0, closing the connection marks the end of the response. `axum::serve` cannot reset
+    // the connection, so a failed response stays open until the client times out.
     let seen = play(&app, "12e", Version::HTTP_10, false).await;
     assert_eq!((seen.body.as_str(), seen.is_whole, seen.seconds), ("1\n2\n", false, (0, 300)));
     assert!(play(&app, "12", Version::HTTP_10, false).await.is_whole);

@@ -1,7 +1,8 @@
-//! Each way in which a call through a gateway can end, in each phase, with the service on the node of the gateway and on
-//! another one: each part ends within its limit, and the client is told truly whether the method ran.
+//! Every way a call through a gateway can terminate, in every phase, for a local and a remote
+//! service. Each part ends within its time limit, and the client learns correctly whether the
+//! method ran.
 //!
-//! The times are those of a paused clock. What needs a real connection is in [`connections`].
+//! Times refer to a paused clock. Tests that need a real connection are in [`connections`].
 
 mod actor;
 mod connections;
@@ -20,16 +21,16 @@ use tower::ServiceExt as _;
 
 use self::actor::{Act, Actor, ITEMS, METHODS, PHASES, Phase};
 
-/// The cause of the end of a call.
+/// What terminates a call.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum End {
     /// The method or its stream.
     Method(Act),
     /// The timeout of the method.
     Timeout,
-    /// The header `nebula-timeout`.
+    /// The `nebula-timeout` header.
     ClientTimeout,
-    /// The limit of the method on silence.
+    /// The method's idle timeout.
     Idle,
     ClientLeaves,
     ServerStops,
@@ -39,7 +40,8 @@ enum End {
     GatewayIsKilled,
 }
 
-/// Each end, the seconds within which the response and the handler end, and the HTTP status of the error.
+/// Each cause, the seconds within which the response and the handler must end, and the HTTP status
+/// of the error.
 const TABLE: [(End, u64, Option<u64>); 12] = [
     (End::Method(Act::Finish), 1, None),
     (End::Method(Act::Fail), 1, Some(422)),
@@ -48,9 +50,9 @@ const TABLE: [(End, u64, Option<u64>); 12] = [
     (End::ClientTimeout, 4, Some(504)),
     (End::Idle, 21, Some(504)),
     (End::ClientLeaves, 1, None),
-    // The grace period and the farewell.
+    // The grace period, plus the time to leave the cluster.
     (End::ServerStops, 13, Some(503)),
-    // Until a silent node counts as lost.
+    // The time until an unresponsive node is declared lost.
     (End::ServerIsKilled, 15, Some(503)),
     (End::NetworkIsCut, 15, Some(503)),
     (End::GatewayStops, 13, Some(503)),
@@ -63,7 +65,7 @@ struct Case {
     phase: Phase,
     /// The node of the gateway serves the method.
     is_local: bool,
-    /// The client asks for the last line.
+    /// The client requests the trailing status line.
     asks_end: bool,
 }
 
@@ -77,7 +79,7 @@ impl Case {
         match self.end {
             End::Timeout | End::ClientTimeout => !self.is_open(),
             End::Idle => self.is_open(),
-            // With one node, these are the ends of the gateway.
+            // With a single node, these are the same as the gateway cases.
             End::ServerStops | End::ServerIsKilled | End::NetworkIsCut => !self.is_local,
             _ => true,
         }
@@ -106,9 +108,9 @@ impl Case {
 #[derive(Debug, PartialEq)]
 enum ResponseEnd {
     Complete,
-    /// It breaks off.
+    /// The response is truncated.
     Cut,
-    /// By its status or by its last line.
+    /// An error, reported in the status or in the last line.
     Error {
         http: u64,
         executed: String,
@@ -142,7 +144,7 @@ async fn ask(app: Router, request: Request<Body>) -> (usize, ResponseEnd) {
     (text.matches("\"item\"").count(), told)
 }
 
-/// Runs a case, and says what is wrong with its end.
+/// Runs a case, and reports anything wrong with how it terminated.
 async fn check(
     mut cluster: Cluster,
     case: Case,
@@ -168,7 +170,7 @@ async fn check(
     let cause = async {
         match case.end {
             End::ClientLeaves => client.abort(),
-            // That calls are cut off is an error of the shutdown.
+            // Shutdown returns an error when it aborts calls.
             End::ServerStops => drop(cluster.shutdown(&server).await),
             End::GatewayStops => drop(cluster.shutdown(&gateway).await),
             End::ServerIsKilled => cluster.kill(&server),
@@ -191,7 +193,7 @@ async fn check(
         Err(left) if left.is_cancelled() => return Ok(()),
         seen => seen.unwrap(),
     };
-    // Only a reply or an open stream proves that the method has begun.
+    // Only a reply or an open stream proves that the method has started.
     let is_proven = case.is_open() || matches!(case.end, End::Method(_));
     let is_true = match &told {
         ResponseEnd::Complete => http.is_none(),

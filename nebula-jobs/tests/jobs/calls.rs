@@ -1,4 +1,4 @@
-//! `StoredCall` by itself, in virtual time and without a database.
+//! `StoredCall` in isolation, in virtual time and without a database.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ enum Tagged {
     Unit,
 }
 
-/// The types that the manual's page on contracts names.
+/// The types listed on the manual's page about contracts.
 #[derive(Debug, Deserialize, PartialEq, Serialize)]
 struct Kinds {
     untagged: Vec<Untagged>,

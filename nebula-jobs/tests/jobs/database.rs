@@ -69,7 +69,7 @@ async fn add_fails_and_ends_are_stored_later_when_the_database_is_stopped() {
 
     server.stop("immediate");
     run.succeed();
-    // The first one may still find the old connection.
+    // The first attempt may still use the old connection.
     assert!(site.add("lost").await.is_err());
     let error = site.add("lost").await;
     assert!(matches!(error, Err(JobsError::Unreachable(_))), "{error:?}");
@@ -87,13 +87,14 @@ async fn add_fails_and_ends_are_stored_later_when_the_database_is_stopped() {
 async fn add_fails_and_nothing_is_lost_when_the_database_is_full() {
     let server = Postgres::create(&["--wal-segsize=1"]);
     server.set("fsync = off\nshared_buffers = 1MB\ndynamic_shared_memory_type = sysv");
-    // No file can have more than 1.5 MiB.
+    // File size is limited to 1.5 MiB.
     assert!(server.start_with_file_limit(Some(3072)));
     let site = Site::at(server.url("postgres"), |jobs| jobs).await;
     let mut stored = Vec::new();
     let error = loop {
         let name = format!("{:04}{}", stored.len(), "x".repeat(1500));
-        // The stop below may cut off the answer to a runner. These jobs return when their leases end.
+        // The stop below may drop the response to a runner. Those jobs are requeued when their
+        // leases expire.
         match site.jobs.add(site.work.step(name.clone()).timeout(PATIENCE / 6)).await {
             Ok(_) => stored.push(name),
             Err(error) => break error,
@@ -119,7 +120,7 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
     let server = shared_server();
     site.add("in the backup").await.unwrap();
     server.run("pg_dump", &["-d", &site.url, "-f", "backup.sql"]);
-    // With two calls it is full, and takes nothing from the restored table.
+    // Two calls saturate this runner, so it claims nothing from the restored table.
     let old = Jobs::connect(&site.node, &site.url).concurrency(2).await.unwrap();
     let old_runner = old.run().await.unwrap();
     site.runs.expect("in the backup").await.succeed();
@@ -137,7 +138,7 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
     );
     server.sql("postgres", "alter database restoring rename to restored");
     let new = Site::at(site.url.clone(), |jobs| jobs).await;
-    // The new jobs get the ids and the numbers of attempts of those that still run.
+    // The new jobs reuse the ids and attempt numbers of the jobs that are still running.
     let mut running = Vec::new();
     for (id, _) in &late {
         assert_eq!(new.add("new").await, Ok(*id));
@@ -155,7 +156,7 @@ async fn jobs_are_those_of_the_backup_and_late_ends_change_nothing_when_it_is_re
     let ids = Vec::from_iter(late.iter().map(|(id, _)| *id));
     late.pop().unwrap().1.fail("late");
     late.pop().unwrap().1.succeed();
-    // It stores its ends before it stops.
+    // The runner records its results before it stops.
     old_runner.stop().await.unwrap();
     for id in ids {
         let shown = new.jobs.show(id).await.unwrap().expect("a late end has deleted it");
@@ -210,7 +211,7 @@ async fn error_names_the_server_and_no_password_when_there_is_no_connection() {
     assert!(refused.contains("refuses it: database \"shop\" does not exist"), "{refused}");
     assert!(error("localhost").await.contains("write `postgres://"));
 
-    // These hosts are folders without a socket.
+    // These hosts are directories without a socket.
     #[cfg(unix)]
     for (url, place) in [
         ("postgres://shop:secret@%2Fmissing:6543/shop", "/missing:6543"),

@@ -1,4 +1,4 @@
-//! Nodes with a queue, and a service whose handlers end when the test says so.
+//! Nodes with a queue, and a service whose handlers complete under the test's control.
 
 use std::net::SocketAddr;
 use std::sync::OnceLock;
@@ -13,17 +13,17 @@ use test_support::postgres::Postgres;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-/// Only a failure takes so long.
+/// Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
-/// The server of the tests that do not disturb it.
+/// The Postgres server shared by the tests that do not disrupt it.
 pub(crate) fn shared_server() -> &'static Postgres {
     static SERVER: OnceLock<Postgres> = OnceLock::new();
     SERVER.get_or_init(Postgres::for_test)
 }
 
-/// Asks until there is an answer.
+/// Polls `ask` until it returns `Some`.
 pub(crate) async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let answer = async {
         loop {
@@ -42,7 +42,7 @@ pub(crate) trait Work {
     async fn step(&self, cx: &Context, name: String) -> Result<(), String>;
 }
 
-/// A handler that waits.
+/// A handler that is waiting for the test to complete it.
 pub(crate) struct Run {
     pub(crate) name: String,
     pub(crate) cx: Context,
@@ -70,7 +70,7 @@ impl Work for Worker {
     }
 }
 
-/// The handlers of a [`Worker`] that have begun.
+/// The handlers of a [`Worker`] that have started.
 pub(crate) struct Runs(Mutex<mpsc::UnboundedReceiver<Run>>);
 
 impl Runs {
@@ -100,7 +100,7 @@ pub(crate) fn node_in(network: &MemoryNetwork, number: u8) -> NodeBuilder {
     if number == 1 { node } else { node.seed("10.0.0.1:1") }
 }
 
-/// A node that serves [`Work`] and has a queue, of which it is no runner yet.
+/// A node that serves [`Work`] and has a queue, but is not yet a runner for it.
 pub(crate) struct Site {
     pub(crate) network: MemoryNetwork,
     pub(crate) node: Node,
@@ -111,8 +111,8 @@ pub(crate) struct Site {
 }
 
 impl Site {
-    /// With a new database of the shared server. Its runner does not poll, so a job of which it is
-    /// not told never runs.
+    /// Creates a site with a new database on the shared server. Its runner does not poll, so a job
+    /// runs only if the runner is notified of it.
     pub(crate) async fn new(database: &str) -> Self {
         Self::at(shared_server().database(database), |jobs| jobs.poll_interval(HOUR)).await
     }
@@ -145,7 +145,7 @@ impl Site {
     }
 }
 
-/// The outcomes in the log of a job, the newest first.
+/// Returns the outcomes in a job's log, newest first.
 pub(crate) fn outcomes(details: &JobDetails) -> Vec<&str> {
     details.log.iter().map(|entry| entry.outcome.as_str()).collect()
 }

@@ -1,4 +1,4 @@
-//! The jobs of a key run one after the other.
+//! Jobs with the same key run sequentially.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The figures for the crate `metrics`.
+//! Metrics exported through the `metrics` crate.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,11 +10,11 @@ use nebula_jobs::admin::JobState;
 
 use crate::fixture::{Site, eventually, shared_server};
 
-/// Counters and gauges by their name and the values of their labels.
+/// Counters and gauges, keyed by name and label values.
 #[derive(Default)]
 struct Figures {
     cells: Mutex<BTreeMap<String, Arc<AtomicU64>>>,
-    /// It panics once at each metric of these names, from the last to the first.
+    /// The recorder panics once on each of these metrics, from last to first.
     panics_at: Mutex<Vec<&'static str>>,
 }
 
@@ -64,7 +64,7 @@ async fn metrics_count_jobs_and_attempts_when_a_job_fails() {
     assert_eq!(figures.get("nebula_jobs_added_total node-1 shop Work step"), Some(1));
     assert_eq!(figures.get("nebula_jobs_attempts_total node-1 shop Work step failed"), Some(2));
 
-    // A runner counts the table when it starts.
+    // A runner counts the jobs in the table when it starts.
     runner.deactivate("test").await.unwrap();
     runner.activate("test").await.unwrap();
     let failed = || figures.get("nebula_jobs_stored node-1 shop failed").map(f64::from_bits);

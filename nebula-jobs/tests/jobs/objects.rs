@@ -1,4 +1,4 @@
-//! Stored calls of keyed services, which are their timers.
+//! Stored calls to keyed services, which act as timers for actors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ trait Cart {
     async fn plan(&mut self, other: Option<String>);
 }
 
-/// Where objects store their calls.
+/// Where actors store their calls.
 enum Store {
     Channel(mpsc::UnboundedSender<StoredCall>),
     Queue(Jobs),

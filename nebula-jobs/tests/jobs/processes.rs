@@ -1,7 +1,7 @@
-//! Runners as processes, which are killed or stand still.
+//! Runner processes that are killed or frozen.
 //!
-//! Each handler appends a line to one file when it begins and ends, so the order of the lines is
-//! that of the events.
+//! Each handler appends a line to a shared file when it starts and when it ends, so the lines are
+//! in event order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ use crate::fixture::{HOUR, Site, eventually, outcomes, shared_server};
 
 /// 400 jobs a second.
 const ADD_PERIOD: Duration = Duration::from_micros(2500);
-/// Each tenth job has one of so many keys.
+/// The number of distinct keys. Every tenth job has a key.
 const KEYS: u64 = 50;
 
 #[service(global)]
@@ -51,7 +51,7 @@ impl Journal {
     }
 }
 
-/// Notes how a handler ends, also if it is dropped.
+/// Records how a handler ends, even if it is dropped.
 struct Ending<'a>(&'a Journal, &'static str, u64);
 
 impl Drop for Ending<'_> {
@@ -72,12 +72,12 @@ impl Mail for Journal {
     }
 }
 
-/// In a process that [`Runner::start`] has started, runs jobs until its input is closed.
+/// In a process spawned by [`Runner::start`], runs jobs until stdin is closed.
 async fn has_been_runner() -> bool {
     let Ok(url) = std::env::var("JOBS_RUNNER_OF") else { return false };
     let (name, journal) = (format!("runner-{}", std::process::id()), Journal::open(Path::new(".")));
     let node = Node::builder(name).realm("jobs").serve(journal).start().await.unwrap();
-    // The node that adds is in another cluster, so its events do not arrive.
+    // The enqueuing node is in another cluster, so its events do not arrive.
     let jobs = Jobs::connect(&node, url).poll_interval(Duration::from_millis(50));
     jobs.await.unwrap().run().await.unwrap();
     Journal::open(Path::new(".")).note("ready", std::process::id(), 0);
@@ -89,7 +89,7 @@ async fn has_been_runner() -> bool {
 struct Runner(Child);
 
 impl Runner {
-    /// Starts this program again, with only the present test.
+    /// Re-executes this binary with only the current test.
     fn start(home: &Path, url: &str) -> Self {
         let [program, args @ ..] = rerun_args();
         let mut command = Command::new(program);
@@ -123,7 +123,7 @@ struct Verdict {
     twice: u64,
 }
 
-/// Panics if a job or a key ran twice at the same time, or a key out of order.
+/// Panics if a job or a key ran concurrently with itself, or if the jobs of a key ran out of order.
 fn judge(journal: &[(String, u32, u64)]) -> Verdict {
     let mut verdict = Verdict::default();
     let (mut running, mut last_of_key) = (BTreeMap::new(), BTreeMap::new());
@@ -188,7 +188,8 @@ async fn no_job_is_lost_or_runs_twice_at_once_when_runners_are_killed() {
     let Verdict { completed, cut_off, twice } = judge(&Journal::read(home));
     println!("{kills} kills, {calls} calls: {cut_off} cut off, {twice} completed twice");
     assert_eq!(completed, (0..calls).collect());
-    // How many results a kill catches depends on the load of the machine, so only many kills are judged.
+    // How many results a kill loses depends on machine load, so the bound is checked only for many
+    // kills.
     assert!(kills < 100 || twice <= 2 * kills && cut_off >= kills);
 }
 
@@ -202,7 +203,7 @@ async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() 
     let (site, home) =
         (Site::at(server.database("still"), |it| it).await, tempfile::tempdir().unwrap());
     let home = home.path();
-    // The longest lease that ends in 10 s, so that a busy machine has time for its renewals.
+    // The longest lease that expires within 10 s, so that a busy machine has time to renew it.
     let mail = MailClient::new(&site.node);
     let id = site.jobs.add(mail.send(1, HOUR).timeout(Duration::from_secs(9))).await.unwrap();
     let mut still = Runner::start(home, &site.url);
@@ -213,7 +214,7 @@ async fn runner_changes_nothing_when_it_goes_on_after_standing_still_for_10_s() 
 
     signal(still.0.id(), Signal::CONT);
     still.until_noted(home, "dropped").await;
-    // It stores its ends before it stops.
+    // The runner records its results before it stops.
     drop(still.0.stdin.take());
     assert!(eventually("its end", async || still.0.try_wait().unwrap()).await.success());
     let shown = site.job_in(id, JobState::Running).await;

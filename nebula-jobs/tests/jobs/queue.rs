@@ -1,4 +1,4 @@
-//! Adding, running, repeating and stopping.
+//! Enqueuing, running, retrying, recurring jobs and shutdown.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -162,7 +162,7 @@ async fn lease_is_renewed_when_the_handler_extends_its_deadline() {
 async fn job_fails_without_running_when_its_last_attempt_was_lost() {
     let site = Site::new("spent").await;
     let id = site.add("a").attempts(1).await.unwrap();
-    // A runner that crashes, and whose lease is over at once.
+    // Simulate a runner that crashes, and whose lease expires immediately.
     shared_server().sql("spent", "select id from nebula_jobs_take(1, 7, 'gone', -600000)");
     site.jobs.run().await.unwrap();
     let failed = site.job_in(id, JobState::Failed).await;
@@ -213,7 +213,7 @@ async fn recurring_job_keeps_its_rhythm_when_it_is_stored_again_or_fails() {
         (first.due_ms, vec!["failed", "failed", "done"])
     );
 
-    // A time that has passed is not made up for.
+    // Missed occurrences are skipped.
     let past = SystemTime::UNIX_EPOCH + Duration::from_millis(first.added_ms as u64) - HOUR;
     every("c", 24 * HOUR).at(past).await.unwrap();
     let due_ms = site.job_in(id, JobState::Scheduled).await.job.due_ms;

@@ -1,7 +1,7 @@
-//! Jobs of one release run in another.
+//! Jobs enqueued by one release run in another.
 //!
-//! `tests/stored/jobs-1.sql` is a dump of format 1, and is never written again. For a new format,
-//! `JOBS_SAMPLE=path` writes another one.
+//! `tests/stored/jobs-1.sql` is a dump of format 1, and is never regenerated. For a new format,
+//! `JOBS_SAMPLE=path` writes another dump.
 
 use nebula::prelude::*;
 use nebula::testing::Cluster;
@@ -148,7 +148,7 @@ async fn stored_jobs_of_format_1_run_with_a_later_contract() {
     let server = shared_server();
     let url = server.database("sample");
     server.sql("sample", include_str!("../stored/jobs-1.sql"));
-    // Whatever the clock of this machine says.
+    // Make the test independent of this machine's clock.
     server.sql(
         "sample",
         "update nebula_jobs set due = least(due, now()), origin = least(origin, now()),

@@ -1,11 +1,12 @@
-//! Jobs in transactions of the program. The runners do not poll, so they must hear of each commit.
+//! Jobs enqueued in application transactions. The runners do not poll, so they must be notified of
+//! each commit.
 
 use nebula_jobs::{Jobs, JobsError};
 use sqlx::Connection as _;
 
 use crate::fixture::{Site, client, eventually, node_in};
 
-/// Returns when the runner has looked at the table after all that was added so far.
+/// Waits until the runner has queried the table after everything enqueued so far.
 async fn pass_the_runner(site: &Site) {
     site.add("marker").await.unwrap();
     site.runs.expect("marker").await.succeed();

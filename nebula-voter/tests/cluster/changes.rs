@@ -1,4 +1,4 @@
-//! Changes of the voters, in virtual time: as a whole, or not at all.
+//! Raft membership changes, in virtual time. A change applies completely or not at all.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ fn voters_of_leader(voters: &[(TestNode, RunningVoter)]) -> Vec<String> {
     voters.iter().find(|(_, voter)| voter.leads()).unwrap().1.voters()
 }
 
-/// One voter becomes three, and some of the new ones are away: crashed, or cut off until the end.
+/// One voter becomes three while some new voters are unavailable: crashed, or partitioned until the
+/// end.
 #[test]
 #[ignore = "slow"]
 fn voters_stay_when_a_new_one_is_away() {
@@ -67,7 +68,8 @@ fn voters_stay_when_a_new_one_is_away() {
     }
 }
 
-/// Three voters become five or two others, and the leader or the new ones are cut off between the two steps.
+/// Three voters become five, or two different ones. The leader or the new voters are partitioned
+/// between the two steps.
 #[test]
 #[ignore = "slow"]
 fn change_that_is_disturbed_between_its_steps_is_repeated_or_undone() {
@@ -115,7 +117,7 @@ fn change_that_is_disturbed_between_its_steps_is_repeated_or_undone() {
                     other
                 }
             };
-            // It survives the loss of as many voters as it should.
+            // The group tolerates the expected number of voter failures.
             let lost = expected.len() / 2;
             let lost = voters.iter().filter(|(node, _)| expected.contains(&node.name())).take(lost);
             lost.for_each(|(node, _)| cluster.kill(node));
@@ -124,7 +126,7 @@ fn change_that_is_disturbed_between_its_steps_is_repeated_or_undone() {
     }
 }
 
-/// The voters move to other nodes one after the other, the leader first.
+/// The voters move to other nodes one at a time, starting with the leader.
 #[test]
 fn all_voters_are_replaced_one_after_the_other() {
     for seed in 20..26 {
@@ -160,7 +162,8 @@ fn all_voters_are_replaced_one_after_the_other() {
     }
 }
 
-/// The leader of five voters steps down before another one has answered it, and still has to tell its successor.
+/// The leader of five voters steps down before another voter has responded, and must still transfer
+/// leadership to its successor.
 #[test]
 fn another_voter_leads_at_once_when_the_leader_of_five_is_voted_out() {
     for seed in 60..64 {
@@ -192,7 +195,7 @@ fn another_voter_leads_at_once_when_the_leader_of_five_is_voted_out() {
     }
 }
 
-/// Nobody who votes before the change votes after it.
+/// The old and new voter sets are disjoint.
 #[test]
 fn voters_are_replaced_all_at_once() {
     for (seed, before, after) in [

@@ -1,4 +1,4 @@
-//! Three voters in memory, for tests in virtual time.
+//! Three in-memory Raft voters, for tests in virtual time.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio::time::timeout;
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const NAMES: [&str; 3] = ["db-1", "db-2", "db-3"];
 
-/// Runs a test in virtual time, which would otherwise go on for ever if the test waits for something in vain.
+/// Runs a test in virtual time with a timeout, since a stuck test would otherwise run forever.
 pub(crate) fn run(seed: u64, test: impl AsyncFnOnce(Cluster)) {
     let limit = Duration::from_secs(600);
     testing::run(seed, async |cluster| timeout(limit, test(cluster)).await.expect("it hangs"));

@@ -1,4 +1,4 @@
-//! Jobs and singletons while their nodes and voters are restarted, in virtual time.
+//! Periodic jobs and singletons across restarts of their nodes and voters, in virtual time.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -38,7 +38,7 @@ struct Run {
     has_ended: bool,
 }
 
-/// What ran, in order.
+/// The recorded runs, in chronological order.
 #[derive(Clone, Default)]
 struct Runs(Arc<Mutex<Vec<Run>>>);
 
@@ -56,7 +56,7 @@ impl Runs {
     }
 }
 
-/// Notes when the singleton runs.
+/// Records when the singleton runs.
 struct Noted(String, Runs);
 
 #[plugin]
@@ -129,7 +129,7 @@ fn restart_in_order(seed: u64, order: [usize; 3]) {
     let runs = runs.0.lock().unwrap();
     assert!(runs.len() >= 4, "{runs:?}");
     for (before, after) in runs.iter().zip(&runs[1..]) {
-        // A node that takes over may have to wait for another voter to lead.
+        // A node that takes over may have to wait for a leader election.
         let between = after.began - before.began;
         let expected = PERIOD * SECOND - SECOND / 10..PERIOD * SECOND + 5 * SECOND;
         assert!(
@@ -148,7 +148,8 @@ fn no_run_is_lost_or_doubled_when_all_nodes_are_restarted_one_by_one() {
     }
 }
 
-/// Restarts the node of a job several times within its period, and returns how often the job has run in the end.
+/// Restarts a job's node several times within the job's period, and returns the total number of
+/// runs.
 fn count_runs(seed: u64, has_voter: bool, crashes: bool) -> usize {
     let data = tempfile::tempdir().unwrap();
     let runs = Runs::default();

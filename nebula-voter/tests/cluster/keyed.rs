@@ -22,7 +22,7 @@ trait Account {
 
 struct Ledger {
     token: u64,
-    /// The only permit, if its key is `ada`.
+    /// Holds the only permit if the actor's key is `ada`.
     _alone: Option<OwnedSemaphorePermit>,
 }
 

@@ -1,4 +1,4 @@
-//! Locks of a cluster with voters in memory, in virtual time.
+//! Cluster-wide locks with in-memory Raft voters, in virtual time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -106,7 +106,7 @@ fn voter_that_returns_does_not_depose_the_leader() {
 #[test]
 fn voter_answers_several_threads_while_its_role_changes() {
     let (sender, done) = std::sync::mpsc::channel();
-    // In its own thread, since a voter that hangs would block this one.
+    // Use a separate thread, since a hung voter would block this one.
     thread::spawn(move || {
         run(12, async |mut cluster| {
             let node = cluster.node("db-1").start().await;
@@ -175,7 +175,7 @@ fn request_waits_while_the_node_does_not_reach_any_voter() {
         web.lock("invoices").await.unwrap().release().await;
         let voters: Vec<_> = voters.iter().map(|(node, _)| node).collect();
         cluster.partition(&[&web], &voters);
-        // By then the node takes the voters for dead.
+        // By then the node considers the voters dead.
         sleep(60 * SECOND).await;
         let began = Instant::now();
         let error = web.lock("invoices").timeout(5 * SECOND).await.unwrap_err();
@@ -193,7 +193,8 @@ fn request_waits_while_the_node_does_not_reach_any_voter() {
 
 #[test]
 fn lock_is_kept_when_the_voters_were_reached_late() {
-    // A session counts from the first attempt to open it, so little is left of it when the last one succeeds.
+    // A session's lease starts at the first attempt to open it, so little of it is left when the
+    // last attempt succeeds.
     for late in (0..6).map(|step| Duration::from_millis(3300 + 200 * step)) {
         run(13, async |mut cluster| {
             let voters = start_voters(&mut cluster).await;
@@ -222,7 +223,7 @@ fn lock_is_free_when_the_node_that_has_lost_it_is_back() {
         let nodes: Vec<_> = voters.iter().map(|(node, _)| node).collect();
         cluster.partition(&[&web], &nodes);
         lost.lost().await;
-        // The next leader would wait for the session from the beginning.
+        // The next leader would restart the session's expiry timer.
         let leader = voters.iter().position(|(_, voter)| voter.leads()).unwrap();
         cluster.kill(&voters[leader].0);
         cluster.heal();
@@ -268,13 +269,14 @@ fn voter_is_replaced_while_locks_are_held() {
         assert!(error.contains("db-9 is not among the voters db-1, db-2, db-3"), "{error}");
         cluster.kill(&voters[1].0);
         voters[0].1.replace("db-2", "db-4").await.unwrap();
-        // The others learn of it a moment later.
+        // The other voters learn of the change a moment later.
         while voters[2].1.voters() != among {
             sleep(SECOND).await;
         }
-        // Two leaders may have been lost. Only one at a time is promised to be harmless.
+        // Two leaders may have been lost. Only the loss of one at a time is guaranteed to be
+        // harmless.
         sleep(5 * SECOND).await;
-        // Two of the three new voters are enough.
+        // Two of the three new voters form a majority.
         cluster.kill(&voters[0].0);
         voter.ready(30 * SECOND).await.unwrap();
         assert!(lock.is_held());

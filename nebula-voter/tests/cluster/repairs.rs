@@ -1,4 +1,5 @@
-//! What an operator sees of the voters and does to them, from a node that is none. In virtual time.
+//! Inspecting and repairing the Raft voters from a non-voter node, as an operator does. Runs in
+//! virtual time.
 
 use nebula::testing::{Cluster, TestNode};
 use nebula_voter::{Voter, VoterError, VoterState, Voters};
@@ -80,7 +81,7 @@ fn last_voter_goes_on_with_higher_tokens_when_the_others_are_given_up() {
             }
             sleep(5 * SECOND).await;
             Voters::of(&web).set(NAMES).await.unwrap();
-            // The new ones have all that is needed.
+            // The new voters have all the state they need.
             cluster.kill(&voters[kept].0);
             sleep(30 * SECOND).await;
             assert!(after.is_held());
@@ -100,7 +101,7 @@ fn voters_that_were_given_up_grant_nothing_when_they_return() {
             sleep(30 * SECOND).await;
             Voters::of(&web).recover().await.unwrap();
             let lock = web.lock("mail").timeout(20 * SECOND).await.unwrap();
-            // They choose leaders again and again, so that their term is the later one.
+            // Force repeated elections, so that these voters have the higher term.
             for _ in 0..8 {
                 cluster.partition(&[one], &[other]);
                 sleep(3 * SECOND).await;

@@ -1,4 +1,4 @@
-//! Voters with files, in real time.
+//! Raft voters with on-disk state, in real time.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ async fn voter_says_after_a_restart_which_others_are_missing() {
     assert!(error.contains("db-1 does not reach db-2, db-3"), "{error}");
 }
 
-/// The only voter is restarted with a part of its file, or with an earlier copy of it.
+/// The only voter restarts with a truncated file, or with an earlier copy of it.
 #[tokio::test]
 async fn tokens_rise_when_the_only_voter_has_an_older_file() {
     let dir = tempfile::tempdir().unwrap();
@@ -41,7 +41,7 @@ async fn tokens_rise_when_the_only_voter_has_an_older_file() {
         let node = TestRealm::new().node("db-1").start().await.unwrap();
         let _voter = Voter::new(dir.path()).start_on(&node).await.unwrap();
         for _ in 0..20 {
-            // Another name each time, since the older file may say that the last lock is held.
+            // Use a new name each time, since the older file may record the last lock as held.
             let name = last.to_string();
             let lock = node.lock(&name).timeout(Duration::from_secs(60)).await.unwrap();
             assert!(lock.token().get() > last, "{} after {last}", lock.token());

@@ -1,4 +1,4 @@
-//! Services that run on one node at a time, in virtual time.
+//! Singleton services, which run on one node at a time. Tested in virtual time.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ struct Accounts {
     closing: tokio::sync::watch::Sender<bool>,
 }
 
-/// Says when a handler has been dropped.
+/// Signals when a handler has been dropped.
 struct WhileRunning<'a>(&'a tokio::sync::watch::Sender<bool>);
 
 impl Drop for WhileRunning<'_> {
@@ -95,7 +95,7 @@ fn singleton_moves_when_its_node_is_drained_and_may_return_when_it_is_resumed() 
             sleep(10 * SECOND).await;
             assert_eq!(client.runner().await.unwrap().0, other.name());
         }
-        // A node that only stands by does not take it over.
+        // A standby node does not take over.
         a.cluster().drain(a.id(), SECOND).await.unwrap();
         cluster.shutdown(&b).await.unwrap();
         assert!(client.runner().timeout(20 * SECOND).await.is_err());
@@ -162,7 +162,7 @@ async fn keep_calling(node: TestNode, until: Instant) -> u64 {
         assert_eq!(desk.sum(vec![answered, 1]).await.unwrap(), answered + 1);
         desk.ping().await.unwrap();
         answered += 3;
-        // A call to this node itself takes no time.
+        // A local call takes no virtual time.
         sleep(SECOND / 100).await;
     }
     answered
@@ -191,12 +191,13 @@ fn calls_wait_while_a_singleton_moves_because_its_lock_is_lost() {
             let voters: Vec<_> = voters.iter().map(|(node, _)| node).collect();
             let runner = nodes[2].cluster().leader("Desk").await.unwrap().unwrap().node;
             match seed {
-                // Its node does not reach the voters, and another one runs it.
+                // The active node is partitioned from the voters, and another node takes over.
                 5 => {
                     let runner = nodes.iter().find(|node| *node.name() == *runner).unwrap();
                     cluster.partition(&[runner], &voters);
                 }
-                // Most voters are away. Then either node may run it.
+                // A majority of the voters is unreachable. Afterwards either node may run the
+                // singleton.
                 6 => cluster.partition(&voters[1..], &[voters[0], &nodes[0], &nodes[1], &nodes[2]]),
                 _ => cluster.partition(&voters, &nodes.iter().collect::<Vec<_>>()),
             }
@@ -221,12 +222,12 @@ fn singleton_moves_when_people_deactivate_it() {
         let (on_b, _) = serve(&b).await;
         on_a.deactivate("maintenance").await.unwrap();
         assert_eq!(client.runner().await.unwrap().0, "b");
-        // It takes part again, but does not take the service away.
+        // The node competes for the lock again, but does not preempt the active instance.
         on_a.activate("done").await.unwrap_err();
         sleep(5 * SECOND).await;
         assert!(on_a.is_live());
         assert_eq!(client.runner().await.unwrap().0, "b");
-        // A node that waits can be kept from running it too.
+        // A standby can be deactivated too.
         on_a.deactivate("maintenance").await.unwrap();
         on_b.stop().await.unwrap();
         let error = client.runner().timeout(20 * SECOND).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! Many jobs on many nodes, in virtual time.
+//! Many periodic jobs on many nodes, in virtual time.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -11,12 +11,12 @@ use crate::fixture::{SECOND, run, start_voters};
 
 const JOBS: usize = 100;
 
-/// Nodes that all have the same jobs, of which the first node runs all.
+/// Nodes that all register the same jobs. The first node runs all of them.
 struct Workers {
     nodes: Vec<TestNode>,
     /// The jobs of the first node.
     first_jobs: Vec<RecurringJob>,
-    /// The node of the last run of each job.
+    /// The node on which each job last ran.
     last_runs: Arc<Mutex<BTreeMap<usize, usize>>>,
 }
 
@@ -90,7 +90,7 @@ fn each_job_moves_when_it_is_stopped_on_its_node() {
     run(45, async |mut cluster| {
         let _voters = start_voters(&mut cluster).await;
         let workers = Workers::start(&mut cluster, 2).await;
-        // Longer than a call for free locks stays open.
+        // Longer than a long poll for free locks stays open.
         sleep(25 * SECOND).await;
         for (job, running) in workers.first_jobs.iter().enumerate().step_by(9) {
             running.stop();

@@ -1,4 +1,4 @@
-//! Counts the work for one more node, service or entry when there are many.
+//! Measures the marginal cost of one more node, service or entry when there are already many.
 
 use nebula::prelude::*;
 use nebula::shared::{Key, Presence};
@@ -7,7 +7,7 @@ use stats_alloc::Region;
 
 use crate::ALLOCATOR;
 
-/// The fewest allocations of some runs, since other threads can only add to them.
+/// Returns the minimum allocation count over several runs, since other threads can only add to it.
 fn allocations(mut work: impl FnMut()) -> usize {
     let count = |_| {
         let region = Region::new(ALLOCATOR);
@@ -26,7 +26,7 @@ async fn node_dials_some_of_many_seeds_and_knows_all() {
     }
     cluster.settle().await;
     let last = cluster.node("last").start().await;
-    // Gossip opens connections too while the first ones are not there yet.
+    // Gossip also opens connections while the first ones are still being established.
     assert!(last.mesh().connections() < 24, "{}", last.mesh().connections());
     cluster.settle().await;
     assert_eq!(last.nodes().len(), 25);

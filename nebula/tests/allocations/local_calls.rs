@@ -1,5 +1,5 @@
-//! Counts the allocations of a call inside the process: one for the future of the body, plus those
-//! of the plugins around it.
+//! Counts the allocations of an in-process call: one for the method's future, plus those of the
+//! plugins around it.
 
 use std::borrow::Cow;
 use std::hint::black_box;
@@ -136,7 +136,7 @@ impl Plugin for Before {
     }
 }
 
-/// Reads the end of a call.
+/// Observes the completion of a call.
 struct After;
 
 #[plugin]

@@ -7,6 +7,6 @@ use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
-/// It counts for the whole process, so each test that reads it starts with `isolate!()`.
+/// The statistics are process-wide, so each test that reads them starts with `isolate!()`.
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;

@@ -16,7 +16,7 @@ pub(crate) trait Oracle {
     async fn ask(&self) -> u32;
 }
 
-/// Replies at once, or never until the call is cancelled.
+/// Replies immediately, or hangs until the call is cancelled.
 #[derive(Clone, Default)]
 struct OracleHandler {
     answer: Option<u32>,
@@ -83,7 +83,7 @@ async fn hedged_call_is_answered_by_the_second_node_when_the_first_hangs() {
         let began = tokio::time::Instant::now();
         assert_eq!(oracle.ask().hedge().await.unwrap(), 7);
         assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
-        // The slow node may be avoided after the calls above. This wait ends that.
+        // The calls above may have marked the slow node as an outlier. Wait for that to expire.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     slow.cancelled.notified().await;
@@ -101,8 +101,7 @@ async fn hedge_delay_grows_when_calls_end_at_their_deadlines() {
     while oracle.ask().available_nodes().len() < 2 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    // All calls are slower than the estimate, which begins with 50 ms and grows by a fortieth each
-    // time.
+    // All calls are slower than the estimate, which starts at 50 ms and grows by 1/40 each time.
     for _ in 0..100 {
         let late = oracle.ask().to(hangs.id()).timeout(Duration::from_secs(1)).await;
         assert!(matches!(late, Err(CallError::Deadline(_))));

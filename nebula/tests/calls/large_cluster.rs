@@ -1,4 +1,4 @@
-//! Calls to one of many nodes, of which a call examines only a few.
+//! Unicast calls in a large cluster, where each call examines only a few nodes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Calls between nodes: discovery, choice of targets, and failures.
+//! Calls between nodes: service discovery, target selection and failures.
 
 mod discovery;
 mod failures;

@@ -1,4 +1,4 @@
-//! The choice of targets, on clusters of several nodes.
+//! Target selection on multi-node clusters.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -148,7 +148,7 @@ async fn picked_node_is_never_replaced_by_another() {
     let (_b, b) = cluster.worker("b").await;
     workers(&web, 2).await;
     let work = WorkClient::new(&web);
-    // The picked node refuses, since it has just begun to leave.
+    // The picked node rejects the call, since it has just started draining.
     let picked = work.name().pick(|nodes| {
         a.mesh().drain();
         nodes.by_name("a")
@@ -340,12 +340,12 @@ async fn majority_counts_crashed_nodes_but_not_those_that_left() {
     a.shutdown().await.unwrap();
     workers(&web, 2).await;
     assert_eq!(required().await, 2);
-    // A new node with the name of one that left takes its place.
+    // A new node replaces the departed node of the same name.
     let (a, _) = cluster.worker("a").await;
     workers(&web, 3).await;
     assert_eq!(required().await, 2);
     a.shutdown().await.unwrap();
-    // No node reaches the third one any more, but it still counts.
+    // The third node is unreachable from all others, but it still counts.
     for other in [web.local_addr(), b.local_addr()] {
         cluster.0.partition(c.local_addr(), other);
     }
@@ -414,8 +414,7 @@ async fn call_refused_by_the_own_node_is_retried_only_among_its_targets() {
             [Attempt { outcome: Outcome::Overloaded, path: Path::Local, .. }]
         ));
     }
-    // Going to another node is a retry, and the number of retries is limited to a share of the
-    // calls.
+    // Failing over to another node is a retry, and the retry budget is a fraction of all calls.
     let mut elsewhere = 0;
     while work.alone(false).await.is_ok() {
         elsewhere += 1;

@@ -1,4 +1,4 @@
-//! Idle connections are closed in good order, and opened again when calls need them.
+//! Idle connections are closed gracefully, and reopened on demand.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ async fn node_keeps_few_connections_and_can_still_call_all_nodes() {
             done += 1;
         }
         sleep(Duration::from_secs(1)).await;
-        // A second brings two probes and two calls, and a connection lasts for four seconds.
+        // There are two probes and two calls per second, and a connection lasts for four seconds.
         let (most, mean) = most_and_mean(&nodes);
         assert!(most <= 30 && mean <= 20, "{most} at most, {mean} in the mean, of 39");
     }
@@ -110,14 +110,14 @@ async fn connection_with_calls_stays_open_and_idle_one_is_closed() {
     assert!(ended() > before, "nobody uses it");
 }
 
-/// A request sent on a closing connection has not run, and is sent again on another one.
+/// A request sent on a closing connection has not run, and is retried on another connection.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn call_runs_once_when_its_connection_closes_meanwhile() {
     let network = MemoryNetwork::new(3);
     let nodes = cluster(&network, 2, 0).await;
     let [(web, _), (server, counter)] = &nodes[..] else { panic!("two nodes") };
-    // The delay is so long that one call in ten meets the close on its way.
+    // The delay is so long that one call in ten races with the close.
     network.delay(Duration::from_millis(100));
     sleep(3 * UNUSED).await;
     let client = CountClient::new(web);

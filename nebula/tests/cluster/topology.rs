@@ -1,4 +1,4 @@
-//! The effects of a node's topology, and its change at run time.
+//! The effects of a node's topology, and reloading it at run time.
 
 use std::io;
 use std::net::SocketAddr;
@@ -235,7 +235,7 @@ async fn invalid_topology_is_refused_and_changes_nothing() {
     }
     let votes = TaggedClient::new(&node).write().quorum(majority()).await.unwrap();
     assert_eq!(votes.required(), 1);
-    // The same topology again is no change; another valid one is.
+    // Reloading the same topology is a no-op; a different valid topology is a change.
     node.reload_topology(topology.clone()).unwrap();
     assert_eq!(node.mesh().record(&node.id()).unwrap(), record);
     node.reload_topology(topology.node("r-2", ["ledger"]).unwrap()).unwrap();
@@ -487,7 +487,7 @@ async fn warning_is_not_repeated_when_the_same_topology_is_loaded_again() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_replica_votes_at_once() {
-    // It is random which of the two identities is lower.
+    // Which of the two node ids is lower is random.
     for _ in 0..6 {
         let mut cluster = Cluster::new();
         let web = cluster.builder("web").topology(replicas(2)).start().await.unwrap();

@@ -17,8 +17,8 @@ fn expr(depth: usize) -> Expr {
     (0..depth).fold(Expr::Zero, |inner, _| Expr::Not(Box::new(inner)))
 }
 
-/// Returns the depth. The value is taken apart level by level, since dropping it at once needs as
-/// much stack.
+/// Returns the depth. The value is dropped iteratively, since a recursive drop needs stack in
+/// proportion to the depth.
 fn take_apart(mut rule: Expr) -> usize {
     let mut depth = 0;
     while let Expr::Not(inner) = rule {
@@ -56,7 +56,7 @@ async fn call_ends_in_an_error_when_its_value_nests_too_deep() {
     let rules = RulesClient::new(&caller);
     assert_eq!(rules.check(expr(100)).await.unwrap(), 100);
     assert_eq!(take_apart(rules.make(100).await.unwrap()), 100);
-    // Dropping the last values at once would take more stack than a thread has.
+    // Dropping the deepest values recursively would overflow the thread's stack.
     for depth in [300, 3000, 200_000] {
         let error = rules.check(expr(depth)).await.unwrap_err();
         assert!(error.to_string().contains("nests deeper than 128 levels"), "{error}");

@@ -1,4 +1,4 @@
-//! Sends values of all serde kinds to another node and back.
+//! Round-trips values of every serde data model type through another node.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Debug;

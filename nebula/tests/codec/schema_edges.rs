@@ -1,4 +1,4 @@
-//! Schemas of types that resist: they refuse all samples, panic, have no end, or are huge.
+//! Schemas of pathological types, which reject all samples, panic, are infinite, or are huge.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -143,7 +143,7 @@ fn definitions_keep_equal_types_once_and_number_others_of_the_same_name() {
     };
     for _ in 0..2 {
         assert_eq!(add(renamed(json_schema::<Line<Point>>())), "#/$defs/Line");
-        // Its own text is equal, but leads to another type.
+        // The type's own schema is identical, but references a different type.
         assert_eq!(add(renamed(json_schema::<Line<other::Point>>())), "#/$defs/Line2");
     }
     let second = all.standalone(&json!({ "$ref": "#/$defs/Line2" }));

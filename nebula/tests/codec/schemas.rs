@@ -1,5 +1,5 @@
-//! Each attribute of serde against its JSON schema. The validator `boon` and `serde_json` judge the same
-//! values, and the validator judges what is written.
+//! Checks each serde attribute against its JSON schema. The validator `boon` and `serde_json` check
+//! the same input values, and `boon` also validates the serialized output.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -28,8 +28,9 @@ pub(super) fn validator(schema: &Value) -> impl Fn(&Value) -> bool + use<> {
     move |value| schemas.validate(value, index).is_ok()
 }
 
-/// The values of a row, one a line. Serde and the schema both accept those with `+`, and both refuse
-/// those with `-`. The schema is too wide for those with `~`. Returns the schema.
+/// Checks the values of a row, one per line, and returns the schema. Serde and the schema both
+/// accept values marked `+`, and both reject those marked `-`. The schema is too permissive for
+/// those marked `~`.
 #[track_caller]
 pub(super) fn judge<T: Wire>(values: &str) -> Value {
     let schema = json_schema::<T>();

@@ -4,8 +4,8 @@ use nebula::Executed;
 use nebula::prelude::*;
 use nebula::testing::{Cluster, TestNode};
 
-/// Declares a release of the contract. Each method returns its argument and the debug output of it
-/// on the server.
+/// Declares a release of the contract. Each method returns its argument, and the argument's `Debug`
+/// output on the server.
 macro_rules! release {
     ($($method:ident: $type:ident),* $(,)?) => {
         #[service(global, name = "Shop")]
@@ -88,20 +88,20 @@ mod new {
     use nebula::prelude::*;
     use serde::{Deserialize, Serialize};
 
-    /// The fields have another order.
+    /// The fields are reordered.
     #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
     pub(crate) struct Price {
         pub(crate) gross: u64,
         pub(crate) net: u64,
     }
-    /// A field is new.
+    /// A field is added.
     #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
     pub(crate) struct User {
         pub(crate) name: String,
         #[serde(default)]
         pub(crate) mail: Option<String>,
     }
-    /// The field had another name.
+    /// The field is renamed.
     #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
     pub(crate) struct Renamed {
         #[serde(alias = "mail")]
@@ -121,14 +121,14 @@ mod new {
     pub(crate) struct Wrapped {
         pub(crate) id: Id,
     }
-    /// A variant is new, in the middle.
+    /// A variant is inserted in the middle.
     #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
     pub(crate) enum Status {
         Open,
         Cancelled,
         Paid,
     }
-    /// All variants have another order.
+    /// All variants are reordered.
     #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
     pub(crate) enum Event {
         Named(String),
@@ -172,7 +172,7 @@ fn refused<T: std::fmt::Debug>(reply: Result<T, CallError>, why: &str) {
 async fn old_caller_and_new_server_exchange_changed_types_or_refuse_the_call() {
     let (_cluster, caller, [_, server]) = site().await;
     let (shop, id) = (old::ShopClient::new(&caller), server.id());
-    // From the second call on, the client knows that the node has other types.
+    // From the second call on, the client knows that the node has different types.
     for _ in 0..2 {
         let price = old::Price { net: 100, gross: 119 };
         let reply = shop.price(price.clone()).to(id).await;
@@ -244,7 +244,7 @@ async fn call_by_name_works_after_a_typed_call_found_other_types_on_the_node() {
 mod later {
     use nebula::prelude::*;
 
-    /// A field is new, and has no default.
+    /// A field is added without a default.
     #[derive(Clone, Debug, serde::Deserialize, serde::Serialize)]
     pub(crate) struct User {
         pub(crate) name: String,

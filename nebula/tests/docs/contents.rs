@@ -1,8 +1,8 @@
-//! Each page of the manual can be found, and its samples are compiled.
+//! Each page of the manual is discoverable, and its code samples are compiled.
 
 use crate::page::{Page, files, read};
 
-/// What people search for, with the page that answers it.
+/// Common search terms, with the page that answers them.
 const QUESTIONS: [(&str, &[&str]); 15] = [
     ("README.md", &["cargo add", "git url"]),
     ("docs/first-service.md", &["share a trait", "two crates"]),
@@ -53,8 +53,8 @@ fn every_page_is_in_the_table_of_contents() {
 fn every_page_with_rust_samples_is_compiled() {
     let crates = ["nebula", "nebula-federation", "nebula-gateway", "nebula-jobs", "nebula-voter"];
     let sources = crates.map(|name| read(&format!("{name}/src/lib.rs"))).concat();
-    // `.ci/first-service` compares the samples of the first with a project that it builds. The
-    // sample of the second needs tonic, which is no dependency, and is not compiled.
+    // `.ci/first-service` compares the first page's samples with a project that it builds. The
+    // second page's sample is not compiled, because it needs tonic, which is not a dependency.
     let exempt = ["docs/first-service.md", "docs/from-tonic.md"];
     for page in manual().iter().filter(|page| !exempt.contains(&page.as_str())) {
         let kinds = Page::read(page).sample_kinds;

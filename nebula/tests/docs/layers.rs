@@ -18,8 +18,8 @@ fn module_name(file: &str) -> &str {
     file.split(['/', '.']).next().unwrap()
 }
 
-/// The top-level names that the product code of a file uses. `depth` is the number of `super`s that
-/// lead to the root. An import of a whole group, `crate::{..}`, gives an empty name.
+/// Returns the top-level names that a file's non-test code uses. `depth` is the number of `super`s
+/// that lead to the root. A grouped import, `crate::{..}`, yields an empty name.
 fn imports(source: &str, depth: usize) -> Vec<String> {
     let product = source.lines().take_while(|line| !line.ends_with("mod tests {"));
     let product = product.filter(|line| !line.trim_start().starts_with("//"));

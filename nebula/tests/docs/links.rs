@@ -1,4 +1,4 @@
-//! Links and anchors in all Markdown files lead somewhere.
+//! Links and anchors in all Markdown files resolve.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::page::{Page, files, read};
 use crate::workspace;
 
-/// The anchors that code hosts give the headings.
+/// Returns the anchors that code hosts generate for the headings.
 fn anchors(page: &Page) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     for heading in page.headings() {

@@ -1,4 +1,4 @@
-//! Log targets are released API: users' filters name them.
+//! Log targets are public API, because users' filters refer to them.
 
 use std::collections::BTreeSet;
 

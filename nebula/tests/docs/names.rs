@@ -1,4 +1,5 @@
-//! The options, limits, keys, metrics and features in the documentation are those of the code.
+//! The options, limits, configuration keys, metrics and features in the documentation match the
+//! code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +27,8 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
 }
 
-/// The first word of each piece of code in the cells: `name` for `name = "users"`. Values follow a
-/// name in parentheses, and are left out.
+/// Returns the first word of each code span in the cells: `name` for `name = "users"`. Values in
+/// parentheses after a name are skipped.
 fn names<'a>(cells: impl IntoIterator<Item = &'a str>) -> Names {
     let parts = cells.into_iter().flat_map(|cell| cell.split(['(', ')']).step_by(2));
     parts.flat_map(code).filter_map(|piece| words(piece).next()).map(str::to_owned).collect()
@@ -43,7 +44,8 @@ fn table(page: &Page, title: &str) -> Table {
     page.tables().into_iter().find(is_it).unwrap_or_else(|| panic!("no table is about {title}"))
 }
 
-/// The options that the error messages of a macro list, which are in these constants of its file.
+/// Returns the options that a macro's error messages list, read from these constants in its source
+/// file.
 fn options(file: &str, constants: &[&str]) -> Names {
     let source = read(&format!("macula-macros/src/{file}"));
     let lists =
@@ -66,7 +68,7 @@ fn macros() -> [(&'static str, &'static str, &'static str, Names); 4] {
 fn guide_has_the_options_of_the_macros() {
     for (function, page, title, mut options) in macros() {
         let table = table(&Page::read(&format!("docs/guide/{page}")), title);
-        // The guide explains it once.
+        // The guide documents `crate` only once.
         options.retain(|option| option != "crate" || function == "service");
         assert_same(&format!("{title} in {page}"), &first_column(&table), &options);
     }
@@ -102,7 +104,7 @@ fn guide_has_the_fields_and_defaults_of_limits() {
     assert_eq!(BTreeMap::from_iter(documented), default_limits());
 }
 
-/// The keys that a structure of the configuration file accepts.
+/// Returns the keys that a struct of the configuration file accepts.
 fn keys(structure: &str) -> Names {
     let source = read("nebula/src/bootstrap/builder/config.rs");
     let fields = between(&source, &format!("struct {structure} {{"), "}").lines();

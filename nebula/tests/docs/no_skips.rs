@@ -1,4 +1,4 @@
-//! Each ignored test says why, and some tier runs it.
+//! Each ignored test gives a reason, and some test tier runs it.
 
 use crate::page::{files, read};
 

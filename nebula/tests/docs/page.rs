@@ -1,10 +1,10 @@
-//! Reads the files of the repository, and the parts of those in Markdown.
+//! Reads repository files and parses Markdown pages.
 
 use std::fs;
 
 use crate::workspace;
 
-/// The text of a file, by its path from the root of the repository.
+/// Reads a file, given its path relative to the repository root.
 pub(crate) fn read(path: &str) -> String {
     fs::read_to_string(workspace().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
@@ -26,20 +26,20 @@ pub(crate) fn files(folder: &str, ending: &str) -> Vec<String> {
     found
 }
 
-/// The texts between backticks.
+/// Returns the inline code spans.
 pub(crate) fn code(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// A text in Markdown.
+/// A Markdown document.
 pub(crate) struct Page {
     /// The lines outside the samples.
     pub(crate) lines: Vec<String>,
-    /// What follows the backticks that open each sample, such as `rust,no_run`.
+    /// The info string of each fenced code block, such as `rust,no_run`.
     pub(crate) sample_kinds: Vec<String>,
 }
 
-/// A table, with the heading that it stands under.
+/// A table, with the heading of its section.
 pub(crate) struct Table {
     pub(crate) heading: String,
     pub(crate) header: Vec<String>,

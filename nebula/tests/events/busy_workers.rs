@@ -22,7 +22,7 @@ struct Film {
     hours: u64,
 }
 
-/// The ids of the orders that were begun, with the number of the worker.
+/// The ids of the orders whose handling has started, with the worker's index.
 type Log = Arc<Mutex<Vec<(usize, u64)>>>;
 
 async fn start_workers(cluster: &mut Cluster, count: usize, at_once: u32) -> (Vec<TestNode>, Log) {
@@ -41,7 +41,8 @@ async fn start_workers(cluster: &mut Cluster, count: usize, at_once: u32) -> (Ve
     (nodes, log)
 }
 
-/// All places of the workers are taken but one. Each event must be handled there at once, whoever publishes it.
+/// All worker slots but one are taken. Each event must be handled in the free slot immediately,
+/// whichever node publishes it.
 async fn one_place_is_free(workers: usize, at_once: u32, seed: u64) {
     let mut cluster = Cluster::new(seed);
     let shops = [cluster.node("shop-1").start().await, cluster.node("shop-2").start().await];
@@ -102,7 +103,7 @@ async fn quick_handlers_get_many_events_at_once() {
         shop.publish(Order { id, seconds: 0 }).await.unwrap();
     }
     shop.publish(Order { id: 1000, seconds: 0 }).acknowledged().await.unwrap();
-    // An event for each answer would take 50 s.
+    // Sending one event per reply would take 50 s.
     assert!(began.elapsed() < ms(4000), "{:?}", began.elapsed());
     assert_eq!(log.lock().unwrap().len(), 1001);
 }
@@ -152,7 +153,8 @@ async fn handler_may_take_hours_and_runs_once() {
     node.publish(Film { hours: 30 }).at_least(1).await.unwrap();
     let pass_time = async {
         for _ in 0..35 {
-            // Each hour at once: the timers in between would take minutes of real time.
+            // Advance an hour at a time, since firing the timers in between would take minutes of
+            // real time.
             sleep(ms(1000)).await;
             tokio::time::advance(hour(1)).await;
         }

@@ -1,4 +1,4 @@
-//! Who gets an event, and in which order.
+//! Which subscribers receive an event, and in which order.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ async fn first_event_after_subscribing_arrives_without_waiting() {
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;
     cluster.settle().await;
-    // The node publishes already, so a subscription is ready when the node knows it.
+    // The node is already publishing, so a subscription is ready once that node knows of it.
     publisher.publish(Tick { number: 0 }).await.unwrap();
     cluster.settle().await;
     for number in 1..20 {
@@ -175,7 +175,7 @@ async fn events_are_sent_before_their_node_has_stopped() {
     let publisher = cluster.node("a").start().await;
     let subscriber = cluster.node("b").start().await;
     let mut messages = subscriber.subscribe::<Message>().await.unwrap();
-    // Its own subscription ends before the events are sent.
+    // The publisher's local subscription ends before the events are sent.
     let _own = publisher.subscribe::<Message>().await.unwrap();
     cluster.settle().await;
     for number in 0..100 {
@@ -241,7 +241,7 @@ async fn publishing_and_subscribing_work_after_a_first_attempt_was_cancelled() {
     let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
     cluster.settle().await;
     for _ in 0..3 {
-        // Polled once, and dropped while the service behind it starts.
+        // Polled once, and dropped while the underlying service starts.
         assert!(a.publish(Tick { number: 0 }).into_future().now_or_never().is_none());
         assert!(b.subscribe::<Tick>().into_future().now_or_never().is_none());
     }

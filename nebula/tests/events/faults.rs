@@ -1,4 +1,4 @@
-//! Events while nodes and networks fail.
+//! Event delivery during node and network failures.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn read_to(ticks: &mut Subscription<Tick>, from: u64, last: u64) -> (u64, 
     loop {
         match next(ticks).await {
             Ok(tick) => {
-                // The number is what was received and missed before.
+                // The number equals the count of events received or missed so far.
                 assert_eq!(tick.number, from + received + missed);
                 received += 1;
                 if tick.number == last {
@@ -45,7 +45,7 @@ async fn partition_is_reported_with_the_number_of_missed_events() {
     cluster.heal();
     cluster.settle().await;
     sleep(Duration::from_secs(30)).await;
-    // It is told without a new event.
+    // The loss is reported without waiting for a new event.
     for number in 0..10 {
         assert_eq!(next(&mut ticks).await.unwrap().number, number);
     }
@@ -96,7 +96,7 @@ async fn received_and_missed_events_add_up_while_the_network_fails() {
     for (received, missed) in &counts {
         assert_eq!(received + missed, 3001);
     }
-    // The partition took 30 s, so nodes gave each other up.
+    // The partition lasted 30 s, so the nodes declared each other dead.
     assert!(counts[0].1 > 0 && counts[3].1 == 0, "{counts:?}");
 }
 
@@ -169,7 +169,7 @@ async fn event_arrives_once_when_its_batch_is_sent_again() {
     cluster.settle().await;
     publisher.publish(Tick { number: 0 }).acknowledged().await.unwrap();
     for round in 0..10 {
-        // Batches arrive, and their answers do not.
+        // Batches arrive, but their acknowledgements do not.
         cluster.cut(&subscriber, &publisher);
         for number in 1..=10 {
             publisher.publish(Tick { number: 10 * round + number }).await.unwrap();

@@ -1,4 +1,4 @@
-//! Events that are published just after somebody has begun to wait for them.
+//! Events that are published just after a subscriber has started waiting for them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use super::{Message, Tick, message, next};
 #[derive(Debug, Deserialize, Serialize)]
 struct Other;
 
-/// The pauses between what makes a node ready and the first event.
+/// The delays between the step that makes a node ready and the first event.
 const PAUSES: [u64; 6] = [0, 1, 20, 100, 150, 700];
 
 #[tokio::test(start_paused = true)]
@@ -53,7 +53,7 @@ async fn new_subscription_gets_the_next_event_of_a_node_that_has_just_begun_to_p
         let mut cluster = Cluster::new(100 + seed as u64);
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
         sleep(ms(3000)).await;
-        // It has a subscription to another key, which the publisher learns of first.
+        // `b` has a subscription to another key, which the publisher learns of first.
         let mut old = b.subscribe::<Message>().key("old").await.unwrap();
         a.publish(message("x", "")).await.unwrap();
         a.publish(Tick { number: 0 }).await.unwrap();
@@ -75,7 +75,7 @@ async fn new_group_gets_the_next_event_of_all_nodes() {
     for (seed, pause) in PAUSES.into_iter().enumerate() {
         let mut cluster = Cluster::new(200 + seed as u64);
         let (a, b) = (cluster.node("a").start().await, cluster.node("b").start().await);
-        // One publishes for long, one has just begun, and one has the worker.
+        // One node has been publishing for a while, one has just started, and one runs the worker.
         a.publish(Tick { number: 0 }).await.unwrap();
         a.publish(Other).await.unwrap();
         sleep(ms(3000)).await;
@@ -98,7 +98,7 @@ async fn new_group_gets_the_next_event_of_all_nodes() {
     }
 }
 
-/// Without other calls between the nodes, which would bring the news too.
+/// There are no other calls between the nodes, since those would also propagate the subscription.
 #[tokio::test(start_paused = true)]
 async fn first_event_arrives_when_nothing_else_has_told_of_its_subscriber() {
     for seed in 0..5 {

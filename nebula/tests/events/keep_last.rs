@@ -1,4 +1,4 @@
-//! Events of which the last one is kept for new subscribers.
+//! Events whose last value is retained for new subscribers.
 
 use nebula::event;
 use nebula::pubsub::MissedReason;
@@ -70,7 +70,7 @@ async fn last_event_arrives_after_an_interruption() {
     let mut readings = subscriber.subscribe::<Reading>().await.unwrap();
     cluster.settle().await;
     publisher.publish(Reading { sensor: 0, value: 0 }).acknowledged().await.unwrap();
-    // It is kept too, and must not arrive twice.
+    // This event is also retained, and must not arrive twice.
     publisher.publish(Reading { sensor: 1, value: 100 }).acknowledged().await.unwrap();
     cluster.partition(&[&publisher], &[&subscriber]);
     tokio::time::sleep(std::time::Duration::from_secs(60)).await;
@@ -99,7 +99,7 @@ async fn newest_event_of_a_key_is_the_last_one_whichever_node_published_it() {
     }
     let subscriber = cluster.node("e").start().await;
     cluster.settle().await;
-    // Each key moves between the nodes in another order.
+    // Each key moves between the nodes in a different order.
     for round in 0..6_u64 {
         for sensor in 0..4_u32 {
             let node = &publishers[(sensor as usize + round as usize * 3) % 4];
@@ -154,7 +154,7 @@ async fn subscriber_is_told_how_many_last_events_are_not_kept() {
     let (publisher, subscriber) =
         (cluster.node("a").start().await, cluster.node("b").start().await);
     cluster.settle().await;
-    // Some keys are published again after they were forgotten.
+    // Some keys are published again after they were evicted.
     for sensor in (0..1500).chain(100..200) {
         publisher.publish(Reading { sensor, value: 0 }).wait().await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Keys of events whose type differs between two programs, as in a rolling update.
+//! Event keys whose type differs between two programs, as in a rolling update.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::Debug;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{is_quiet, next};
 
-/// An event in two releases, and the values of its key there for the same numbers.
+/// Declares an event in two releases, and how each release maps a number to a key value.
 macro_rules! releases {
     ($($change:ident: $old:ty = $make_old:expr, $new:ty = $make_new:expr;)*) => {$(
         mod $change {
@@ -126,7 +126,7 @@ releases! {
     list_has_other_numbers: Vec<u16> = |n| vec![n.into(), 1], Vec<i16> = |n| vec![n.into(), 1];
 }
 
-/// An event in one release, and its key, for a number.
+/// Constructors for an event and its key in one release, given a number.
 struct Release<E: KeyedEvent> {
     key: fn(u8) -> E::Key,
     event: Box<dyn Fn(u8) -> E>,
@@ -141,7 +141,7 @@ where
     let mut cluster = Cluster::new(1);
     let (old, new) = (cluster.node("old").start().await, cluster.node("new").start().await);
     cluster.settle().await;
-    // Both publish before and after the other one subscribes.
+    // Each node publishes before and after the other subscribes.
     old.publish((in_old.event)(1)).await.unwrap();
     let mut at_old = old.subscribe::<Old>().key((in_old.key)(7)).await.unwrap();
     let mut at_new = new.subscribe::<New>().key((in_new.key)(7)).await.unwrap();
@@ -221,7 +221,7 @@ mod key_is_new {
     }
 }
 
-/// Another field of the same type is the key, or it has another name.
+/// A different field of the same type is the key, or the key field is renamed.
 mod key_is_another_field {
     use super::*;
 
@@ -331,7 +331,7 @@ async fn equal_keys_are_one_key_when_their_encodings_could_differ() {
     let error = b.subscribe::<Tagged>().key(HashSet::from(tags(["x", "y"]))).await.unwrap_err();
     assert!(matches!(error, SubscribeError::UnorderedKey { event: "Tagged", .. }), "{error}");
     assert!(error.to_string().contains("HashSet"), "{error}");
-    // Without a key, and with a sorted one, they arrive.
+    // Events arrive if they have no key, or a key that is sorted.
     let mut tagged = b.subscribe::<Tagged>().await.unwrap();
     a.publish(Tagged { tags: tags(["x", "y"]).into() }).at_least(1).await.unwrap();
     assert_eq!(next(&mut tagged).await.unwrap().tags.len(), 2);

@@ -1,4 +1,4 @@
-//! Subscriptions to some keys.
+//! Subscriptions filtered by key.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

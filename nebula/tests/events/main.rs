@@ -1,4 +1,4 @@
-//! Tests publish and subscribe: each promise of `docs/guide/events.md`.
+//! Pub/sub tests for each guarantee in `docs/guide/events.md`.
 
 mod buffers;
 mod busy_workers;
@@ -37,7 +37,7 @@ fn message(room: &str, text: &str) -> Message {
     Message { room: room.into(), text: text.into() }
 }
 
-/// The next event or loss, or a panic after a minute.
+/// Returns the next event or loss report. Panics after a minute.
 async fn next<E: Event>(subscription: &mut Subscription<E>) -> Result<Received<E>, Missed> {
     let next = tokio::time::timeout(Duration::from_secs(60), subscription.next()).await;
     next.expect("no event has arrived in time").expect("the subscription has ended")

@@ -1,4 +1,4 @@
-//! Three nodes are restarted one by one, in each order, while all of them publish.
+//! Rolling restart of three nodes, in every order, while all of them publish.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,17 +16,17 @@ struct Booked {
     id: u64,
 }
 
-/// What became of each event, and who has got it.
+/// The outcome of each event, and which subscribers received it.
 #[derive(Default)]
 struct Records {
     /// When publishing began and ended, and its result.
     published: BTreeMap<u64, (Instant, Instant, Result<usize, PublishError>)>,
-    /// How often workers have handled it.
+    /// How many times workers have handled each event.
     handled: BTreeMap<u64, usize>,
     subscriptions: Vec<Reader>,
 }
 
-/// A subscription from its beginning until its node shuts down.
+/// A subscription, from its start until its node shuts down.
 struct Reader {
     began: Instant,
     ended: Option<Instant>,

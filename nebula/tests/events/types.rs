@@ -1,4 +1,4 @@
-//! Events between programs with other types.
+//! Events between programs with different types.
 
 use nebula::event;
 use nebula::pubsub::MissedReason;

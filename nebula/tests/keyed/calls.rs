@@ -1,4 +1,4 @@
-//! Calls of objects: their turns, their keys and their errors.
+//! Calls to actors: sequential execution, keys and errors.
 
 use futures_util::future::join_all;
 use macula::rpc::{DeadlineBudget, Request, RpcError};

@@ -1,4 +1,4 @@
-//! The ends of objects on one node.
+//! Deactivation of actors on a single node.
 
 use nebula::keyed::LeaveReason::{Crowded, Idle, Stopped};
 use nebula::testing::ms;

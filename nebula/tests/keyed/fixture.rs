@@ -1,4 +1,4 @@
-//! Counters with a database that notices what goes wrong.
+//! Counter actors, with a mock database that detects violations.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -37,12 +37,12 @@ pub(crate) trait Counter {
 #[derive(Default)]
 pub(crate) struct Books {
     pub(crate) saved: BTreeMap<String, u64>,
-    /// The keys of the objects that were made, in order.
+    /// The keys of the activated actors, in activation order.
     pub(crate) made: Vec<String>,
     pub(crate) left: Vec<(String, LeaveReason)>,
-    /// The number of objects of each key that are not dropped.
+    /// The number of live (not yet dropped) actors per key.
     pub(crate) living: BTreeMap<String, u32>,
-    /// How often an object was made while another one of its key lived.
+    /// How many times an actor was activated while another with the same key was live.
     pub(crate) doubles: u32,
     pub(crate) refused_writes: u32,
     /// The time that `on_leave` takes.
@@ -58,7 +58,8 @@ impl Database {
         self.0.lock().unwrap()
     }
 
-    /// The service for the node of this name. The keys `missing` and `panics` cannot be made.
+    /// Returns the service for the named node. Activation fails for the keys `missing` and
+    /// `panics`.
     pub(crate) fn service(&self, node: &'static str) -> Service {
         let database = self.clone();
         Service::keyed(move |key: Key| {
@@ -179,14 +180,14 @@ impl Drop for Tally {
     }
 }
 
-/// Runs a test in virtual time, which would otherwise go on for ever if the test waits for something in vain.
+/// Runs a test in virtual time with a timeout, since a stuck test would otherwise run forever.
 pub(crate) fn run(seed: u64, test: impl AsyncFnOnce(Cluster, Database)) {
     testing::run(seed, async |cluster| {
         timeout(3600 * SECOND, test(cluster, Database::default())).await.expect("it hangs");
     });
 }
 
-/// Starts the nodes with these names, and one that only calls.
+/// Starts the nodes with these names, and a client-only node.
 pub(crate) async fn start(
     cluster: &mut Cluster,
     database: &Database,
@@ -201,7 +202,7 @@ pub(crate) async fn start(
     (nodes, shop)
 }
 
-/// The only node that has the object of this key.
+/// Returns the only node that hosts the actor for this key.
 pub(crate) fn home(cluster: &Cluster, key: &str) -> TestNode {
     let [node] = cluster.nodes_with_object("Counter", key).try_into().unwrap();
     node

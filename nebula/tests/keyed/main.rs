@@ -1,5 +1,5 @@
-//! Keyed services, on nodes of an in-memory network in virtual time. Those with `.exclusive()` need voters, and are tested
-//! in `nebula-voter`.
+//! Keyed services, on an in-memory network in virtual time. Services with `.exclusive()` need Raft
+//! voters, and are tested in `nebula-voter`.
 
 mod calls;
 mod deactivation;

@@ -1,4 +1,4 @@
-//! Objects while nodes come and go.
+//! Rebalancing of actors as nodes join and leave.
 
 use std::cell::Cell;
 
@@ -13,7 +13,7 @@ use crate::fixture::{CounterClient, SECOND, home, run, start};
 fn only_the_keys_of_a_new_node_move_when_it_joins() {
     run(1, async |mut cluster, database| {
         let (_nodes, shop) = start(&mut cluster, &database, &["a", "b"]).await;
-        // More than fit into one notice.
+        // More keys than fit into one notice.
         let keys: Vec<_> = (0..1800).map(|key| CounterClient::new(&shop).key(key)).collect();
         for some in keys.chunks(600) {
             join_all(some.iter().map(|counter| counter.add(0).into_future())).await;
@@ -115,7 +115,7 @@ fn keys_answer_with_what_they_have_saved_when_their_node_is_lost_without_a_word(
         cluster.kill(&home(&cluster, "0"));
         let began = Instant::now();
         let counts = join_all(keys.iter().map(|counter| counter.get().into_future())).await;
-        // The caller and then the next node each find the connection silent.
+        // The caller and then the next node each find the connection unresponsive.
         assert!(began.elapsed() < ms(1300), "{:?}", began.elapsed());
         assert!(counts.iter().all(|count| *count == Ok(1)), "{counts:?}");
     });

@@ -1,4 +1,4 @@
-//! Without the prelude, nothing but absolute paths is left.
+//! Without the prelude, generated code can use only absolute paths.
 #![no_implicit_prelude]
 #![deny(warnings)]
 

@@ -29,15 +29,15 @@ impl From<nebula::CallError> for Failure {
 /// Fails in several ways.
 #[derive(Debug, thiserror::Error, nebula::IntoStatus)]
 pub enum Several<T> {
-    /// Of the method.
+    /// An application error.
     #[error("{0}")]
     #[status(code = 409, public)]
     Own(#[status(data = "own")] T),
-    /// Of the call.
+    /// A call error.
     #[error(transparent)]
     #[status(transparent)]
     Call(#[from] nebula::CallError<nebula::Status>),
-    /// Of old.
+    /// A deprecated variant.
     #[deprecated]
     #[error("old")]
     Old {

@@ -1,4 +1,4 @@
-//! Topology texts that are also tested with the parser of `topology!`, in another crate.
+//! Topology sources that are also tested with the parser of `topology!`, in another crate.
 
 use nebula::Topology;
 

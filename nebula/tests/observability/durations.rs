@@ -1,4 +1,4 @@
-//! Metrics of the duration of calls on the calling side.
+//! Client-side call latency metrics.
 
 use std::time::Duration;
 

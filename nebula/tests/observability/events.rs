@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::fixture::Site;
 use crate::span_recorder::{InnerClient, Seeing};
 
-/// A time in which no other event comes.
+/// An interval in which no other event arrives.
 const MOMENT: Duration = Duration::from_micros(100);
 
 async fn of_service(events: &mut Events) -> ServiceEvent {

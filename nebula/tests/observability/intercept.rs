@@ -135,7 +135,7 @@ async fn interceptors_see_each_call_once() {
     }
 }
 
-/// A refused call is not made. The interceptors that accepted it receive its outcome.
+/// A rejected call is not made. The interceptors that accepted it receive its outcome.
 #[tokio::test(start_paused = true)]
 async fn call_refused_by_an_interceptor_is_not_made() {
     let notes = Notes::default();
@@ -176,7 +176,7 @@ async fn call_refused_by_an_interceptor_is_not_made() {
     }
 }
 
-/// A dropped call has ended as well.
+/// A dropped call also has an outcome.
 #[tokio::test(start_paused = true)]
 async fn interceptors_see_the_outcome_of_expired_dropped_and_unserved_calls() {
     let notes = Notes::default();
@@ -193,8 +193,8 @@ async fn interceptors_see_the_outcome_of_expired_dropped_and_unserved_calls() {
     }
 }
 
-/// Interceptors see the reply headers of calls to one node, local and remote, also with a method's
-/// own error. They see none for fan-outs and casts.
+/// Interceptors see the reply headers of unicast calls, local and remote, even with an application
+/// error. They see none for fan-outs and casts.
 #[tokio::test(start_paused = true)]
 async fn interceptors_see_reply_headers_only_of_calls_to_one_node() {
     #[service(global)]

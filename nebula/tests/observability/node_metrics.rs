@@ -269,7 +269,7 @@ impl Narrow for Seeing {
     }
 }
 
-/// Calls refused by a concurrency limit are counted, whether they are local or remote.
+/// Calls rejected by a concurrency limit are counted, whether they are local or remote.
 #[tokio::test(start_paused = true)]
 async fn calls_refused_by_a_concurrency_limit_are_counted() {
     let recorder = TestRecorder::default();

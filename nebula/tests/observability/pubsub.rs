@@ -1,4 +1,4 @@
-//! Spans, traces and metrics of events that are published.
+//! Spans, traces and metrics of published events.
 
 use metrics::set_default_local_recorder;
 use nebula::event;

@@ -58,7 +58,8 @@ async fn call_by_name_continues_the_trace_of_its_handler() {
     }
 }
 
-/// The trace of a client outside of the cluster goes on. If spans are shown, the call has one of its own.
+/// The trace of a client outside the cluster is propagated. If spans are enabled, the call gets its
+/// own span.
 #[tokio::test(start_paused = true)]
 async fn call_of_a_gateway_is_below_the_span_of_its_client() {
     let mut site = Site::new();
@@ -89,7 +90,7 @@ async fn call_of_a_gateway_is_below_the_span_of_its_client() {
     }
 }
 
-/// Invalid headers are refused before anything is sent.
+/// Invalid headers are rejected before anything is sent.
 #[tokio::test(start_paused = true)]
 async fn call_by_name_with_invalid_or_too_many_headers_is_refused() {
     let mut site = Site::new();

@@ -129,7 +129,7 @@ impl Spans {
         RecordingGuard
     }
 
-    /// Returns the spans since the last time.
+    /// Returns and clears the recorded spans.
     pub(crate) fn take(&self) -> Vec<RecordedSpan> {
         let mut all = self.all();
         all.1.clear();

@@ -1,4 +1,4 @@
-//! Spans of a call on both sides.
+//! Client and server spans of a call.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::span_recorder::{
 };
 
 /// REQ-12, TR-08: the spans of the caller and the server are linked by their ids, for local and
-/// remote calls. Nested calls are below them.
+/// remote calls. Nested calls are their children.
 #[tokio::test(start_paused = true)]
 async fn spans_of_caller_and_server_are_linked() {
     let mut site = Site::new();
@@ -82,7 +82,7 @@ async fn span_contains_the_outcome_of_its_call() {
     }
 }
 
-/// REQ-12: a fan-out is one span, with a serving span of each node below it.
+/// REQ-12: a fan-out is one span, with a child server span for each node.
 #[tokio::test(start_paused = true)]
 async fn fan_out_is_one_client_span_with_a_server_span_for_each_node() {
     let mut site = Site::new();
@@ -114,7 +114,7 @@ async fn fan_out_is_one_client_span_with_a_server_span_for_each_node() {
     assert_eq!(spans.take()[0].get("kind"), "quorum");
 }
 
-/// REQ-12: the span of a one-way call lasts until the call has ended in the background.
+/// REQ-12: the span of a cast lasts until the call has completed in the background.
 #[tokio::test(start_paused = true)]
 async fn cast_has_one_client_span_with_its_outcome() {
     let mut site = Site::new();

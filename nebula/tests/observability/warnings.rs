@@ -1,4 +1,4 @@
-//! Warnings that must say which service they are about.
+//! Warnings that must name the affected service.
 
 use std::cell::RefCell;
 use std::io;
@@ -65,7 +65,7 @@ macro_rules! queues {
 queues!(mail print);
 
 const CONFLICT: &str = "two contracts are called";
-/// Each node compares its contracts once in this time.
+/// The interval at which each node compares its contracts.
 const LOOK: Duration = Duration::from_secs(2);
 
 #[tokio::test(start_paused = true)]

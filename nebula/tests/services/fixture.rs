@@ -14,7 +14,7 @@ impl Notes {
         self.0.lock().unwrap().push(text.into());
     }
 
-    /// Returns the notes since the last time.
+    /// Returns and clears the recorded notes.
     pub(crate) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().unwrap())
     }

@@ -1,4 +1,4 @@
-//! Running services: their life cycle, their plugins, and misuse of both.
+//! Running services: their lifecycle, their plugins, and misuse of both.
 
 mod fixture;
 mod lifecycle;

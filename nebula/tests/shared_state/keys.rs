@@ -16,7 +16,7 @@ struct OldUser {
     age: f32,
 }
 
-/// Another order, a new field, and a wider number.
+/// Has reordered fields, a new field, and a wider numeric type.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 struct NewUser {
     age: f64,
@@ -69,7 +69,7 @@ where
     let here = b.shared(Key::<Set<B>>::new("set"));
     here.synced().await.unwrap();
     here.insert(other).unwrap().on(1).await.unwrap();
-    // Who writes first decides how it is stored.
+    // The first writer determines the stored encoding.
     for old_first in [true, false] {
         if old_first {
             there.insert(old).unwrap().on(1).await.unwrap();
@@ -87,7 +87,7 @@ where
         assert!(!there.contains(old) && !here.contains(new));
         assert_eq!(here.values(), std::slice::from_ref(other));
     }
-    // Both at the same time.
+    // Both nodes write concurrently.
     let (first, second) = (there.insert(old).unwrap(), here.insert(new).unwrap());
     first.on(1).await.unwrap();
     second.on(1).await.unwrap();
@@ -193,7 +193,7 @@ async fn what_this_program_cannot_read_is_not_there() {
     assert_eq!((texts.len(), numbers.len(), by_number.len()), (1, 1, 1));
 }
 
-/// As the guide says: `docs/guide/shared-state.md`.
+/// As described in `docs/guide/shared-state.md`.
 #[tokio::test(start_paused = true)]
 async fn type_that_keeps_unknown_fields_can_be_written_back_by_an_old_node() {
     #[derive(Deserialize, Serialize)]

@@ -1,4 +1,4 @@
-//! What does not fit, and nodes that have stopped.
+//! Size limits, and use of a stopped node.
 
 use nebula::shared::{Key, Presence, SharedError};
 use nebula::testing::Cluster;

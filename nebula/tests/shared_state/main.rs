@@ -1,4 +1,4 @@
-//! Tests shared state: each promise of `docs/guide/shared-state.md`.
+//! Tests the shared state CRDTs against each guarantee in `docs/guide/shared-state.md`.
 
 mod fetch;
 mod keys;
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use nebula::shared::Watch;
 
-/// The next change, or a panic after a minute.
+/// Returns the next change. Panics after a minute.
 async fn next<T>(watch: &mut Watch<T>) -> T {
     let next = tokio::time::timeout(Duration::from_secs(60), watch.next()).await;
     next.expect("no change has arrived in time").expect("the watch has ended")

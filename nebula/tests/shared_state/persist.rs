@@ -1,4 +1,4 @@
-//! Copies on disk.
+//! Persistence to disk.
 
 use std::path::Path;
 #[cfg(target_os = "linux")]
@@ -14,7 +14,7 @@ const FLAGS: Key<Map<String, u32>> = Key::new("flags");
 const BANNED: Key<Set<String>> = Key::new("banned");
 const BANNER: Key<Register<String>> = Key::new("banner");
 
-/// Starts a node that keeps a copy in this directory.
+/// Starts a node that persists its replica in this directory.
 async fn start(cluster: &mut Cluster, name: &str, dir: &Path) -> TestNode {
     let node = cluster.node(name).start().await;
     node.persist_shared(dir).await.unwrap();
@@ -39,7 +39,7 @@ async fn objects_survive_when_all_nodes_stop_or_crash() {
                 sleep(Duration::from_secs(1)).await;
                 cluster.kill(&a);
                 cluster.kill(&b);
-                // A real crash ends the process, which closes the files at once.
+                // A real crash ends the process, which closes the files immediately.
                 sleep(Duration::from_secs(1)).await;
             } else {
                 cluster.shutdown(&a).await.unwrap();
@@ -97,7 +97,7 @@ async fn directory_that_cannot_be_used_is_refused_with_the_reason() {
     assert!(error.to_string().contains("shared.redb"), "{error}");
 }
 
-/// What the file `tests/stored/shared-1.redb` has, which was written in format 1.
+/// Checks the contents of `tests/stored/shared-1.redb`, which was written in format 1.
 #[tokio::test(start_paused = true)]
 async fn file_of_format_1_opens_whole() {
     let (dir, mut cluster) = (tempfile::tempdir().unwrap(), Cluster::new(4));
@@ -110,7 +110,7 @@ async fn file_of_format_1_opens_whole() {
     assert_eq!(node.shared(FLAGS).entries(), flags);
 }
 
-/// Runs this test again, in a process whose files cannot be longer than a megabyte.
+/// Re-executes this test in a process with a file size limit of one megabyte.
 #[cfg(target_os = "linux")]
 fn run_with_short_files() {
     let dir = tempfile::tempdir().unwrap();

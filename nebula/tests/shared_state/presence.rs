@@ -1,4 +1,4 @@
-//! Who is there.
+//! Presence tracking.
 
 use std::time::Duration;
 
@@ -113,7 +113,7 @@ async fn node_brings_its_entries_back_after_a_partition() {
         online.entries().into_iter().map(|(user, _)| user).collect::<Vec<_>>()
     };
     assert_eq!((keys(&on_a), keys(&on_b)), (vec![1], vec![2]));
-    // What changes meanwhile arrives too.
+    // Changes made in the meantime arrive too.
     let meanwhile = on_a.track(3, "a".into()).unwrap();
     assert!(matches!(
         meanwhile.on(1).await,

@@ -1,4 +1,4 @@
-//! Counters, registers, sets and maps.
+//! CRDT counters, registers, sets and maps.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +14,7 @@ const BANNER: Key<Register<String>> = Key::new("banner");
 const BANNED: Key<Set<u32>> = Key::new("banned");
 const FLAGS: Key<Map<String, u32>> = Key::new("flags");
 
-/// Waits until `read` returns this on all nodes. Returns how long it took.
+/// Waits until `read` returns `expected` on all nodes. Returns the time to converge.
 async fn agree<T: PartialEq + std::fmt::Debug>(
     nodes: &[&Node],
     expected: T,
@@ -115,7 +115,7 @@ async fn nodes_agree_after_a_partition_in_which_both_sides_wrote() {
     }
     cluster.partition(&[&a], &[&b]);
     on_a.insert("replaced", 1).unwrap();
-    // The clock of the machine decides, in milliseconds.
+    // The last writer wins by wall clock, at millisecond resolution.
     let milliseconds =
         || SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis();
     let before = milliseconds();
@@ -168,7 +168,7 @@ async fn newcomer_fetches_what_is_longer_than_a_message() {
     let flags: Map<u64, String> = newcomer.shared(Key::new("texts"));
     flags.synced().await.unwrap();
     assert_eq!(flags.len(), 5000);
-    // Afterwards, it gets single changes.
+    // Afterwards, the node receives individual changes.
     flags.insert(1, "b".into()).unwrap().on(1).await.unwrap();
     assert_eq!(node.shared(Key::<Map<u64, String>>::new("texts")).get(1).as_deref(), Some("b"));
 }

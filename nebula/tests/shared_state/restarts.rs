@@ -1,4 +1,4 @@
-//! What happens to shared values when nodes start and stop.
+//! Shared state across node starts and stops.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn write(node: &Node, number: u32) {
     node.shared(FLAGS).insert(number, vec![7; 10]).unwrap();
 }
 
-/// Checks that a node has what was written by `writes` nodes, and last with this number.
+/// Checks that a node has the writes of `writes` nodes, the last of which wrote the number `last`.
 fn check(node: &Node, writes: u32, last: u32) {
     assert_eq!(node.shared(HITS).get(), i64::from(writes));
     assert_eq!(node.shared(BANNER).get(), Some(format!("banner {last}")));
@@ -62,7 +62,7 @@ async fn writes_of_programs_that_stop_at_once_stay() {
     write(&web, 0);
     let tools: Vec<_> = (1..=10).map(|number| cluster.node(format!("tool-{number}"))).collect();
     let run = async |(number, tool): (usize, nebula::testing::TestNodeBuilder)| {
-        // Some at the same time, and some one after the other.
+        // Some tools run concurrently, and some sequentially.
         sleep(number as u32 / 4 * 300 * MS).await;
         let tool = tool.start().await;
         write(&tool, number as u32);
@@ -113,7 +113,7 @@ impl Slow for Worker {
 async fn node_that_starts_while_the_only_other_one_stops_has_its_state() {
     for wait in [0, 1, 30, 300, 999, 1000, 1100, 1500, 1900, 1999, 2100] {
         let mut cluster = Cluster::new(u64::from(wait));
-        // Others join through it.
+        // The other nodes join through this node.
         let _other = cluster.node("other").start().await;
         let old = cluster.node("old").serve(Worker).start().await;
         write(&old, 0);
@@ -132,14 +132,15 @@ async fn node_that_starts_while_the_only_other_one_stops_has_its_state() {
         stopped.unwrap();
         match synced {
             Ok(()) if wait <= 2000 => check(&new, 1, 0),
-            // It is too late, and the new node may know.
+            // The new node is too late, and may be able to detect that.
             Ok(()) | Err(SharedError::SourceLeft(_)) if wait > 2000 => {}
             synced => panic!("{wait}: {synced:?}"),
         }
     }
 }
 
-/// Two nodes with a slow connection, and the object that the second one begins to fetch: 8 MB.
+/// Starts two nodes with a slow connection. The second starts to fetch an 8 MB object, which is
+/// also returned.
 async fn begin_large(cluster: &mut Cluster) -> (TestNode, TestNode, Map<u32, Vec<u8>>) {
     let old = cluster.node("old").start().await;
     let flags = old.shared(FLAGS);
@@ -184,7 +185,7 @@ async fn source_that_has_left_does_not_count_when_another_node_has_everything() 
         let (old, new, flags) = begin_large(&mut cluster).await;
         sleep(1000 * MS).await;
         other.shared(FLAGS).synced().await.unwrap();
-        // The new node has got a part when its source crashes, and does not reach the other one.
+        // The new node has a partial copy when its source crashes, and cannot reach the other node.
         cluster.partition(&[&other], &[&new]);
         cluster.kill(&old);
         sleep(Duration::from_secs(15)).await;
@@ -201,7 +202,7 @@ async fn source_that_has_left_does_not_count_when_another_node_has_everything() 
     }
 }
 
-/// On sockets and several threads.
+/// Runs on real sockets and multiple threads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_lost_between_real_nodes() {
     let realm = TestRealm::new();

@@ -1,4 +1,4 @@
-//! Limits of time, the end of a service, and plugins, for methods with streams.
+//! Timeouts, service shutdown and plugins, for streaming methods.
 
 use super::*;
 
@@ -206,7 +206,7 @@ async fn queued_call_of_another_node_says_that_it_has_not_run() {
         let began = Instant::now();
         let error = other.sleep(0).timeout(timeout).await.unwrap_err();
         assert!((timeout * 3 / 4..=timeout).contains(&began.elapsed()), "{:?}", began.elapsed());
-        // The rest of the time would only be enough to begin the method on the other node.
+        // The remaining time would only be enough to start the method on the other node.
         assert_eq!((error.executed(), error.attempts().len()), (Executed::No, 1), "{error:#}");
         assert!(error.to_string().contains("while the call waited on server"), "{error}");
         let replies = other.sleep(0).timeout(timeout).all().await.unwrap();
@@ -271,7 +271,7 @@ async fn shutdown_ends_silent_streams_and_lets_others_finish() {
     assert!(matches!(endless, Some(Err(CallError::Disconnected(_)))), "{endless:?}");
 }
 
-/// Records what `after` hooks see, and refuses callers without a name.
+/// Records what `after` hooks see, and rejects callers without a name.
 #[derive(Default)]
 struct Watch(Arc<std::sync::Mutex<Vec<SeenCall>>>);
 

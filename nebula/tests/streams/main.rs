@@ -1,4 +1,4 @@
-//! Methods that take and return streams, called in this process and on another node.
+//! Methods that take and return streams, called locally and remotely.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -30,7 +30,7 @@ struct Line {
 #[error("there is no `{0}`")]
 struct Missing(String);
 
-/// A number that reads only if it is even.
+/// A number that deserializes only if it is even.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(try_from = "u64")]
 struct Even(u64);
@@ -228,7 +228,7 @@ impl Files for Disk {
     }
 }
 
-/// The service and clients that reach it in each way.
+/// The service, and a client for each way of reaching it.
 struct World {
     _cluster: Cluster,
     _nodes: [TestNode; 2],
@@ -337,7 +337,7 @@ async fn panic_in_the_middle_is_the_last_item() {
     }
 }
 
-/// A task may do so much before it yields that the last items wait for its next turn.
+/// A task's budget may run out, so that the last items wait until the task is next polled.
 #[tokio::test(start_paused = true)]
 async fn items_are_complete_for_every_length_when_nothing_waits() {
     let world = world().await;
@@ -411,7 +411,7 @@ async fn call_fails_with_the_reason_when_its_input_fails() {
         let error = files.write("a".into(), body).await.unwrap_err();
         assert!(error.to_string().contains("the disk is broken"), "{place}: {error}");
         assert_eq!(error.executed(), Executed::Yes, "{place}");
-        // A method that has begun to reply may run in the task of its caller or in one of its own.
+        // A method that has started to reply may run in its caller's task or in a separate one.
         let error =
             match files.chat(stream::iter([Ok("a".into()), Err("gone")]), "Ada".into()).await {
                 Ok(answers) => all(answers).await.unwrap_err(),
@@ -496,7 +496,7 @@ async fn file_is_sent_from_any_byte_and_ends_the_call_when_it_cannot_be_read() {
         assert_eq!(files.write("a".into(), body).await, Ok(size));
     }
     assert!(stream::file(dir.path().join("none")).await.is_err());
-    // A folder can be opened, and not read.
+    // A directory can be opened, but not read.
     let body = stream::file(dir.path()).await.unwrap();
     let error = files.write("a".into(), body).await.unwrap_err();
     assert!(error.to_string().contains("directory"), "{error}");

@@ -1,4 +1,4 @@
-//! Whoever reads or writes a stream learns how its call has ended, in whatever task or thread.
+//! Every reader and writer of a stream learns how the call ended, on any task or thread.
 
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -119,7 +119,7 @@ async fn places() -> UploadClients {
     UploadClients { _cluster: cluster, _nodes: [server, caller], seen, clients }
 }
 
-/// A stream that begins with these items, and then waits for ever.
+/// A stream that yields these items, and then stays pending forever.
 fn unfinished(items: impl IntoIterator<Item = u64>) -> impl Stream<Item = u64> + Send + 'static {
     stream::iter(Vec::from_iter(items)).chain(stream::pending())
 }
@@ -202,7 +202,7 @@ async fn panic_of_a_source_ends_the_call_with_its_message() {
                 assert!(error.to_string().contains(case), "{place}: {error}");
                 assert!(!matches!(error, CallError::Panicked { .. }), "{place}: {error:?}");
                 assert!(began.elapsed() < SECOND, "{place}");
-                // What the source has given may not have been sent yet.
+                // Items that the source has yielded may not have been sent yet.
                 let (read, ended) = timeout(SECOND, places.seen.recv()).await.unwrap().unwrap();
                 assert!(read.len() <= items && ended.is_err(), "{place}, {reader:?}: {read:?}");
             }
@@ -214,7 +214,7 @@ async fn panic_of_a_source_ends_the_call_with_its_message() {
 async fn conversation_that_does_not_open_ends_by_its_timeout_or_its_idle_limit() {
     let places = places().await;
     for (place, uploads) in &places.clients {
-        // Nothing is said, something after half the time, and too little.
+        // The caller sends nothing, something after half the time, or too few items.
         for (first, said, idle, seconds) in
             [(1, 0, 30, 2..=2), (1, 0, 1, 1..=1), (3, 2, 4, 4..=7), (2, 1, 7, 7..=13)]
         {
@@ -225,7 +225,7 @@ async fn conversation_that_does_not_open_ends_by_its_timeout_or_its_idle_limit()
             let elapsed = began.elapsed().as_secs();
             assert!(seconds.contains(&elapsed), "{place}: {first}, {said}, {idle}: {elapsed} s");
         }
-        // Once the stream is open, the input may be silent.
+        // Once the stream is open, the input may be idle.
         let mut heard = uploads.talk(unfinished(0..3), 1).await.unwrap();
         assert_eq!([heard.next().await, heard.next().await], [Some(Ok(1)), Some(Ok(2))]);
         assert!(timeout(100 * SECOND, heard.next()).await.is_err(), "{place}");

@@ -1,5 +1,6 @@
-//! Every way in which a call with streams can end, in each phase, for each kind of stream and in each
-//! place: each part ends within its limit, and the error says truly whether the method ran.
+//! Every way a streaming call can terminate, in every phase, for every kind of stream, and for
+//! every location of the service. Each part ends within its time limit, and the error correctly
+//! reports whether the method ran.
 
 mod parts;
 
@@ -13,7 +14,7 @@ use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE: Duration = Duration::from_secs(3);
-/// The timeout of calls that something else is to end.
+/// The timeout for calls that another cause is expected to terminate.
 const PATIENCE: Duration = Duration::from_secs(100);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -25,21 +26,21 @@ enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Phase {
-    /// The call waits for a place.
+    /// The call waits for a concurrency slot.
     Queued,
     /// The handler has neither read nor sent anything.
     Begun,
     /// The handler has its first item, and has not returned its stream.
     Opening,
     Flowing,
-    /// All items have moved.
+    /// All items have been transferred.
     Finishing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cause {
     Completes,
-    /// Nothing happens any more.
+    /// The call stalls.
     Silence,
     CallerDrops,
     HandlerReturns,
@@ -62,20 +63,20 @@ enum Place {
 }
 
 impl Cause {
-    /// The time within which each part has ended.
+    /// The time within which each part must end.
     fn limit(self) -> Duration {
         match self {
-            // A timer that is not told of each item may need two rounds.
+            // A timer that is not reset by each item may need two periods.
             Self::Silence => 2 * IDLE,
             // The grace period, and the time to leave.
             Self::ServerStops | Self::CallerStops => 13 * SECOND,
-            // Until a silent node counts as dead.
+            // The time until an unresponsive node is declared dead.
             Self::ServerKilled | Self::CallerKilled | Self::Partition => 20 * SECOND,
             _ => SECOND,
         }
     }
 
-    /// Whether it can happen to such a call.
+    /// Returns whether this cause applies to a call of this kind in this phase.
     fn fits(self, kind: Kind, phase: Phase) -> bool {
         let (has_input, has_begun) = (kind != Kind::Download, phase != Phase::Queued);
         match self {
@@ -91,7 +92,7 @@ impl Cause {
 
 type Ended = Result<u64, CallError<String>>;
 
-/// Brings calls of all kinds to all phases, ends them, and returns what is wrong.
+/// Drives calls of every kind to every phase, terminates them, and returns the violations.
 async fn faults(place: Place, end: Cause) -> Vec<String> {
     let (due, go) = watch::channel(false);
     let mut cases = Vec::new();
@@ -153,7 +154,7 @@ async fn faults(place: Place, end: Cause) -> Vec<String> {
     due.send(true).unwrap();
     match end {
         Cause::CallerDrops => calls.iter().for_each(|call| call.abort()),
-        // Handlers that never end make it fail.
+        // Handlers that never return make the shutdown fail.
         Cause::ServerStops => drop(cluster.shutdown(&server).await),
         Cause::CallerStops => drop(cluster.shutdown(&caller).await),
         Cause::ServerKilled => cluster.kill(&server),
@@ -182,7 +183,7 @@ async fn faults(place: Place, end: Cause) -> Vec<String> {
     faults
 }
 
-/// The time after which a call ends in which nothing happens any more.
+/// Returns the time after which a stalled call times out.
 fn silence(case: &Case) -> Range<Duration> {
     let limit = match (case.kind, case.phase) {
         (_, Phase::Queued | Phase::Begun) | (Kind::Download, Phase::Opening) => TIMEOUT,
@@ -192,7 +193,7 @@ fn silence(case: &Case) -> Range<Duration> {
     limit * 9 / 10..limit * 11 / 10
 }
 
-/// Compares what the caller was told with what has happened.
+/// Compares the caller's result with what actually happened.
 fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String> {
     let parts = case.parts.lock().unwrap();
     if let Some((part, _)) = parts.iter().find(|(_, at)| at.is_none_or(|at| at > last)) {
@@ -229,7 +230,7 @@ fn check(case: &Case, ended: Option<Ended>, last: Instant) -> Result<(), String>
     let is_true = match ended.as_ref().map_or_else(CallError::executed, |_| Executed::Yes) {
         Executed::Yes => has_run,
         Executed::No => !has_run,
-        // Only if no answer can have come, and no item has.
+        // Valid only if no reply can have arrived, and no item has.
         Executed::Unknown => {
             let is_unanswered =
                 case.end.limit() > 10 * SECOND || (case.end == Cause::Silence && has_run);

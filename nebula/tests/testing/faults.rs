@@ -119,7 +119,7 @@ async fn paused_node_is_avoided_and_returns() {
     assert!(matches!(alone, CallError::Deadline(_) | CallError::Disconnected(_)), "{alone:#}");
     cluster.settle().await;
     assert_eq!(known(&d), ["b", "c", "d"]);
-    // The paused node still runs, and sees the others fall silent.
+    // The paused node still runs, and sees the other nodes become unresponsive.
     assert_eq!(known(&a), ["a"]);
     cluster.resume(&a);
     cluster.settle().await;

@@ -43,8 +43,8 @@ async fn no_call_fails_at_10_percent_loss_and_50_ms() {
     assert!(slowest >= ms(100), "{slowest:?}");
 }
 
-/// The link has the step "very bad" of iroh's list of links: 8 % loss in bursts, and a round trip
-/// of 450 ms.
+/// The link matches the "very bad" level in iroh's list of links: 8 % loss in bursts, and a round
+/// trip of 450 ms.
 #[tokio::test(start_paused = true)]
 async fn all_calls_succeed_on_a_very_bad_link() {
     let mut cluster = Cluster::new(11);

@@ -1,4 +1,4 @@
-//! Crashes, restarts and orderly shutdowns.
+//! Crashes, restarts and graceful shutdowns.
 
 use std::time::Duration;
 
@@ -29,8 +29,7 @@ async fn crash_sends_no_goodbye_and_stops_running_calls() {
     assert!(!cluster.is_running(&db) && cluster.is_running(&web));
     assert_eq!(told.recv().await, Some("dropped"));
     assert_eq!(died.elapsed(), ms(0));
-    // The other nodes detect the crash themselves, and the caller cannot know how far its call
-    // came.
+    // The other nodes detect the crash themselves, and the caller cannot know how far its call got.
     assert_eq!(known(&web), ["db", "web"]);
     cluster.settle().await;
     assert!(died.elapsed() > ms(1000));
@@ -205,7 +204,7 @@ async fn restarted_node_has_its_original_seeds() {
     let named = first.local_addr().to_string();
     let fourth = cluster.node("fourth").with(|node| node.seed(named)).start().await;
     cluster.settle().await;
-    // The other nodes did not exist when it was configured.
+    // The other nodes did not exist when `second` was configured.
     cluster.partition(&[&second], &[&first, &third, &fourth]);
     let begun = Instant::now();
     let second = cluster.restart(&second).await;

@@ -24,7 +24,7 @@ async fn repeated_violations_do_not_fill_the_log() {
     }
     lane.send_frame(&[14]).await;
     assert_eq!(rude.closed().await, 2);
-    // Strangers and members are disconnected, each with a different identity.
+    // Non-members and members are disconnected, each with a different identity.
     for host in 0..100 {
         let rude = RawPeer::connect(&victim, 20 + host).await;
         rude.open().await.send_frame(b"who is there?").await;
@@ -57,7 +57,7 @@ async fn members_over_the_limit_and_invalid_member_tables_do_not_fill_the_log() 
     let log = CapturedLog::default();
     let to = tracing_subscriber::fmt().with_writer(log.clone()).with_ansi(false).finish();
     let _logged = tracing::subscriber::set_default(to);
-    // The limit leaves room for the honest node only.
+    // The honest node alone reaches the member limit.
     let victim = Victim::with(|limits| limits.max_members = 1).await;
     for host in 0..100 {
         let (rude, mut lane) = RawPeer::member(&victim, 20 + host).await;

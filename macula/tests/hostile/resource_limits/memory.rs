@@ -1,5 +1,5 @@
-//! Members that open, reset and cancel streams without end: the memory that remains, and the delay
-//! for other callers.
+//! Members that endlessly open, reset and cancel streams. Measures retained memory and the latency
+//! of other callers.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::resource_limits::{in_use, many};
 
 /// The heap that may remain in use afterwards, at both ends of the connection.
 const REMAINS: isize = 32 << 10;
-/// The maximum duration of other callers' calls meanwhile. They take no time of the paused clock.
+/// Maximum latency of other callers during the flood. Their calls take no time on the paused clock.
 const OTHERS: Duration = Duration::from_millis(5);
 
 async fn others_are_served(victim: &Victim) {
@@ -30,7 +30,7 @@ async fn endless_streams_leave_no_memory_and_delay_no_other_caller() {
     let mut before = 0;
     for round in 0..2 * streams {
         if round == streams {
-            // The tables of the connection have reached their size.
+            // The connection's tables have reached their steady-state size.
             expect_open(&mut lane).await;
             before = in_use();
         }
@@ -70,7 +70,7 @@ async fn endless_cancellations_leave_no_memory_and_delay_no_other_caller() {
         }
         id = (id + 1) % 128;
         // A call and its cancellation, or the cancellation of a call that never existed, with odd
-        // and even numbers.
+        // and even ids.
         if round % 4 == 1 && id % 2 == 0 {
             lane.send_frame(&long_request(id, HANG)).await;
         }

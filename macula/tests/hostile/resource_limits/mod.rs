@@ -1,5 +1,5 @@
 //! Measures the cost of incoming connections: from spoofed addresses, from many peers that never
-//! finish the handshake, and from members that send without end.
+//! finish the handshake, and from members that never stop sending.
 
 mod log;
 mod memory;

@@ -1,4 +1,4 @@
-//! Many slow peers at the same time.
+//! Many concurrent slow handshakes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,9 +18,9 @@ use crate::fixture::{PATIENCE, Victim, member};
 use crate::raw_client;
 use crate::resource_limits::{in_use, peers};
 
-/// The factor by which a node may exceed the bytes received from an address that is not validated
-/// (RFC 9000, 8.1). quinn starts a packet as long as one byte of the budget is left, so one packet
-/// may exceed it.
+/// The anti-amplification limit for an unvalidated address, as a multiple of the bytes received
+/// from it (RFC 9000, 8.1). quinn starts a packet as long as one byte of the budget is left, so one
+/// packet may exceed the limit.
 const AMPLIFICATION: usize = 3;
 const PACKET: usize = 1200;
 
@@ -29,7 +29,7 @@ const PACKET: usize = 1200;
 #[derive(Debug)]
 struct CountingSocket {
     inner: Arc<dyn AsyncUdpSocket>,
-    /// The maximum number of packets that it sends.
+    /// The maximum number of packets to send.
     most: usize,
     tally: Arc<Mutex<Tally>>,
 }
@@ -40,7 +40,7 @@ struct Tally {
     sent: usize,
     got: usize,
     retries: usize,
-    /// Whether a packet came although the budget was exhausted.
+    /// Whether a packet arrived after the budget was exhausted.
     exceeded: bool,
 }
 
@@ -153,7 +153,7 @@ async fn address_must_be_validated_when_half_of_the_places_are_taken() {
     let (_, sent, got, retries) = late.tally();
     assert!(retries == 1 && got < sent / 4, "{retries} retries in {got} bytes");
 
-    // The same packet is sent again from more and more addresses.
+    // The same packet is replayed from many different addresses.
     let packet = late.tally.lock().unwrap().packets[0].clone();
     let crowd = peers(2000);
     let memory = in_use();
@@ -177,7 +177,7 @@ async fn address_must_be_validated_when_half_of_the_places_are_taken() {
     let left = grown - network;
     assert!(left < (16 << 10) + 8 * crowd as isize, "{left} bytes for {crowd} addresses");
 
-    // A client with a true address gets its place at once.
+    // A client with a genuine address is admitted immediately.
     let began = Instant::now();
     let newcomer = member(&victim.network, "newcomer", 20).seed(victim.mesh.addr().to_string());
     let newcomer = newcomer.join_timeout(PATIENCE).start().await.unwrap();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The longest time that the manual allows the first call.
+/// The documented latency bound for the first call.
 const PROMISED: Duration = Duration::from_millis(500);
 
 /// The directions in which packets between caller and server are dropped.
@@ -44,7 +44,8 @@ async fn start(world: &World, first: First) -> (Mesh, Mesh) {
     }
 }
 
-/// Calls the server as soon as the caller knows what it serves, and returns how long that took.
+/// Calls the server as soon as the caller has discovered its services, and returns how long that
+/// took.
 async fn first_call(caller: &Mesh, server: &Mesh) -> Result<Duration, String> {
     let serves = |caller: &Mesh| {
         caller.view().providers(ECHO).iter().any(|provider| provider.node == server.id())

@@ -19,7 +19,7 @@ use crate::fixture::{KEY, PATIENCE, request, until};
 const ECHO: u64 = 1;
 const LENGTH: u64 = 2;
 const SECOND: Duration = Duration::from_secs(1);
-/// The time from one node to another.
+/// One-way latency between two nodes.
 const DELAY: Duration = Duration::from_millis(5);
 
 struct Echo;
@@ -48,7 +48,7 @@ fn echo() -> Service {
     )
 }
 
-/// A network with relays, and two nodes behind NATs of their own.
+/// A network with relays, and two nodes that are each behind a separate NAT.
 struct World {
     network: MemoryNetwork,
     cookie: Cookie,
@@ -111,7 +111,7 @@ impl World {
     }
 }
 
-/// The address of a node in its own network.
+/// The private address of a node.
 fn home(number: usize) -> SocketAddr {
     addr(&format!("192.168.{number}.2:7000"))
 }
@@ -124,8 +124,8 @@ fn is_direct(from: &Mesh, to: &Mesh) -> bool {
     matches!(from.path(&to.id()), Some(PeerPath::Direct(_)))
 }
 
-/// Calls a node for some time. Calls that may have run are repeated, and each must succeed in the end. Returns the
-/// longest time without a result.
+/// Calls a node repeatedly for `time`. Calls that may have run are retried, and each must
+/// eventually succeed. Returns the longest gap between results.
 async fn call_for(time: Duration, from: &Mesh, to: &Mesh) -> Duration {
     let (began, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
     while began.elapsed() < time {
@@ -157,7 +157,7 @@ async fn nodes_behind_nats_call_each_other_through_a_relay_and_then_directly() {
     assert!(is_direct(&a, &b));
 }
 
-/// A firewall of IPv6 changes no address, but lets in only answers.
+/// An IPv6 firewall translates no addresses, but admits only return traffic.
 #[tokio::test(start_paused = true)]
 async fn nodes_behind_firewalls_without_nat_call_each_other() {
     let world = World::with_limits(1, &[], RelayLimits::default()).await;
@@ -182,7 +182,7 @@ async fn node_is_reached_through_a_relay_that_has_joined_later() {
     assert!(a.call_to(b.id(), request(ECHO, "hello")).await.result.is_err(), "nobody relays");
     let relay = world.builder("relay", relay_addr(0)).relay(RelayLimits::default());
     let relay = relay.start().await.unwrap();
-    // The nodes are connected to it when they find out that they need it.
+    // The nodes are already connected to the relay when they discover that they need it.
     for _ in 0..50 {
         sleep(SECOND / 10).await;
         for node in [&a, &b] {
@@ -263,7 +263,7 @@ async fn calls_go_on_when_a_nat_restarts() {
     let (a, b) = (world.start_home(0).await, world.start_home(1).await);
     until(&a, PATIENCE, "the other node", |a| a.view().nodes().len() == 3).await;
     call_for(5 * SECOND, &a, &b).await;
-    // That of the called node is noticed when it sends something by itself.
+    // A restart of the callee's NAT is detected when the callee next initiates traffic.
     for (nat, limit) in [("203.0.113.0", SECOND), ("203.0.113.1", 10 * SECOND)] {
         world.network.restart_nat(nat.parse().unwrap());
         let silence = call_for(30 * SECOND, &a, &b).await;
@@ -327,7 +327,7 @@ async fn hundred_nodes_behind_ten_nats_find_each_other_through_two_relays() {
 #[tokio::test(start_paused = true)]
 async fn nodes_in_one_network_call_each_other_when_no_relay_is_left() {
     let mut world = World::with_limits(1, &[], RelayLimits::default()).await;
-    // Each connection ends soon, so the nodes have to dial each other again and again.
+    // Connections close quickly, so the nodes have to redial each other repeatedly.
     (world.limits.kept_connections, world.limits.unused_connection_time) = (0, 3 * SECOND);
     let outside = "203.0.113.7".parse().unwrap();
     world.network.add_nat(outside, &[home(0), home(1)], NatMapping::AddressAndPortDependent);

@@ -4,7 +4,7 @@ use macula::StartError;
 
 use super::*;
 
-/// Relays with these TCP ports, and two nodes behind NATs that allow a direct way.
+/// Relays with these TCP ports, and two nodes behind NATs that allow a direct path.
 async fn world(seed: u64, ports: &[Option<u16>]) -> World {
     let mappings = [NatMapping::EndpointIndependent; 2];
     let mut world = World::on(MemoryNetwork::new(seed), 0, &mappings, RelayLimits::default()).await;
@@ -41,7 +41,7 @@ fn stop(world: &World, nodes: &[&Mesh]) {
 
 #[tokio::test(start_paused = true)]
 async fn first_reply_takes_a_second_at_most_when_one_node_or_both_have_only_tcp() {
-    // The port of HTTPS, and that of the seed.
+    // The HTTPS port and the seed's port.
     for port in [443, 7000] {
         for blocked in [&[0][..], &[1], &[0, 1]] {
             let world = world(1, &[Some(port)]).await;
@@ -236,7 +236,7 @@ async fn relay_dials_a_member_when_packets_for_it_come() {
     world.network.block_udp(home(0));
     let tool = world.builder("tool", home(0)).reach(Reach::Auto).hidden(true);
     let (tool, began) = (tool.start().await.unwrap(), Instant::now());
-    // The relay ends unused connections, and makes others for the membership.
+    // The relay closes idle connections, and opens others for membership traffic.
     while nodes.len() > 5 {
         assert!(began.elapsed() < 10 * PATIENCE, "the relay keeps its connections");
         let is_apart = |node: &Mesh| relay.path(&node.id()).or(node.path(&relay.id())).is_none();

@@ -10,7 +10,7 @@ use super::*;
 const ECHO: u64 = 10;
 const FAILS: u64 = 11;
 
-/// Returns the body and the headers under changed keys, once it may.
+/// Echoes the body, and the headers under changed names, once `may_end` allows it.
 #[derive(Default)]
 struct Recorder {
     received: Mutex<Vec<Headers>>,
@@ -66,14 +66,14 @@ fn some() -> Headers {
     headers
 }
 
-/// One value of the greatest length.
+/// Includes one value of the maximum length.
 fn token() -> Headers {
     let mut headers = some();
     headers.insert("authorization", &"t".repeat(8 << 10)).unwrap();
     headers
 }
 
-/// The largest number of headers, with the greatest length.
+/// The maximum number of headers, at the maximum total length.
 fn most() -> Headers {
     let mut headers = Headers::new();
     for n in 0..MAX_HEADERS {

@@ -1,4 +1,5 @@
-//! Bodies of medium length, which use the lane while that delays no short message.
+//! Medium-sized bodies, which use the lane (the connection's shared stream) as long as that delays
+//! no short message.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -14,19 +15,20 @@ use tokio::time::{Instant, sleep};
 use crate::fixture::{KEY, request};
 use crate::services::{Echo, Served, two};
 
-/// It may use the lane.
+/// A body length that may use the lane.
 const MEDIUM: usize = 96 << 10;
-/// It always has a stream of its own.
+/// A body length that always gets a dedicated stream.
 const LONG: usize = MEDIUM + 1;
 const MS: Duration = Duration::from_millis(1);
 
-/// Starts a server that takes a thousand calls at once, and a client.
+/// Starts a server that accepts 1000 concurrent calls, and a client.
 async fn echoing(network: &MemoryNetwork, echo: Arc<Echo>) -> (Mesh, Mesh) {
     let method = Method::new("echo", 1, KEY, Gate::new(1000, 0));
     two(network, Some(Service::new("Echo", [method], Arc::new(Served(echo))))).await
 }
 
-/// The mean time of a short call while `callers` others send bodies of this length.
+/// Returns the mean latency of a short call while `callers` other callers send bodies of this
+/// length.
 async fn short_call_beside(callers: usize, length: usize, path: Faults) -> Duration {
     const CALLS: u32 = 20;
     let network = MemoryNetwork::new(1);
@@ -82,13 +84,13 @@ async fn medium_body_uses_the_lane_only_when_the_path_is_fast() {
         // The congestion window grows first.
         join_all((0..8).map(|_| call())).await;
         let last = call();
-        // A request on the lane is sent at once.
+        // A request on the lane is sent immediately.
         assert_eq!(last.is_sent(), uses_lane, "{length} bytes, {path:?}");
         assert_eq!(last.await.result.unwrap().len(), length);
     }
 }
 
-/// Their replies are more than the lane holds.
+/// The replies exceed the lane's capacity.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn thousand_medium_replies_arrive_when_they_are_ready_at_the_same_moment() {

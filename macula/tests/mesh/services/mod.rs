@@ -31,7 +31,7 @@ const AT_ONCE: Duration = Duration::from_millis(100);
 /// Returns its arguments, once a permit is available.
 struct Echo {
     paused: AtomicBool,
-    /// Calls end when there is a permit.
+    /// Each call waits for a permit before it completes.
     may_end: Semaphore,
 }
 
@@ -195,7 +195,7 @@ async fn service_that_is_not_advertised_is_not_found_but_answers_calls() {
     for round in 1..3 {
         server.set_advertised("a", true).unwrap();
         until(&client, AT_ONCE, "it is found", found).await;
-        // Setting the same value again changes nothing.
+        // Setting the same value again is a no-op.
         let told = version(&server);
         server.set_advertised("a", true).unwrap();
         assert_eq!((version(&server), told), (2 * round, 2 * round));
@@ -218,7 +218,7 @@ async fn paused_service_refuses_before_anything_runs() {
     assert_eq!((refused.executed(), refused), (Executed::No, RpcError::Draining));
     echo.paused.store(false, Ordering::SeqCst);
     assert_eq!(ask(&client, &server, 10).await.unwrap(), "hello");
-    // A panic in the check refuses this call only.
+    // A panic in the check rejects this call only.
     let refused = ask(&client, &server, 11).await.unwrap_err();
     assert_eq!((refused.executed(), refused), (Executed::No, RpcError::Draining));
     assert_eq!(ask(&client, &server, 10).await.unwrap(), "hello");
@@ -246,7 +246,7 @@ async fn running_calls_continue_when_their_service_is_removed() {
     assert_eq!(call.await.unwrap().unwrap(), "hello");
 }
 
-/// Takes time to drop, and uses its node meanwhile.
+/// A handler whose `Drop` is slow and uses its node.
 struct Clinging(Mesh);
 
 impl Handler for Clinging {

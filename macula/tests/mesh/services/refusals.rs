@@ -1,4 +1,4 @@
-//! Calls that a handler refuses before or after admission.
+//! Calls that a handler rejects before or after admission.
 
 use std::sync::Mutex;
 
@@ -6,7 +6,7 @@ use macula::rpc::{MAX_DENIED_BYTES, Phase};
 
 use super::*;
 
-/// Refuses each call with the same fault, before or after admission.
+/// Rejects each call with the same error, before or after admission.
 struct Strict {
     fault: Mutex<HandlerError>,
     at_the_door: AtomicBool,

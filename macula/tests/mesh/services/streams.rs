@@ -1,4 +1,4 @@
-//! Calls with streams: items as results, streams of input, and both.
+//! Streaming calls: server streaming, client streaming and bidirectional.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -11,15 +11,15 @@ use tokio::runtime::Handle;
 
 use super::*;
 
-/// Sends as many items as the request says, of the length that it says.
+/// Sends items of the requested count and length.
 const SEND: u64 = 10;
-/// As `SEND`, and panics after the last one.
+/// Like `SEND`, but panics after the last item.
 const SEND_AND_PANIC: u64 = 11;
 /// Reads its input, and replies with the number and the length of its items.
 const RECEIVE: u64 = 12;
-/// Returns each item of its input.
+/// Echoes each item of its input.
 const ECHO: u64 = 13;
-/// Begins to send items, and then waits for ever.
+/// Starts sending items, and then hangs.
 const SILENT: u64 = 14;
 
 struct Streaming;
@@ -125,7 +125,7 @@ async fn open(
     Ok(call.take_items().unwrap())
 }
 
-/// Sends these items as input, unless the call ends before.
+/// Sends these items as input, unless the call ends first.
 fn input(items: usize, length: usize) -> Option<StartInput> {
     let send_all = async move |mut input: CallInput| {
         poll_fn(|cx| input.writer.poll_wanted(cx)).await?;
@@ -244,7 +244,7 @@ async fn readers_that_stand_still_do_not_stop_calls_or_other_streams() {
     for n in 0..300 {
         let mut reply = open(&client, &server, SEND, sizes(1000, 100_000), None).await.unwrap();
         if n % 3 == 0 {
-            // Their windows have grown.
+            // The flow-control windows have grown.
             for _ in 0..20 {
                 receive(&mut reply).await.unwrap();
             }
@@ -270,7 +270,7 @@ async fn dropped_streams_leave_nothing_behind() {
     let (server, client) = two(&network, Some(streaming_service())).await;
     let tasks = || Handle::current().metrics().num_alive_tasks();
     let tasks_before = tasks();
-    // Far more than a connection takes at once.
+    // Far more streams than a connection allows concurrently.
     for n in 0..10_000_u64 {
         let method = [SEND, ECHO, SILENT][n as usize % 3];
         let opening = open(&client, &server, method, sizes(20, 5000), input(20, 5000));

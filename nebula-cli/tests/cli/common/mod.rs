@@ -1,4 +1,4 @@
-//! A cluster of its own for each test, and the binary that looks at it.
+//! A separate cluster for each test, and the CLI binary that inspects it.
 
 pub(crate) mod runner;
 
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 const COOKIE: &str = "the cookie of the tests of the tool";
 
-/// A name that would change a terminal.
+/// A name that contains terminal control sequences.
 pub(crate) const FOR_TERMINALS: &str = "Ada\u{1b}[2J\u{202e}";
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -82,7 +82,7 @@ pub(crate) struct Message {
     pub(crate) text: String,
 }
 
-/// The only nodes of which the binary learns without a seed.
+/// The only nodes that the CLI discovers without a seed.
 pub(crate) struct TestCluster {
     pub(crate) node: Node,
     _voter: RunningVoter,
@@ -104,16 +104,16 @@ impl TestCluster {
         builder(&self.dir, name, &self.realm).start().await.unwrap()
     }
 
-    /// Starts a node that the others do not see.
+    /// Starts a hidden node.
     pub(crate) async fn start_hidden(&self) -> Node {
         builder(&self.dir, "tool", &self.realm).hidden(true).start().await.unwrap()
     }
 
-    /// The binary, which finds the cluster without a flag.
+    /// Returns a command for the CLI, which finds the cluster without any flag.
     pub(crate) fn nebula(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_nebula"));
         command.env("MACULA_RUNTIME_DIR", self.dir.path().join("run"));
-        // A context in use would name a real cluster.
+        // An active context would point to a real cluster.
         command.env("MACULA_CONFIG_DIR", self.dir.path()).env("MACULA_COOKIE", COOKIE);
         command.env_remove("MACULA_SEEDS").env_remove("NEBULA_REALM").env_remove("NEBULA_CONTEXT");
         command

@@ -1,4 +1,4 @@
-//! Answers like a runner of stored jobs, without a database.
+//! A mock runner of background jobs that needs no database.
 
 use std::sync::Mutex;
 
@@ -7,7 +7,7 @@ use nebula_jobs::JobId;
 use nebula_jobs::admin::{Change, Job, JobAdmin, JobCount, JobDetails, JobFilter};
 use serde_json::{from_value, json};
 
-/// Its jobs have all failed, and each change removes them.
+/// A runner whose jobs have all failed. Any change to a job removes it.
 struct Runner {
     ids: Mutex<Vec<JobId>>,
     error: &'static str,

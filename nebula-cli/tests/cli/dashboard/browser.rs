@@ -1,4 +1,4 @@
-//! A headless Chromium, which the WebDriver protocol controls.
+//! Headless Chromium, driven over WebDriver.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -10,17 +10,17 @@ use test_support::require;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The keys of WebDriver.
+/// WebDriver key codes.
 pub(crate) const TAB: &str = "\u{e004}";
 pub(crate) const ENTER: &str = "\u{e007}";
 pub(crate) const ESCAPE: &str = "\u{e00c}";
 pub(crate) const LEFT: &str = "\u{e012}";
 
-/// A program that ends with the test.
+/// A child process that is stopped when the test ends.
 pub(crate) struct Server(Child);
 
 impl Server {
-    /// Starts it, and returns what follows `mark` in its output.
+    /// Spawns the process, and returns what follows `mark` in its output.
     pub(crate) fn start(command: &mut Command, mark: &str) -> (Self, String) {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let output: [Box<dyn Read + Send>; 2] =
@@ -28,7 +28,7 @@ impl Server {
         let (sender, lines) = std::sync::mpsc::channel();
         for stream in output {
             let sender = sender.clone();
-            // The pipes are read to the end, so that the program never waits for them.
+            // Drain the pipes so that the process never blocks on them.
             std::thread::spawn(move || {
                 BufReader::new(stream).lines().map_while(Result::ok).for_each(|line| {
                     let _ = sender.send(line);
@@ -55,7 +55,7 @@ impl Drop for Server {
 /// A browser with one page.
 pub(crate) struct Browser {
     session: String,
-    /// Ends after the session.
+    /// Dropped after the session ends.
     _driver: Server,
 }
 
@@ -67,7 +67,7 @@ impl Browser {
         );
         let base = format!("http://127.0.0.1:{}/session", port.trim_end_matches('.'));
         let profile = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"];
-        // It asks nobody but the dashboard.
+        // The browser contacts only the dashboard.
         let quiet =
             ["--disable-background-networking", "--disable-component-update", "--disable-sync"];
         let args = [&profile[..], &quiet[..]].concat();
@@ -83,7 +83,7 @@ impl Browser {
         send(&format!("{}/url", self.session), &json!({ "url": url }));
     }
 
-    /// The value of a JavaScript expression.
+    /// Evaluates a JavaScript expression.
     pub(crate) fn get(&self, expression: &str) -> Value {
         let script = json!({ "script": format!("return {expression}"), "args": [] });
         send(&format!("{}/execute/sync", self.session), &script)
@@ -112,19 +112,19 @@ impl Browser {
         send(&format!("{}/actions", self.session), &json!({ "actions": [keyboard] }));
     }
 
-    /// Waits until the element of a CSS selector shows a text.
+    /// Waits until the element matching `selector` shows `text`.
     pub(crate) fn wait_for_text(&self, selector: &str, text: &str) {
         let (selector, text) = (json!(selector), json!(text));
         self.wait_for(&format!("document.querySelector({selector})?.innerText.includes({text})"));
     }
 
-    /// Waits until a CSS selector finds so many elements.
+    /// Waits until `selector` matches `count` elements.
     pub(crate) fn wait_for_count(&self, selector: &str, count: usize) {
         let selector = json!(selector);
         self.wait_for(&format!("document.querySelectorAll({selector}).length === {count}"));
     }
 
-    /// Clicks on the first element of a CSS selector that shows a text, as soon as there is one.
+    /// Clicks the first element that matches `selector` and shows `text`, as soon as one exists.
     pub(crate) fn click(&self, selector: &str, text: &str) {
         let (selector, text) = (json!(selector), json!(text));
         self.wait_for(&format!(

@@ -1,4 +1,4 @@
-//! Uses the dashboard in a browser: with a real cluster, and with a made-up one that fails.
+//! Browser tests of the dashboard, against a real cluster and a mock cluster with failures.
 
 mod browser;
 
@@ -7,9 +7,9 @@ use std::time::Duration;
 use self::browser::{Browser, ENTER, ESCAPE, LEFT, Server, TAB};
 use crate::common::{self, Message, TestCluster, UsersClient};
 
-/// The name of a node that would change the page if it became a part of it.
+/// A node name that would inject markup unless escaped.
 const MARKUP: &str = "<img/src=x/onerror=document.title=1>";
-/// The name of a service in `large_cluster.js`, which would change the page or its address.
+/// A service name in `large_cluster.js` that would corrupt the page or its URL unless escaped.
 const ODD_SERVICE: &str = "<img src=x>/#%?q=";
 const PHONE: u32 = 390;
 
@@ -47,7 +47,7 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
     });
     while !page.is_finished() {
         cluster.node.publish(message.clone()).await.unwrap();
-        // The figures of a method are those of the last minute.
+        // A method's statistics cover the last minute.
         users.find(1).await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -57,7 +57,7 @@ async fn dashboard_shows_the_cluster_in_a_browser() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Chromium and chromedriver"]
 async fn dashboard_shows_what_is_wrong_when_a_large_cluster_fails() {
-    // It serves only the files of the page.
+    // This cluster only serves the page's static files.
     let cluster = TestCluster::start(&format!("dashboard-large-{}", std::process::id())).await;
     let (_dashboard, url) = start_dashboard(&cluster);
     let page = tokio::task::spawn_blocking(move || {
@@ -80,7 +80,8 @@ fn start_dashboard(cluster: &TestCluster) -> (Server, String) {
     Server::start(&mut command, "the dashboard is at ")
 }
 
-/// No name has become markup, no other server was asked, and nothing needs scrolling to the side.
+/// Checks that no name was rendered as markup, no other server was contacted, and nothing overflows
+/// horizontally.
 fn check_page(browser: &Browser) {
     browser.wait_for_count("img", 0);
     browser.wait_for("document.title.endsWith('nebula')");
@@ -107,7 +108,7 @@ fn read_overview(browser: &Browser) {
     check_page(browser);
 }
 
-/// The keyboard finds a node, opens it, and goes back to the search and to the overview.
+/// Uses the keyboard to find a node, open it, and return to the search and the overview.
 fn use_keyboard(browser: &Browser) {
     browser.press("/db-1");
     browser.wait_for_text("h1", "db-1");
@@ -126,7 +127,7 @@ fn use_keyboard(browser: &Browser) {
     browser.press(ESCAPE);
     browser.wait_for_count("#map a", 2);
 
-    // A method that nobody has called is found too.
+    // Search also finds a method that has never been called.
     browser.press("/rename");
     browser.wait_for_text("#methods", "Users.rename");
     browser.press(ESCAPE);
@@ -157,7 +158,7 @@ fn follow_links(browser: &Browser) {
     check_page(browser);
 }
 
-/// It is the last step, since the nodes need some time for their first values.
+/// Runs last, since the nodes need some time to collect their first samples.
 fn read_history(browser: &Browser) {
     browser.press(ESCAPE);
     browser.wait_for(r"/^\d\d:\d\d$/.test(document.querySelector('#history .x')?.textContent)");
@@ -167,7 +168,7 @@ fn read_history(browser: &Browser) {
     browser.wait_for(r"/\d\d:\d\d:\d\d/.test(document.querySelector('figcaption').innerText)");
 }
 
-/// The stream has come, and the first answers have not.
+/// The stream has arrived, but the first responses have not.
 fn wait_for_slow_answers(browser: &Browser) {
     browser.wait_for_count("#map a", 300);
     browser.wait_for_text("#services", "Stock-1");
@@ -199,7 +200,7 @@ fn read_failures(browser: &Browser) {
     check_page(browser);
 }
 
-/// A row that has the focus and the selection moves to the top.
+/// A focused and selected row moves to the top.
 fn keep_place_during_changes(browser: &Browser) {
     browser.get("window.link = document.querySelector('#services tr:nth-child(50) a')");
     browser.get("link.focus(), getSelection().selectAllChildren(link)");
@@ -219,7 +220,7 @@ fn visit_what_has_failed(browser: &Browser) {
     browser.wait_for_text("#problems", "start a node");
     check_page(browser);
 
-    // A lost node is not asked.
+    // A lost node is not queried.
     browser.click("#nodes a", "node-2");
     browser.wait_for_text("#about", "machine-2");
     browser.wait_for_text("#about", ODD_SERVICE);

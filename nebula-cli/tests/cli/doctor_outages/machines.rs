@@ -1,4 +1,4 @@
-//! Processes on the machines of `tests/support/wide-network`, and the operator who looks at them.
+//! Processes on the machines of `tests/support/wide-network`, and the operator who inspects them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,14 +13,15 @@ const NEBULA: &str = env!("CARGO_BIN_EXE_nebula");
 const COOKIE: &str = "the cookie of the worst night";
 const SEED: &str = "10.99.0.1:9443";
 const RELAY: &str = "10.99.0.1:9444";
-/// The time in which `doctor` has to name a failure.
+/// The time within which `doctor` must report a failure.
 pub(crate) const MINUTE: Duration = Duration::from_secs(60);
 
 type EnvVars<'a> = &'a [(&'a str, &'a str)];
 
 pub(crate) struct Machines {
     dir: TempDir,
-    /// By a label, which is the name of the node unless `NAME` is set. Each with what starts it again.
+    /// Each process with its restart command, keyed by label. The label is the node name unless
+    /// `NAME` is set.
     processes: BTreeMap<String, (Child, Command)>,
 }
 
@@ -33,7 +34,7 @@ impl Machines {
         self.dir.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// A command with the variables of root's shell, which knows nothing about the cluster.
+    /// Returns a command with the environment of a root shell that has no cluster configuration.
     fn command(&self, machine: &str) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", machine]).env_clear();
@@ -43,7 +44,8 @@ impl Machines {
         command
     }
 
-    /// Starts a node as a system service does: with a runtime directory of its own, and the cookie in a variable.
+    /// Starts a node like a system service: with its own runtime directory, and the cluster secret
+    /// in an environment variable.
     fn start(&mut self, machine: &str, label: &str, program: &[&str], variables: EnvVars) {
         let mut command = self.command(machine);
         command.args(program).env("NAME", label).env("NEBULA_MACHINE", machine);
@@ -78,7 +80,7 @@ impl Machines {
         sh(&format!("kill -s {signal} {}", self.processes[label].0.id()));
     }
 
-    /// Ends a process with `KILL`, or in order with `TERM`.
+    /// Stops a process with `KILL`, or gracefully with `TERM`.
     pub(crate) fn end(&mut self, label: &str, signal: &str) {
         self.signal(label, signal);
         self.processes.get_mut(label).unwrap().0.wait().unwrap();
@@ -97,7 +99,8 @@ impl Machines {
         fs::read_to_string(self.log_file(label)).unwrap()
     }
 
-    /// Runs the tool on a machine, without a seed, a realm or a cookie. Returns its status and what it has printed.
+    /// Runs the CLI on a machine, without a seed, realm or cluster secret. Returns its exit status
+    /// and output.
     pub(crate) fn nebula(&self, machine: &str, args: &str) -> (i32, String) {
         let mut command = self.command(machine);
         let Output { status, stdout, stderr } =
@@ -105,7 +108,7 @@ impl Machines {
         (status.code().unwrap(), String::from_utf8([stdout, stderr].concat()).unwrap())
     }
 
-    /// Runs the tool once. Its output must have these [parts](has).
+    /// Runs the CLI once. Its output must contain these [parts](has).
     #[track_caller]
     pub(crate) fn expect(&self, args: &str, status: i32, expected: &[&str]) {
         let (ended, said) = self.nebula("r", args);
@@ -114,7 +117,7 @@ impl Machines {
         assert!(is_right, "status {ended}, or not {expected:?}\n{}", self.log("db-1"));
     }
 
-    /// Waits until `doctor` fails on a machine, and has these [parts](has).
+    /// Waits until `doctor` fails on a machine and its output contains these [parts](has).
     #[track_caller]
     pub(crate) fn expect_problem(&self, case: &str, machine: &str, expected: &[&str]) {
         self.wait_for_doctor(case, machine, MINUTE, |status, said| {
@@ -125,7 +128,7 @@ impl Machines {
         });
     }
 
-    /// Waits until `doctor` finds no problem, and so many nodes.
+    /// Waits until `doctor` reports no problem and the given number of nodes.
     #[track_caller]
     pub(crate) fn expect_health(&self, nodes: usize) {
         let expected = [&*format!("has {nodes} nodes"), "✓ voters: 3 of 3", "✓ services"];
@@ -163,7 +166,7 @@ impl Machines {
     }
 }
 
-/// Whether the text has each of these, in which `…` stands for any text.
+/// Returns whether `text` contains every pattern. In a pattern, `…` is a wildcard.
 pub(crate) fn has(text: &str, expected: &[&str]) -> bool {
     expected.iter().all(|parts| {
         parts.split('…').try_fold(text, |rest, part| Some(rest.split_once(part)?.1)).is_some()
@@ -174,7 +177,7 @@ pub(crate) fn sh(script: &str) {
     assert!(Command::new("bash").args(["-ec", script]).status().unwrap().success(), "{script}");
 }
 
-/// The program `faketime` would stand between the node and its signals.
+/// Returns the library to preload, since the `faketime` wrapper would intercept the node's signals.
 fn faketime_library() -> String {
     let asked = Command::new("faketime").args(["-m", "now", "printenv", "LD_PRELOAD"]).output();
     let Output { status, stdout, stderr } = asked.unwrap();

@@ -1,5 +1,5 @@
-//! One cluster of real processes on four machines gets one failure after the other. `doctor` has to name each within a
-//! minute, and its advice has to help.
+//! Injects a series of failures into one cluster of real processes on four machines. `doctor` must
+//! report each within a minute, and its advice must help.
 //!
 //! | machine | nodes |
 //! |---|---|
@@ -19,7 +19,8 @@ use test_support::{assert_rerun_passed, by_profile, require, rerun_args, wide_ne
 
 use self::machines::{MINUTE, Machines, has, sh};
 
-/// The test runs itself again: as the `operator` in the network, and there as each `node`.
+/// The test re-executes itself: as the `operator` inside the network, and from there as each
+/// `node`.
 const PART: &str = "OUTAGES_PART";
 const NODES: usize = 7;
 
@@ -96,7 +97,7 @@ fn lose_nodes(all: &mut Machines) {
     all.start_again("db-3");
     all.expect_health(NODES);
 
-    // Others still look for its old key at its address.
+    // Other nodes still expect the old key at this address.
     assert!(!all.log("db-2").contains("a peer was refused"), "{}", all.log("db-2"));
 
     all.signal("db-2", "STOP");
@@ -156,7 +157,7 @@ fn break_voters(all: &mut Machines, votes: &[String; 3]) {
     all.expect("voters recover", 2, &["db-1 would go on without db-2, db-3", "All locks are free"]);
     all.expect("voters recover --force", 0, &["db-1…leads"]);
     all.expect("lock backup --timeout 30 -- echo done", 0, &["done"]);
-    // What it has recovered is on its disk.
+    // The recovered state is persisted on disk.
     all.end("db-1", "KILL");
     ["db-1", "db-2", "db-3"].iter().for_each(|name| all.start_again(name));
     all.wait_for_doctor("new voters wait", "r", MINUTE, |_, said| {
@@ -166,7 +167,8 @@ fn break_voters(all: &mut Machines, votes: &[String; 3]) {
     all.expect_health(NODES);
 }
 
-/// Most of these are problems for a minute after they have ended, so that all of them are there at once.
+/// Most of these problems are still reported for a minute after they end, so all of them show up
+/// together.
 fn set_up_wrongly(all: &mut Machines) {
     let (runtime, seed) = ("MACULA_RUNTIME_DIR", "MACULA_SEEDS");
     let key = all.path("twin.key");

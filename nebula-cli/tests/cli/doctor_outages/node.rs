@@ -1,5 +1,6 @@
-//! The program of the nodes. `NAME` is its name, and `NODE__…` are its settings. `JOBS` has some of `users`, `orders`,
-//! `billing`, `calls` and `flood`. With a directory in `VOTES`, it is a voter.
+//! The program that each node runs. `NAME` is the node name, and `NODE__…` are its settings. `JOBS`
+//! lists any of `users`, `orders`, `billing`, `calls` and `flood`. If `VOTES` names a directory,
+//! the node is a Raft voter.
 
 use std::env;
 use std::time::Duration;
@@ -67,7 +68,7 @@ pub(crate) async fn run(name: String) -> nebula::Result<()> {
             }
             if jobs.contains("calls") {
                 let _ = UsersClient::new(&node).find().await;
-                // The voters have something to write.
+                // Make the voters write to disk.
                 if let Ok(Some(lock)) = node.lock(format!("{:x<120}", "mail")).try_now().await {
                     lock.release().await;
                 }

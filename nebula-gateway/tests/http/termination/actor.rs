@@ -1,4 +1,4 @@
-//! A service that goes as far as it is told, and ends there as it is told.
+//! A scripted service that runs to a given phase and terminates there in a given way.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(super) enum Act {
     Fail,
     Panic,
     Hang,
-    /// Sends items without an end.
+    /// Sends items endlessly.
     Flood,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct Record {
 #[derive(Clone, Default)]
 pub(super) struct Actor(Arc<watch::Sender<Record>>);
 
-/// Exists as long as a handler and its stream.
+/// A guard that lives as long as a handler and its stream.
 struct Run(Actor);
 
 impl Drop for Run {

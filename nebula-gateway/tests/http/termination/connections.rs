@@ -1,4 +1,4 @@
-//! The ends of calls that show only on a real connection: those of the client and of the HTTP server.
+//! Terminations that need a real connection: those caused by the client or the HTTP server.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -16,14 +16,15 @@ use tokio::time::{Instant, timeout};
 use super::actor::{Act, Actor, ITEMS, METHODS, PHASES, Phase};
 use crate::{post, read_all};
 
-/// Only a failure takes so long. It is less than the timeout of the methods, which would end them too.
+/// Only a failing test waits this long. Shorter than the methods' timeout, which would also end the
+/// calls.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug)]
 enum End {
     ClientCloses,
     ClientResets,
-    /// The grace period of the server is over.
+    /// The server's grace period expires.
     ServerStops,
     ServerIsDropped,
 }
@@ -86,7 +87,7 @@ async fn check(end: End, phase: Phase, version: &str, is_local: bool) {
     };
     timeout(PATIENCE, actor.until(|record| !record.is_running)).await.expect(&case);
     if let Some(mut client) = stays {
-        // The response is missing or cut, and never looks complete.
+        // The response is missing or truncated, and never looks complete.
         let (rest, is_closed) = read_all(&mut client).await;
         let looks_complete = if version == "1.0" { is_closed } else { rest.ends_with("0\r\n\r\n") };
         assert!(!looks_complete && !rest.contains("nebula-executed"), "{case}: {rest}");
@@ -118,7 +119,7 @@ async fn handler_ends_when_the_client_reads_nothing_for_a_minute() {
         let (at, _stop, _http) = start(if is_local { &server } else { &other }).await;
         let _client = send(at, "1.1", Phase::Sending, Act::Flood).await;
         actor.until(|record| record.has_reached_phase).await;
-        // The clock does not wait for the socket, so only the least time is certain.
+        // The paused clock does not wait for the socket, so only the lower bound is reliable.
         let began = Instant::now();
         let ended = actor.until(|record| !record.is_running);
         timeout(Duration::from_secs(1000), ended).await.unwrap();

@@ -1,4 +1,4 @@
-//! One-way calls, and calls to all nodes or to no node.
+//! Casts (fire-and-forget calls), and calls to all nodes or to no node.
 
 use nebula::call::CastCounts;
 use nebula::prelude::*;
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::discovery::fixture::{DiaryClient, Lines, MS, SECOND, Store, UsersClient, ZERO, user};
 
-/// Returns the numbers of one-way calls that began, were answered, and failed.
+/// Returns the number of casts that were started, were answered, and failed.
 fn counts(node: &Node) -> (u64, u64, u64) {
     let CastCounts { begun, answered, failed, .. } = node.cast_counts();
     (begun, answered, failed)
@@ -22,7 +22,7 @@ async fn pair(cluster: &mut Cluster) -> (TestNode, TestNode, Store) {
     (db, web, store)
 }
 
-/// Local and remote casts return at once, and the method runs to its end.
+/// Local and remote casts return immediately, and the method runs to completion.
 #[tokio::test(start_paused = true)]
 async fn cast_returns_before_the_method_ends() {
     let mut cluster = Cluster::new(1);
@@ -48,8 +48,8 @@ async fn cast_returns_before_the_method_ends() {
     assert_eq!(store.slow_calls(), (3, 3), "without any node");
 }
 
-/// A method's own error counts as an answer. A reply that comes too late or never counts as a
-/// failure. The caller receives neither.
+/// An application error counts as an answer. A late or missing reply counts as a failure. The
+/// caller receives neither.
 #[tokio::test(start_paused = true)]
 async fn casts_are_counted_as_begun_and_as_answered_or_failed() {
     let mut cluster = Cluster::new(1);
@@ -98,7 +98,7 @@ async fn cast_fails_when_the_method_cannot_begin() {
     assert_eq!((counts(&web), counts(&db).0), ((0, 0, 0), 1));
 }
 
-/// A cast that the own node has no room for goes to another node.
+/// A cast goes to another node if the local node is at capacity.
 #[tokio::test(start_paused = true)]
 async fn cast_goes_to_another_node_when_its_own_is_full() {
     let mut cluster = Cluster::new(1);
@@ -111,7 +111,7 @@ async fn cast_goes_to_another_node_when_its_own_is_full() {
     users.alone(1000).cast().await.unwrap();
     sleep(2 * SECOND).await;
     assert_eq!((store.slow_calls(), other.slow_calls()), ((1, 1), (1, 1)));
-    // The same holds with a selector, a closure or a policy; the target may be the own node.
+    // The same holds with a selector, a closure or a policy; the target may be the local node.
     for _ in 0..8 {
         users.slow(1).policy(Policy::RoundRobin).cast().await.unwrap();
     }
@@ -122,7 +122,7 @@ async fn cast_goes_to_another_node_when_its_own_is_full() {
     assert_eq!(counts(&db), (12, 12, 0));
 }
 
-/// A node that shuts down waits for its one-way calls, as for other background calls.
+/// Shutdown waits for the node's casts, as it does for other background calls.
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_casts() {
     let mut cluster = Cluster::new(1);

@@ -74,7 +74,7 @@ impl Store {
         Self(Arc::new(Shelf { name: name.to_owned(), ..Shelf::default() }))
     }
 
-    /// Returns the numbers of slow calls that have begun and that have ended.
+    /// Returns the number of slow calls that have started and that have finished.
     pub(crate) fn slow_calls(&self) -> (u32, u32) {
         (self.0.begun.load(SeqCst), self.0.ended.load(SeqCst))
     }

@@ -74,14 +74,14 @@ async fn instance_list_follows_services_and_nodes_that_start_and_stop() {
     assert!(late.cluster().instances("Users").is_empty(), "one that left");
 }
 
-/// Returns an instance of a node as other nodes know it.
+/// Returns a local instance as remote nodes see it.
 fn as_told(mut here: ServiceInstance) -> ServiceInstance {
     (here.status, here.local) = (None, false);
     here
 }
 
-/// DISC-5, META-1 to META-3, META-5: the metadata of an instance, on its own node and on others.
-/// The plugins and the configuration that META-1 and META-4 require are available from the handle.
+/// DISC-5, META-1 to META-3, META-5: the metadata of an instance, seen locally and remotely. The
+/// plugins and the configuration that META-1 and META-4 require are available from the handle.
 #[tokio::test(start_paused = true)]
 async fn instance_has_the_same_metadata_on_all_nodes() {
     let mut cluster = Cluster::new(1);
@@ -118,7 +118,7 @@ async fn instance_has_the_same_metadata_on_all_nodes() {
     );
     assert_eq!(&*status.reason, "start");
     assert!(status.since + SECOND >= before);
-    // Except for the status, the own node shows the same as other nodes.
+    // Except for the status, the local node reports the same as remote nodes.
     assert_eq!(as_told(here.clone()), there);
     assert_eq!(db.cluster().instances("Users"), [here]);
     service.pause("night").await.unwrap();
@@ -186,12 +186,12 @@ async fn wait_for_services_returns_when_all_are_served_or_at_its_timeout() {
     service.deactivate("move").await.unwrap();
     cluster.settle().await;
     assert!(web.wait_for_services(["Users"], ZERO).await.is_err());
-    // A service that only its own node may call counts as available on that node.
+    // A local-only service counts as available on its node.
     db.serve(Lines::default()).await.unwrap();
     db.wait_for_services(["Diary"], ZERO).await.unwrap();
 }
 
-/// A waiting caller receives an error at once when its node stops.
+/// A waiting caller receives an error immediately when its node stops.
 #[tokio::test(start_paused = true)]
 async fn wait_for_services_fails_when_its_own_node_stops() {
     let mut cluster = Cluster::new(1);

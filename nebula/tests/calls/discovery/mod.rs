@@ -1,5 +1,5 @@
-//! Service discovery, and calls that select a version, wait for no reply or go by name. The nodes
-//! are on an in-memory network in virtual time.
+//! Service discovery, version selection, casts and calls by name. The nodes are on an in-memory
+//! network in virtual time.
 
 mod casts;
 mod fixture;

@@ -26,8 +26,8 @@ async fn raw(node: &Node, method: &str, args: Value) -> Result<Value, CallError<
     node.call_raw("Users", method, args).await
 }
 
-/// Values, `None`, structs and a method's own error have the JSON form of serde, on the own node
-/// and on others.
+/// Values, `None`, structs and application errors use serde's JSON representation, both locally and
+/// remotely.
 #[tokio::test(start_paused = true)]
 async fn calls_by_name_have_arguments_and_results_in_json() {
     let mut cluster = Cluster::new(1);
@@ -47,7 +47,7 @@ async fn calls_by_name_have_arguments_and_results_in_json() {
         assert_eq!(found, Some(user(id, "Ada")));
     }
     assert_eq!(store.users(), 2);
-    // A service of the own node only can be called there.
+    // A local-only service can be called on its own node.
     db.serve(Lines::default()).await.unwrap();
     cluster.settle().await;
     assert_eq!(db.call_raw("Diary", "write", json!(["x"])).await.unwrap(), json!(1));
@@ -134,7 +134,7 @@ async fn call_by_name_ends_at_its_timeout() {
     }
 }
 
-/// The own node is preferred, then any node with room. A selector or an identity narrows the
+/// The local node is preferred, then any node with capacity. A selector or a node id narrows the
 /// choice.
 #[tokio::test(start_paused = true)]
 async fn call_by_name_prefers_its_own_node_unless_it_is_full_or_not_selected() {
@@ -167,8 +167,8 @@ async fn call_by_name_prefers_its_own_node_unless_it_is_full_or_not_selected() {
     assert_eq!(holding.await.unwrap().unwrap(), json!(1));
 
     cluster.kill(&node);
-    // No node has noticed the crash yet. A caller that knows that the method is idempotent
-    // continues with the next node.
+    // No node has detected the crash yet. A caller that knows that the method is idempotent fails
+    // over to the next node.
     for _ in 0..6 {
         let known = web.call_raw("Users", "find", json!([1])).timeout(30 * SECOND).await;
         assert_eq!(known.unwrap(), Value::Null);
@@ -187,7 +187,7 @@ async fn call_by_name_prefers_its_own_node_unless_it_is_full_or_not_selected() {
     assert!(stopped.to_string().contains("has been shut down"), "{stopped}");
 }
 
-/// Refuses `put`, and increments arguments that are a single number.
+/// Rejects `put`, and increments arguments that are a single number.
 struct ReadOnly;
 
 impl Plugin for ReadOnly {
@@ -204,7 +204,7 @@ impl Plugin for ReadOnly {
     }
 }
 
-/// Plugins see the typed arguments, and can refuse calls by name like any other call.
+/// Plugins see the typed arguments, and can reject calls by name like any other call.
 #[tokio::test(start_paused = true)]
 async fn plugins_apply_to_calls_by_name() {
     let mut cluster = Cluster::new(1);
@@ -235,7 +235,7 @@ trait Served {
     async fn book(&self, amount: u32) -> u64;
 }
 
-/// Notes on which node it runs, and never ends.
+/// Records which node runs the call, and never returns.
 struct Books(&'static str, Arc<Mutex<Vec<&'static str>>>);
 
 impl Served for Books {
@@ -245,7 +245,8 @@ impl Served for Books {
     }
 }
 
-/// Only the served method decides whether it may run twice, not another method with the same name.
+/// Only the served method determines whether a call is idempotent, not another method with the same
+/// name.
 #[tokio::test(start_paused = true)]
 async fn call_by_name_is_not_retried_when_only_another_contract_is_idempotent() {
     let mut cluster = Cluster::new(1);
@@ -272,7 +273,7 @@ async fn call_by_name_is_not_retried_when_only_another_contract_is_idempotent() 
     assert_eq!((lost.executed(), run.lock().unwrap().len()), (Executed::Unknown, 1));
 }
 
-/// A service on the calling node without room for a second call.
+/// A service on the calling node that has no capacity for a second call.
 struct Full;
 
 impl Known for Full {

@@ -60,8 +60,8 @@ async fn invalid_service_version_is_logged_as_a_warning() {
     assert!(told[0].contains("WARN") && told[0].contains("version=1.2"), "{told:?}");
 }
 
-/// Every kind of call goes only to services with the required version, on the own node and on
-/// others. The error contains a reason for each other node.
+/// Every kind of call goes only to services with the required version, whether local or remote. The
+/// error gives a reason for each excluded node.
 #[tokio::test(start_paused = true)]
 async fn only_nodes_with_the_required_version_are_called() {
     let mut cluster = Cluster::new(1);
@@ -110,13 +110,13 @@ async fn only_nodes_with_the_required_version_are_called() {
             ("web", "does not serve it"),
         ]
     );
-    // A node that is selected by its identity must have the version as well.
+    // A node that is selected by its id must also match the version.
     let error = recent.whoami().to(old.id()).await.unwrap_err();
     assert!(format!("{error:#}").contains("old: serves version 1.1.9"), "{error:#}");
     drop((new, newer, odd, none));
 }
 
-/// The service of the own node must have the version as well. It is preferred if it has.
+/// The local service must also match the version, and is preferred if it does.
 #[tokio::test(start_paused = true)]
 async fn service_of_the_own_node_is_called_only_if_it_has_the_required_version() {
     let mut cluster = Cluster::new(1);
@@ -129,7 +129,7 @@ async fn service_of_the_own_node_is_called_only_if_it_has_the_required_version()
     let two = users.version("2").unwrap();
     assert_eq!(two.whoami().await.unwrap(), "there");
     assert_eq!(two.whoami().all().await.unwrap().ok().count(), 1);
-    // It is not called either if it is the only one left, or selected by its identity.
+    // The local service is not called even if it is the only one left, or is selected by node id.
     let error = two.whoami().to(here.id()).await.unwrap_err();
     let said = "here: serves version 1.0.0, and `^2` is required";
     assert!(format!("{error:#}").contains(said), "{error:#}");
@@ -139,7 +139,8 @@ async fn service_of_the_own_node_is_called_only_if_it_has_the_required_version()
     assert!(matches!(error, CallError::NoProvider(_)), "{error:?}");
     assert_eq!(two.count().why().askable(), 0);
 
-    // If it is full, the call goes only to other nodes with the version.
+    // If the local service is at capacity, the call goes only to other nodes that match the
+    // version.
     let busy = users.version("1").unwrap();
     let holding = busy.clone();
     let holding = tokio::spawn(async move { holding.alone(5000).await });

@@ -1,5 +1,5 @@
-//! Concurrency limits of services: the same limits apply to calls from the own node, from other
-//! nodes and without a node. The case ids are those of nebula/tests/docs/conformance/nebula.md.
+//! Concurrency limits of services: the same limits apply to local calls, remote calls and calls
+//! without a node. The case ids refer to nebula/tests/docs/conformance/nebula.md.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -35,7 +35,7 @@ pub enum Fails {
 
 #[derive(Clone)]
 struct ShopHandler {
-    /// Bodies end when they receive a permit from it.
+    /// Each handler waits for a permit from this semaphore before it returns.
     leave: Arc<Semaphore>,
     inside: watch::Sender<usize>,
     most: Arc<AtomicUsize>,
@@ -52,7 +52,7 @@ impl ShopHandler {
         }
     }
 
-    /// Returns the number of bodies that began before this one.
+    /// Returns the number of handlers that started before this one.
     async fn work(&self) -> usize {
         let before = self.began.fetch_add(1, SeqCst);
         self.inside.send_modify(|inside| *inside += 1);
@@ -102,12 +102,12 @@ impl Shop for ShopHandler {
     }
 }
 
-/// Lets a spawned call run until it waits.
+/// Lets a spawned call run until it is pending.
 async fn settle() {
     tokio::time::sleep(Duration::from_millis(20)).await;
 }
 
-/// Starts the service and returns its clients: on its own node, and on another one.
+/// Starts the service, and returns a local and a remote client for it.
 async fn clients(site: &Site, handler: &ShopHandler) -> ([Node; 2], [ShopClient; 2]) {
     let server = site.node("shop").serve(handler.clone()).start().await.unwrap();
     let other = site.client().await;
@@ -172,7 +172,7 @@ async fn service_limit_holds_for_all_its_methods_together() {
 async fn queue_of_length_zero_refuses_at_once() {
     let (site, handler) = (Site::new(), ShopHandler::new());
     let (_nodes, clients) = clients(&site, &handler).await;
-    // The method has a limit of four, and the service one of two.
+    // The method's limit is four, and the service's limit is two.
     let first = clients.clone().map(|shop| tokio::spawn(async move { shop.now_or_never().await }));
     handler.until_inside(2).await;
     for shop in &clients {
@@ -220,7 +220,7 @@ async fn failed_calls_free_their_places() {
         async move { shop.read().await }
     });
     handler.until_inside(1).await;
-    // One of two places is taken; the other one must be free again after each call.
+    // One of the two slots is taken; the other must be released after each call.
     for shop in clients.iter().cycle().take(8) {
         let panicked = shop.fails(Fails::Panics).await.unwrap_err();
         assert!(matches!(panicked, CallError::Panicked { .. }), "{panicked:?}");

@@ -32,7 +32,7 @@ mod ours {
     }
 }
 
-/// Has another argument, another version, and one method less.
+/// Has a different argument, a different version, and one method fewer.
 mod theirs {
     use super::*;
 

@@ -146,7 +146,7 @@ impl Strict for Worker {
     }
 }
 
-/// One worker, with clients without a node, on its node and on another one.
+/// One worker with three clients: without a node, local and remote.
 struct Shop {
     worker: Worker,
     clients: BTreeMap<&'static str, WorksClient>,
@@ -284,7 +284,7 @@ async fn context_cannot_extend_the_deadline_after_its_call_has_ended() {
         assert!(!cx.remaining().is_zero(), "{way}");
         assert_eq!(cx.extend(ms(100)), Err(ExtendError::Over), "{way}");
     }
-    // The same holds for the context of a call whose caller has left.
+    // The same holds for the context of a call that its caller has cancelled.
     *shop.worker.0.steps.lock().unwrap() = vec![(1, 60_000)];
     for (way, client) in &shop.clients {
         assert!(tokio::time::timeout(ms(100), client.work()).await.is_err());
@@ -320,7 +320,7 @@ async fn nested_call_stays_within_the_deadline_of_the_outer_call() {
         let result = WorksClient::local(outer).stretch(ms(1)).await;
         assert!(matches!(result, Err(CallError::Deadline(_)) | Ok(())), "{result:?}");
         assert!(start.elapsed() < ms(110), "{way}: {:?}", start.elapsed());
-        // 50 of the 100 ms were its own.
+        // The nested call's own timeout takes 50 of the outer call's 100 ms.
         let granted = shop.worker.granted()[0].unwrap();
         assert!(granted <= ms(50) && granted > ms(40), "{way}: {granted:?}");
     }
@@ -347,7 +347,7 @@ impl Row {
         Self { workers, nodes, client: WorksClient::new(&client), network: site.network }
     }
 
-    /// `a` replies at once, `b` hangs, and `c` extends its deadline and replies after 800 ms.
+    /// `a` replies immediately, `b` hangs, and `c` extends its deadline and replies after 800 ms.
     async fn uneven() -> Self {
         let steps: [&[Step]; 3] = [&[], &[(0, 60_000)], &[(200, 200); 4]];
         let workers = ["a", "b", "c"].into_iter().zip(steps);

@@ -1,4 +1,4 @@
-//! Ten thousand calls to handlers that panic, never end, or return far too much.
+//! Ten thousand calls to handlers that panic, hang, or return oversized replies.
 
 use std::panic;
 use std::time::Duration;
@@ -33,7 +33,7 @@ struct PitHandler;
 
 impl Pit for PitHandler {
     async fn falls(&self, number: usize) -> usize {
-        // Half of them panic at once, half of them later.
+        // Half of the calls panic immediately, and half after a delay.
         if number.is_multiple_of(2) {
             sleep(MS).await;
         }
@@ -55,7 +55,7 @@ impl Pit for PitHandler {
     }
 }
 
-/// Hides the messages of these panics, which are intended.
+/// Suppresses the messages of these intentional panics.
 fn hush() {
     let hook = panic::take_hook();
     panic::set_hook(Box::new(move |info| {

@@ -129,7 +129,7 @@ async fn call_made_while_joining_waits_until_the_node_has_joined() {
     let site = Site::new();
     let handler = TestHandler::new("db", Behavior::Answer);
     let _db = site.serve("db", &handler).await;
-    // The network is so slow that no other node is known yet when the start returns.
+    // The network is so slow that no other node is known yet when `start` returns.
     site.network.delay(Duration::from_millis(200));
     let client = site.node("client").join_timeout(Duration::ZERO).start().await.unwrap();
     assert!(!client.mesh().joining().borrow().joined);

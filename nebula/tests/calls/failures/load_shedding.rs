@@ -1,5 +1,5 @@
-//! Calls that cannot finish in time are refused at once, whether they come from the own node, from
-//! other nodes or without a node.
+//! Load shedding: calls that cannot finish in time are rejected immediately, whether they are
+//! local, remote or made without a node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -74,7 +74,7 @@ async fn queue_refuses_calls_that_cannot_finish_in_time() {
                 Err(other) => panic!("{other:#}"),
             }
         }
-        // A fourth call would end at its deadline if nothing delayed it.
+        // A fourth call would finish exactly at its deadline if nothing delayed it.
         assert_eq!((done, sent_away), (3, 97));
         assert_eq!(miller.0.load(SeqCst), 19);
         assert!(mill.grind().await.is_ok());
@@ -90,7 +90,7 @@ async fn queue_accepts_calls_that_can_extend_their_deadline() {
             answer.unwrap();
         }
     }
-    // The last of these calls arrives while all four places are taken, and runs after 100 ms.
+    // The last of these calls arrives while all four slots are taken, and runs after 100 ms.
     let calls = [0, 200, 400, 600, 700].map(|after| async move {
         sleep(after * MS).await;
         mill.extends().await

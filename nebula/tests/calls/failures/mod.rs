@@ -1,6 +1,6 @@
-//! Failure scenarios of a cluster, on nodes inside this process: real QUIC and TLS over an
-//! in-memory network with a paused clock. A deadline costs no time, and no result depends on the
-//! load of the machine.
+//! Cluster failure scenarios on in-process nodes: real QUIC and TLS over an in-memory network with
+//! a paused clock. Waiting for a deadline takes no real time, and no result depends on machine
+//! load.
 
 mod fixture;
 mod scripted_service;

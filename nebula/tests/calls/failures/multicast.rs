@@ -50,7 +50,7 @@ async fn first_success_wins_and_other_calls_are_cancelled() {
     let reply = row.desk.write().stragglers(Stragglers::Cancel).first().await.unwrap();
     assert_eq!((reply.value.as_str(), &*reply.node.name), ("c", "c"));
     assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
-    // Calls that have begun are stopped, and no call begins later.
+    // Calls in flight are cancelled, and no call starts later.
     row.until("ended", |count| count.began == count.ended + count.dropped).await;
     assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
     tokio::time::sleep(LIMIT).await;

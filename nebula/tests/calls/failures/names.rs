@@ -43,7 +43,7 @@ async fn two_live_nodes_with_one_name_have_one_vote() {
     names.sort_unstable();
     assert_eq!((votes.required(), names), (2, vec!["db", "web"]));
 
-    // A fan-out is no vote: it reaches both nodes.
+    // A fan-out is not a vote: it reaches both nodes.
     assert_eq!(desk.write().all().await.unwrap().len(), 3);
 }
 
@@ -102,7 +102,7 @@ async fn control_characters_are_escaped_in_errors_and_refused_in_node_names() {
         let told = r"`Rude.speak`: the method panicked on rude: \u{1b}]0;owned\u{7}\nnebula: all is well; mend";
         assert!(shown.starts_with(told), "{shown:?}");
     }
-    // The mesh itself refuses such a name, so no record of a node contains it.
+    // The mesh itself rejects such a name, so no node record contains it.
     let name = "db\u{1b}[2J\r\nroot@prod";
     let network = site.network.clone();
     let cookie = macula::identity::Cookie::new(b"any").unwrap();

@@ -1,4 +1,4 @@
-//! Nodes that are full, and nodes that are about to stop.
+//! Nodes that are at capacity, and nodes that are shutting down.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::failures::scripted_service::{Behavior, DeskClient, Refused, TestHandl
 
 type Answer = Result<String, CallError<Refused>>;
 
-/// Takes the only place of the method and the only place in its queue.
+/// Fills the method's only concurrency slot and its only queue slot.
 async fn fill(desk: &DeskClient, node: &nebula::Node) -> [JoinHandle<Answer>; 2] {
     let held = [(); 2].map(|()| {
         let (desk, node) = (desk.clone(), node.id());
@@ -122,7 +122,7 @@ async fn draining_node_refuses_calls_and_they_go_to_another_node() {
     }
     assert_eq!((old.count().began, new.count().began), (1, 16));
 
-    // By now all nodes know the new state, and the shutdown waits for the running calls.
+    // By now all nodes know the new state, and the shutdown waits for the calls in flight.
     let known = desk.write().to(a.id()).await.unwrap_err();
     assert!(known.to_string().contains("shutting down)"), "{known}");
     assert!(!leaving.is_finished());

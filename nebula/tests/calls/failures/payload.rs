@@ -12,8 +12,8 @@ use crate::failures::scripted_service::{Behavior, DeskClient, TestHandler};
 const SMALL: usize = 64 << 10;
 const LARGE: usize = 4 << 20;
 
-/// A server and a client with these limits, and a running call that ends only if the connection
-/// survives.
+/// A server and a client with these limits, and a call in flight that completes only if the
+/// connection survives.
 struct Pair {
     server: Node,
     handler: TestHandler,
@@ -73,7 +73,7 @@ impl Pair {
         self.survives(limit).await;
     }
 
-    /// Checks that the running call continues and that a body within the limit passes.
+    /// Checks that the call in flight continues and that a body within the limit is accepted.
     async fn survives(self, limit: usize) {
         self.handler.set_behavior(Behavior::Answer);
         assert!(self.under_way.await.unwrap(), "the connection was lost");

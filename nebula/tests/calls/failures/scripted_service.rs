@@ -47,12 +47,12 @@ pub(crate) enum Behavior {
     Wait,
 }
 
-/// The numbers of calls by how far they got.
+/// Call counts, by the stage that each call reached.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Count {
     pub(crate) began: usize,
     pub(crate) ended: usize,
-    /// Dropped before they ended.
+    /// Calls dropped before they completed.
     pub(crate) dropped: usize,
     /// Contexts that were cancelled.
     pub(crate) cancelled: usize,

@@ -1,4 +1,4 @@
-//! Calls whose results are no longer needed.
+//! Stragglers: calls whose results are no longer needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -74,7 +74,7 @@ impl TestHandler {
         running.1 = true;
     }
 
-    /// Returns how many calls began, ended and were dropped since the last time.
+    /// Returns and resets the counts of started, completed and dropped calls.
     fn count(&self) -> (usize, usize, usize) {
         let Inner { began, ended, dropped, .. } = &*self.0;
         (began.swap(0, SeqCst), ended.swap(0, SeqCst), dropped.swap(0, SeqCst))
@@ -180,7 +180,8 @@ async fn most_specific_straggler_setting_wins() {
 
 #[tokio::test(start_paused = true)]
 async fn pending_requests_are_sent_after_a_fan_out_was_decided() {
-    // The node answers its own call before any request has left it, several times.
+    // The local call completes before any remote request has been sent. This is repeated several
+    // times.
     let row = Row::of([Duration::ZERO; 3]).await;
     for node in &row.nodes {
         let usual = UsualClient::new(node);
@@ -234,14 +235,14 @@ async fn stragglers_end_at_their_deadline() {
 async fn shutdown_waits_for_stragglers_until_the_grace_period_ends() {
     for (slow, ends) in [(SECOND, true), (60 * SECOND, false)] {
         let row = Row::of([Duration::ZERO, slow, slow]).await;
-        // One of the slow services is that of the node itself.
+        // One of the slow services is local.
         let node = row.nodes[1].clone();
         let call = UsualClient::new(&node);
         call.write().timeout(100 * SECOND).first().await.unwrap();
         sleep(SECOND / 2).await;
         let start = Instant::now();
         assert_eq!(node.shutdown().await.is_ok(), ends);
-        // The goodbyes take some time.
+        // Leaving the cluster takes some time.
         let most = if ends { 2 * SECOND } else { 5 * SECOND };
         assert!(start.elapsed() < most, "{:?}", start.elapsed());
         sleep(SECOND).await;

@@ -1,5 +1,5 @@
-//! The ends of calls in unusual moments of a handler, its caller or its node: local and remote
-//! calls end alike, and never later than they should.
+//! Call termination in edge cases of a handler, its caller or its node. Local and remote calls
+//! terminate the same way, and never late.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -300,8 +300,8 @@ async fn call_that_is_cancelled_before_it_was_sent_did_not_run() {
     assert_eq!((cut.executed(), handler.count().began), (Executed::No, 0), "{cut:#}");
 }
 
-/// This test runs in real time. The server must stop a handler by its own clock when a partition
-/// has cut off the caller.
+/// This test runs in real time. The server must cancel a handler by its own clock when the caller
+/// is partitioned from it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn handler_that_uses_up_its_tokio_budget_is_stopped_at_its_deadline() {
     let (site, body) = (Site::new(), OddHandler::default());
@@ -316,7 +316,7 @@ async fn handler_that_uses_up_its_tokio_budget_is_stopped_at_its_deadline() {
     timeout(PATIENCE, began).await.unwrap();
     site.network.partition(server.local_addr(), client.local_addr());
     call.await.unwrap().unwrap_err();
-    // The connection must still be open, since its end would stop the handler as well.
+    // The connection must still be open, since closing it would also cancel the handler.
     let stopped = async {
         while !body.0.stopped.load(SeqCst) {
             assert!(server.mesh().peer(&client.id()).connected, "it outlived its connection");
@@ -377,7 +377,8 @@ async fn call_of_a_blocking_method_ends_at_its_deadline_although_the_method_runs
         let (site, body) = (Site::new(), OddHandler::default());
         let [server, client] = two(&site, &body).await;
         let odd = OddClient::new(if here { &server } else { &client });
-        // The call ends although the body cannot be stopped and runs until it is released.
+        // The call times out although the handler cannot be cancelled and runs until it is
+        // released.
         let error = odd.blocks().await.unwrap_err();
         assert!(matches!(error, CallError::Deadline(_)), "here: {here}, {error:?}");
         assert!(!body.0.released.swap(true, SeqCst));

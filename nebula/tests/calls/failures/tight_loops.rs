@@ -1,4 +1,4 @@
-//! Calls that are repeated without a pause.
+//! Calls made in a tight loop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};

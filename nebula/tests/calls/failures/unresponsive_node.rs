@@ -1,4 +1,4 @@
-//! Calls whose node falls silent.
+//! Calls to a node that becomes unresponsive.
 
 use std::time::Duration;
 

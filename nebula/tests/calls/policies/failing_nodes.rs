@@ -1,4 +1,4 @@
-//! Calls while a node fails them.
+//! Outlier detection: load balancing while one node fails its calls.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ struct Site {
     nodes: [Node; 2],
 }
 
-/// Starts a client and two nodes that serve.
+/// Starts a client and two providers.
 async fn site() -> Site {
     let mut cluster = Cluster::new();
     let web = cluster.builder("web").random_seed(5).start().await.unwrap();
@@ -31,8 +31,8 @@ async fn site() -> Site {
     Site { network: cluster.network, web, who, a: first, b: second, nodes: [a, b] }
 }
 
-/// Makes calls one after the other for `time`. Returns the names of the nodes that replied, and the
-/// number of failures.
+/// Makes sequential calls for `time`. Returns the names of the nodes that replied, and the number
+/// of failures.
 async fn calls(site: &Site, time: Duration, timeout: Duration) -> (Vec<String>, usize) {
     let (began, mut answers, mut slow) = (Instant::now(), Vec::new(), 0);
     while began.elapsed() < time {
@@ -52,7 +52,7 @@ async fn node_with_hanging_methods_is_avoided_after_two_failures_and_retried_lat
     let (answers, slow) = calls(&site, 19 * SECOND / 10, 100 * MS).await;
     assert_eq!((slow, counts(&answers).len()), (2, 1), "{answers:?}");
     assert!(!site.web.mesh().peer(&site.nodes[1].id()).suspect, "the node itself is there");
-    // One call tries the node after two seconds, and another one after four more.
+    // One call probes the node after two seconds, and another after four more.
     let (_, slow) = calls(&site, 5 * SECOND, 100 * MS).await;
     assert_eq!(slow, 2);
     site.b.hang(false);
@@ -84,7 +84,7 @@ async fn only_one_of_many_concurrent_calls_tries_an_outlier() {
 async fn partitioned_node_fails_at_most_two_calls_with_any_timeout_and_returns() {
     for timeout in [60 * MS, 300 * MS, 2 * SECOND] {
         let site = site().await;
-        // No packet passes between the two; for the other nodes it is alive.
+        // The client and the node are partitioned, but the other nodes still see the node as alive.
         site.network.partition(site.web.local_addr(), site.nodes[1].local_addr());
         let (answers, slow) = calls(&site, 20 * SECOND, timeout).await;
         assert!(slow <= 2, "{slow} slow calls with a timeout of {timeout:?}");
@@ -129,7 +129,7 @@ async fn fan_outs_and_hedged_calls_also_detect_an_outlier() {
 async fn refusals_and_cancellations_do_not_make_a_node_an_outlier() {
     let site = site().await;
     let [a, b] = &site.nodes;
-    // These calls are refused for lack of room.
+    // These calls are rejected because the node is at capacity.
     site.b.hang(true);
     let hold = || {
         let (who, id) = (site.who.clone(), b.id());
@@ -190,7 +190,7 @@ async fn outlier_is_called_when_the_other_node_is_full() {
 async fn hedged_call_with_one_target_is_retried_like_other_calls() {
     let site = site().await;
     let [_, b] = &site.nodes;
-    // The two nodes are cut off for a moment only, so membership keeps the node.
+    // The partition is brief, so membership keeps the node.
     site.network.partition(site.web.local_addr(), b.local_addr());
     let (who, id, began) = (site.who.clone(), b.id(), Instant::now());
     let call = tokio::spawn(async move { who.read().to(id).hedge().timeout(5 * SECOND).await });
@@ -199,7 +199,7 @@ async fn hedged_call_with_one_target_is_retried_like_other_calls() {
     assert_eq!(call.await.unwrap().unwrap(), "b");
     assert!(began.elapsed() >= 2 * SECOND);
 
-    // A full node refuses at once, and is not called again.
+    // A node at capacity rejects immediately, and is not called again.
     site.b.hang(true);
     let hold = || {
         let who = site.who.clone();
@@ -252,7 +252,7 @@ async fn outlier_is_called_again_although_its_first_probe_call_still_runs() {
         mixed.hang().to(b.id()).timeout(100 * MS).await.unwrap_err();
     }
     sleep(3 * SECOND).await;
-    // The node may be tried again. This call tries it, and runs normally.
+    // The node is due for a probe. This call is the probe, and runs normally.
     let (client, id) = (mixed.clone(), b.id());
     let long = tokio::spawn(async move { client.hour().to(id).await });
     let answers = async |calls: usize| {
@@ -270,7 +270,7 @@ async fn outlier_is_called_again_although_its_first_probe_call_still_runs() {
     assert!(!long.is_finished());
 }
 
-/// The node itself moved the deadline of this call.
+/// The node itself extended the deadline of this call.
 #[tokio::test(start_paused = true)]
 async fn cancelled_call_with_an_extended_deadline_does_not_make_an_outlier() {
     let site = site().await;

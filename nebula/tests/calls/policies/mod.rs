@@ -1,5 +1,5 @@
-//! The order in which policies choose among the nodes that serve a method, on clusters inside this
-//! process.
+//! The order in which load-balancing policies choose among the providers of a method, on in-process
+//! clusters.
 
 mod failing_nodes;
 mod fixture;

@@ -1,4 +1,4 @@
-//! The choice of each policy among healthy nodes.
+//! How each policy chooses among healthy nodes.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ async fn least_loaded_avoids_busy_nodes_including_its_own() {
     let mut cluster = Cluster::new();
     let [(a, busy), (b, _), _c] = three(&mut cluster).await;
     busy.hang(true);
-    // `a` has calls of its own and of another node; both count as its load.
+    // `a` has local and remote calls in flight; both count towards its load.
     let mut held = Vec::new();
     for node in [&a, &a, &b, &b] {
         let who = WhoClient::new(node);
@@ -156,7 +156,7 @@ async fn sticky_key_has_the_same_node_for_all_callers_until_it_is_gone() {
     let used: Vec<_> = before.values().cloned().collect();
     assert_eq!(counts(&used).len(), 3, "{before:?}");
 
-    // `c` is cut off from all nodes. At first its calls fail, and later it is removed.
+    // `c` is partitioned from all nodes. At first its calls fail, and later it is removed.
     for host in [1, 2, 4] {
         cluster.network.partition(Cluster::addr(3), Cluster::addr(host));
     }

@@ -18,7 +18,7 @@ fn reasons(why: &CandidateReport) -> Vec<(&str, &str)> {
     why.nodes().collect()
 }
 
-/// The first three nodes of the topology serve, the fourth calls.
+/// The first three nodes of the topology are providers, and the fourth is the caller.
 async fn shop() -> (Node, [Node; 3]) {
     let mut cluster = Cluster::new();
     let mut start = async |name: &str, tags: &[&str]| {
@@ -103,7 +103,7 @@ async fn available_and_configured_nodes_follow_the_most_specific_selector_of_a_c
     assert_eq!(told!(cached.put().on(named("db3"))), pair("db3@h3", "db3@h3"));
     assert_eq!(told!(shop.any().on(!tag("db"))), pair("", "web@h4"));
     assert_eq!(told!(shop.any().on(Selector::any())), pair(db, "db2@h2 db3@h3 self@h1 web@h4"));
-    // A call to one node by its identity.
+    // A call to one node by its id.
     assert_eq!(told!(shop.put().to(db2.id())), pair("db2@h2", "db2@h2"));
     assert_eq!(told!(shop.put().to(web.id())), pair("", "web@h4"));
     // A closure chooses among these nodes. It does not run here, and no node is configured for it.

@@ -1,4 +1,4 @@
-//! Reports of nodes, copies of events, and hidden nodes.
+//! Node reports, copies of events, and hidden nodes.
 
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ async fn report_of_a_node_has_its_calls_and_failures() {
         web.cluster().report(web.id()).await.unwrap().failed_calls,
         worker.cluster().report(web.id()).await.unwrap().failed_calls,
     ] {
-        // The newest is first. A method's own error is no failure.
+        // Newest first. An application error does not count as a failure.
         let names: Vec<_> = failures.iter().map(|failed| &*failed.method).collect();
         assert_eq!(names, ["nothing", "panic"]);
         assert!(failures[1].error.contains("on purpose"), "{failures:?}");

@@ -22,7 +22,7 @@ pub(crate) trait Shop {
     async fn any(&self) -> u8;
 }
 
-/// Serves all of it.
+/// Implements all methods.
 pub(crate) struct Counter;
 
 impl Shop for Counter {
@@ -39,7 +39,7 @@ impl Shop for Counter {
     }
 }
 
-/// Another shape of the same method.
+/// The same method with a different signature.
 pub(crate) mod other {
     use nebula::prelude::*;
 
@@ -51,7 +51,7 @@ pub(crate) mod other {
         async fn any(&self) -> u16;
     }
 
-    /// Serves all of it.
+    /// Implements all methods.
     pub(crate) struct Counter;
 
     impl Shop for Counter {

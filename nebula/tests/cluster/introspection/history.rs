@@ -1,4 +1,4 @@
-//! What nodes remember and do for operators, in virtual time.
+//! The history that nodes record, and operator actions, in virtual time.
 
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ async fn departure_is_remembered_when_the_only_node_that_saw_it_restarts() {
     let start = async || realm.node("web").identity(dir.path().join("key")).start().await.unwrap();
     let web = start().await;
     let db = realm.node("db").serve(Desk("db")).start().await.unwrap();
-    // Until it has been seen in a snapshot.
+    // Wait until the node has appeared in a snapshot.
     while web.mesh().incidents().iter().all(|incident| incident.subject != "db") {
         sleep(SECOND / 20).await;
     }

@@ -99,7 +99,7 @@ async fn runtime_sample_is_replaced_by_a_new_one_and_removed_by_an_invalid_one()
         share(&runtime);
         until("taken over", || tasks() == Some(wanted)).await;
     }
-    // NOD-11: the entry stays, and shows that an invalid sample came.
+    // NOD-11: the entry stays, and shows that an invalid sample arrived.
     bare.share_fact(Bytes::from_static(&[255; 64])).unwrap();
     until("dropped", || tasks().is_none()).await;
     let info = found().unwrap();

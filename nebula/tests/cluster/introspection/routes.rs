@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::fixture::*;
 
-/// Returns the next table, which must come within ten seconds.
+/// Returns the next table, which must arrive within ten seconds.
 async fn next(maps: &mut RoutesWatch) -> Option<Routes> {
     timeout(Duration::from_secs(10), maps.next()).await.expect("no map for ten seconds")
 }
@@ -106,7 +106,8 @@ async fn routes_watch_yields_the_current_table_and_each_change() {
     };
     assert_eq!(state(&before, "db2@h2"), Some(NodeState::Up));
 
-    // The node falls silent, which alone does not change the cluster, and is then declared dead.
+    // The node becomes unresponsive, which alone does not change membership, and is then declared
+    // dead.
     cluster.0.partition(web.local_addr(), db2.local_addr());
     let silent = |map: &Routes| state(map, "db2@h2") == Some(NodeState::Silent);
     let dead = |map: &Routes| state(map, "db2@h2") == Some(NodeState::Down);
@@ -117,7 +118,7 @@ async fn routes_watch_yields_the_current_table_and_each_change() {
     let map = wanted(&mut maps, dead).await;
     assert_eq!(put(&map), Some(RouteCell::Down));
     assert!(call.await.unwrap());
-    // It is shown as down also for methods without a selector.
+    // The node is also shown as down for methods without a selector.
     assert_eq!(map.cell("Shop", "any", "db2@h2"), Some(RouteCell::Down));
 
     // A new client alone does not yield a table either.

@@ -1,4 +1,4 @@
-//! Every name that an expansion might use has another meaning here.
+//! Shadows every name that an expansion might use.
 
 #![deny(warnings)]
 #![allow(dead_code, non_camel_case_types)]

@@ -32,7 +32,7 @@ enum OrderError {
     Call(#[from] CallError<StockError>),
 }
 
-/// Neither `Display` nor a status.
+/// Implements neither `Display` nor `IntoStatus`.
 #[derive(Debug)]
 struct Owner(&'static str);
 

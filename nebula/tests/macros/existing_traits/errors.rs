@@ -24,7 +24,7 @@ pub(super) fn cannot_save() -> SaveError {
     SaveError(io::Error::new(ErrorKind::StorageFull, "the disk is full"))
 }
 
-/// A foreign error that can be built from an I/O error, as that of sqlx.
+/// A third-party error that can be built from an I/O error, like that of sqlx.
 #[derive(Debug, thiserror::Error)]
 enum DriverError {
     #[error("no rows")]
@@ -185,7 +185,7 @@ async fn failed_call_is_found_in_each_error_type() {
     check(&FailsClient::new(&nodes.caller).with(nebula::Options::no_wait)).await;
 }
 
-/// Otherwise the caller would take "did not run" to be about the outer method.
+/// Otherwise the caller would read "did not run" as referring to the outer method.
 #[tokio::test(start_paused = true)]
 async fn failed_call_of_a_handler_is_the_methods_own_error() {
     let nodes = pair::<OpaqueClient>(Broken).await;

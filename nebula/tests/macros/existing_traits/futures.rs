@@ -1,4 +1,4 @@
-//! The remedies that the compiler names where a call is used as a future.
+//! The fixes that the compiler suggests when a call is used as a future.
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt as _, stream};

@@ -1,4 +1,4 @@
-//! What clients outside the cluster see of errors without serde.
+//! How errors without serde support appear to clients outside the cluster.
 
 use nebula::prelude::*;
 use nebula::{RemoteError, stream};

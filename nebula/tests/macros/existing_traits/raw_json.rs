@@ -1,4 +1,4 @@
-//! Types that speak to one format by a private name.
+//! Types that use a private name to get special treatment from one serde format.
 
 use nebula::codec::{Format, decode, encode};
 use nebula::prelude::*;
@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 
 use super::pair;
 
-/// It has no other representation as a `Value`.
+/// This JSON would not survive a round trip through `Value`.
 const JSON: &str = r#"{"b": 1, "a": 340282366920938463463374607431768211456}"#;
 
 #[derive(Debug, Deserialize, Serialize)]

@@ -33,7 +33,7 @@ async fn pending_handler_is_dropped_at_the_deadline() {
     let mut call = users.find(NEVER).timeout(ms(200)).into_future();
     let error = (&mut call).await.unwrap_err();
     assert_eq!(start.elapsed().as_millis() / 10, 20);
-    // The future of the call still exists, but its body does not.
+    // The call's future still exists, but the handler has been dropped.
     assert_eq!(store.0.dropped.load(SeqCst), 1);
     assert_eq!(error.executed(), Executed::Yes);
     let attempt = &error.attempts()[0];
@@ -134,7 +134,7 @@ async fn handler_and_its_context_are_cancelled_when_the_call_is_dropped() {
     let error = nested.await.unwrap_err();
     assert!(matches!(error, CallError::Cancelled(_)), "{error:?}");
     assert_eq!(other.0.dropped.load(SeqCst), 1);
-    // A call that would begin only now does not begin.
+    // A call that would start only now never starts.
     let late = helper.within(&cx).find(7).await.unwrap_err();
     assert_eq!(late.executed(), Executed::No);
 }

@@ -21,7 +21,7 @@ impl Whose for Plain {
     }
 }
 
-/// The user, as a plugin found out.
+/// The user, as identified by a plugin.
 struct User(String);
 
 /// The number of hooks that the call has passed.

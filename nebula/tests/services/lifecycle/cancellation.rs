@@ -15,8 +15,8 @@ use crate::fixture::{Notes, Site, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The place at which calls hang: nowhere, in a plugin before the method, in the method, or in the
-/// plugin after the method.
+/// Where calls hang: nowhere, in a plugin before the method, in the method, or in the plugin after
+/// the method.
 const NOWHERE: u8 = 0;
 const ABOVE: u8 = 1;
 const BODY: u8 = 2;
@@ -38,7 +38,7 @@ impl Way {
         }
     }
 
-    /// Returns a guard that notes its name when it is dropped.
+    /// Returns a guard that records its name when it is dropped.
     fn part(&self, name: &'static str) -> NoteOnDrop {
         NoteOnDrop(name, self.1.clone())
     }
@@ -99,8 +99,8 @@ fn call(node: &Node, by_name: bool, timeout: Duration) -> JoinHandle<bool> {
     })
 }
 
-/// The deadline and a dropped call both end the queueing, the plugin or the method. The `after`
-/// hook then sees no time left and no caller.
+/// An expired deadline and a dropped call both cancel the call in the queue, the plugin or the
+/// method. The `after` hook then sees no time left and no caller.
 #[tokio::test(start_paused = true)]
 async fn cancellation_ends_a_call_in_the_queue_in_plugins_and_in_the_method() {
     let mut site = Site::new();
@@ -137,7 +137,7 @@ async fn cancellation_ends_a_call_in_the_queue_in_plugins_and_in_the_method() {
             }
             sleep(SECOND).await;
             assert_eq!(noted(), parts, "{which}");
-            // The place of the call is free again.
+            // The call's slot has been released.
             place.store(NOWHERE, SeqCst);
             assert!(call(node, by_name, SECOND).await.unwrap(), "{which}");
             assert_eq!(noted(), ["ended otherwise", "the method", "the plugin"], "{which}");

@@ -1,4 +1,4 @@
-//! Calls that meet a service which changes meanwhile.
+//! Calls in flight while their service is changed.
 
 use std::borrow::Cow;
 use std::sync::{Arc, Mutex};
@@ -30,7 +30,7 @@ impl Turns for Gate {
     }
 }
 
-/// Notes the calls that it sees.
+/// Records the calls that it sees.
 struct Counts(Notes);
 
 impl Plugin for Counts {
@@ -46,7 +46,7 @@ impl Plugin for Counts {
     }
 }
 
-/// A queued call passes the plugins that exist when it begins, whether it is local or remote.
+/// A queued call goes through the plugins that exist when it starts, whether it is local or remote.
 #[tokio::test(start_paused = true)]
 async fn queued_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let mut site = Site::new();
@@ -76,7 +76,7 @@ async fn queued_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     assert!(notes.take().is_empty(), "a plugin that had gone saw a call");
 }
 
-/// Refuses each call once it has a permit.
+/// Rejects each call after acquiring a permit.
 struct Refuses(Arc<Semaphore>);
 
 impl Plugin for Refuses {
@@ -88,7 +88,7 @@ impl Plugin for Refuses {
     }
 }
 
-/// The same holds for a call that another node refused before it came to its own node.
+/// The same holds for a call that a remote node rejected before it was retried locally.
 #[tokio::test(start_paused = true)]
 async fn retried_call_does_not_pass_a_plugin_that_was_removed_meanwhile() {
     let mut site = Site::new();
@@ -150,7 +150,7 @@ impl Front for Asks {
     }
 }
 
-/// A hook that keeps the context has that of the call that it sees, also for nested calls.
+/// A hook that keeps the context gets the context of the call that it sees, even for nested calls.
 #[tokio::test(start_paused = true)]
 async fn plugin_hook_of_a_nested_call_has_the_context_of_the_inner_call() {
     let node = Site::new().node("server").await;
@@ -188,7 +188,7 @@ impl Plugin for Stuck {
     }
 }
 
-/// If only a plugin before the method has run, no error contains that the method ran.
+/// If only a plugin before the method has run, no error reports that the method ran.
 #[tokio::test(start_paused = true)]
 async fn failure_in_a_plugin_does_not_count_as_a_run_of_the_method() {
     for panics in [true, false] {

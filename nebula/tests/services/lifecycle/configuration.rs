@@ -130,7 +130,7 @@ async fn plugin_applies_its_new_configuration() {
     assert_eq!(service.config::<Store>().unwrap().path, "/tmp");
 }
 
-/// CFG-9, CFG-13: a refused configuration changes nothing, whichever plugin or service refuses it.
+/// CFG-9, CFG-13: a rejected configuration changes nothing, whichever plugin or service rejects it.
 #[tokio::test(start_paused = true)]
 async fn refused_configuration_changes_nothing() {
     let notes = Notes::default();
@@ -163,7 +163,7 @@ async fn refused_configuration_changes_nothing() {
     assert!(other.service("Sums").is_none());
 }
 
-/// RT-12: a configuration for a missing plugin is refused if the program sets it. A file may
+/// RT-12: a configuration for a missing plugin is rejected if the program sets it. A file may
 /// contain values for other services.
 #[tokio::test(start_paused = true)]
 async fn start_and_runtime_configuration_of_an_unknown_plugin_is_refused() {
@@ -259,7 +259,7 @@ async fn service_built_by_a_factory_sees_its_merged_and_updated_configuration() 
     assert_eq!(client.add(0.0, 0.0).await.unwrap(), 16.0);
     assert_eq!(client.divide(0.0, 0.0).await.unwrap_err().to_string(), "/srv");
     assert!(service.config_table().unwrap().contains_key("path"));
-    // The extension is kept during pauses and dropped by the stop.
+    // The extension is kept while the service is inactive, and dropped when it stops.
     service.deactivate("rest").await.unwrap();
     service.activate("go").await.unwrap();
     assert!(service.extensions().get::<u8>().is_some());

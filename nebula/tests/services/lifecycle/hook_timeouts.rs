@@ -1,5 +1,4 @@
-//! Hooks that are slow, hang or panic: each hook has its own time limit, and errors name the
-//! plugin.
+//! Hooks that are slow, hang or panic: each hook has its own timeout, and errors name the plugin.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -109,7 +108,7 @@ async fn failed_start_stops_all_started_plugins() {
     }
 }
 
-/// Each start has its own time limit.
+/// Each start hook has its own timeout.
 #[tokio::test(start_paused = true)]
 async fn each_start_hook_has_its_own_time_limit() {
     let node = Site::new().node("server").await;
@@ -151,8 +150,8 @@ async fn readiness_names_each_plugin_that_is_not_ready() {
     assert_eq!(said, [hangs, "panics: it panicked: oh", "waits: cold"]);
 }
 
-/// The grace periods of children come after the time of the stop hook. After a minute, the
-/// remaining children are told to stop at the same time.
+/// The children's grace periods start after the stop hook's time. After a minute, the remaining
+/// children are stopped concurrently.
 #[tokio::test(start_paused = true)]
 async fn children_keep_their_grace_periods_after_a_slow_stop_hook() {
     let node = Site::new().node("server").await;

@@ -1,5 +1,5 @@
-//! The life cycle of services, their plugins and their configuration, on nodes of an in-memory
-//! network in virtual time.
+//! The lifecycle of services, their plugins and their configuration, on an in-memory network in
+//! virtual time.
 
 mod call_extensions;
 mod cancellation;

@@ -49,7 +49,7 @@ fn part(says: &'static str) -> Part {
     Part { says, notes: Notes::default(), ends: Arc::new(Semaphore::new(0)) }
 }
 
-/// Notes the service names of the calls that pass it.
+/// Records the service name of each call that goes through the plugin.
 struct Names(Notes);
 
 impl Plugin for Names {
@@ -90,7 +90,7 @@ async fn noted(notes: &Notes, many: usize) -> Vec<String> {
 }
 
 /// Two services run on one node, and one of their names is also served on another node. Every kind
-/// of call reaches the named service, from its own node and from others.
+/// of call reaches the named service, both locally and remotely.
 #[tokio::test(start_paused = true)]
 async fn calls_of_every_kind_reach_the_service_that_the_client_names() {
     let mut site = Site::new();
@@ -147,7 +147,7 @@ async fn service_without_a_name_has_that_of_its_contract() {
     }
 }
 
-/// Each service has its own life cycle, limits, plugins and configuration.
+/// Each service has its own lifecycle, limits, plugins and configuration.
 #[tokio::test(start_paused = true)]
 async fn services_with_one_contract_are_independent() {
     let mut site = Site::new();
@@ -166,7 +166,7 @@ async fn services_with_one_contract_are_independent() {
         on(node, "b").note("z".into()).cast().await.unwrap();
         assert_eq!(noted(&notes, 5).await, ["a: x", "b/note", "b: y", "b/note", "b: z"]);
     }
-    // The only place of `b` is taken, but not that of `a`.
+    // The only slot of `b` is taken, but that of `a` is free.
     let waits = tokio::spawn({
         let client = on(&server, "b");
         async move { client.once().await.unwrap() }
@@ -195,7 +195,7 @@ async fn services_with_one_contract_are_independent() {
     assert_eq!(on(&server, "a").which().await.unwrap(), "a new one");
 }
 
-/// A call that the local service has no room for goes to a service with the same name on another
+/// If the local service is at capacity, the call goes to a service with the same name on another
 /// node.
 #[tokio::test(start_paused = true)]
 async fn call_refused_by_a_full_service_goes_to_one_of_the_same_name_elsewhere() {
@@ -231,7 +231,7 @@ async fn invalid_or_duplicate_service_name_is_refused() {
     assert!(node.cluster().services() == ["a"]);
 }
 
-/// Notes the service names of the calls that its node makes.
+/// Records the service name of each outgoing call.
 struct Outside(Notes);
 
 impl Interceptor for Outside {

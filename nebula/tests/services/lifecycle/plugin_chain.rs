@@ -9,7 +9,7 @@ use nebula::{Executed, Service};
 
 use crate::fixture::{Notes, Plain, Site, SumsClient, until};
 
-/// Notes the calls that it sees, under its name.
+/// Records the calls that it sees, under its name.
 struct Watcher(&'static str, Notes);
 
 impl Plugin for Watcher {
@@ -63,7 +63,7 @@ fn before(
     Before(name, hook)
 }
 
-/// Returns clients of the service on its own node and on another one. Both must behave alike.
+/// Returns a local and a remote client of the service. Both must behave the same.
 async fn both(service: impl Fn(Notes) -> Service) -> [(SumsClient, Notes); 2] {
     let mut site = Site::new();
     let (server, caller) = (site.node("server").await, site.node("caller").await);
@@ -147,7 +147,8 @@ async fn plugins_rewrite_arguments_and_replies() {
     }
 }
 
-/// CB-6, CB-19, REQ-11: a plugin that replies ends the chain, and the method does not run.
+/// CB-6, CB-19, REQ-11: a plugin that replies short-circuits the chain, and the method does not
+/// run.
 #[tokio::test(start_paused = true)]
 async fn plugin_can_reply_in_place_of_the_method() {
     for (client, notes) in both(|notes| {
@@ -175,8 +176,8 @@ async fn plugin_can_reply_in_place_of_the_method() {
     }
 }
 
-/// CALL-14, REQ-8: the error of a refused call proves that nothing ran. The error of a refused
-/// reply contains that the method ran.
+/// CALL-14, REQ-8: the error of a rejected call proves that nothing ran. The error of a rejected
+/// reply reports that the method ran.
 #[tokio::test(start_paused = true)]
 async fn plugin_refusal_tells_whether_the_method_ran() {
     for (client, notes) in both(|notes| {

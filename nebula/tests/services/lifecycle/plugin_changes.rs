@@ -118,7 +118,7 @@ async fn refused_plugin_operation_changes_nothing() {
     assert_eq!(client.add(-1.0, 2.0).await.unwrap(), 2.0);
 }
 
-/// RT-14: a running call keeps the plugins that it began with.
+/// RT-14: a call in flight keeps the plugins that it started with.
 #[tokio::test(start_paused = true)]
 async fn running_call_still_passes_a_plugin_that_is_removed_meanwhile() {
     struct Slow(Arc<AtomicU32>);
@@ -212,8 +212,8 @@ async fn plugin_can_refuse_calls_by_their_request_headers() {
     }
 }
 
-/// LC-27, LC-28, RT-5: plugins that are added together start with the lowest. One can be restarted
-/// alone. A failed stop hook does not prevent the stop of others.
+/// LC-27, LC-28, RT-5: plugins that are added together start bottom-up. Each can be restarted
+/// individually. A failed stop hook does not prevent the other plugins from stopping.
 #[tokio::test(start_paused = true)]
 async fn one_of_two_plugins_can_be_restarted_alone() {
     #[derive(Default)]

@@ -17,7 +17,7 @@ struct Rounding {
     decimals: u32,
 }
 
-/// Notes its configuration at the end of each call.
+/// Records its configuration at the end of each call.
 struct Round {
     notes: Notes,
     go: Arc<Semaphore>,
@@ -62,7 +62,7 @@ impl Plugin for Round {
     }
 }
 
-/// Running calls still pass a plugin that has been removed, with its last configuration.
+/// Calls in flight still go through a removed plugin, with its last configuration.
 #[tokio::test(start_paused = true)]
 async fn removed_plugin_keeps_its_configuration_for_running_calls() {
     let mut site = Site::new();
@@ -84,7 +84,7 @@ async fn removed_plugin_keeps_its_configuration_for_running_calls() {
         notes.take()
     };
     service.reconfigure("plugins.round.decimals = 3").await.unwrap();
-    // This replacement fails, so the configuration in force stays.
+    // This replacement fails, so the current configuration stays.
     service.replace_plugin(round(9, true)).await.unwrap_err();
     let under_way = call();
     begun().await;

@@ -1,4 +1,4 @@
-//! Calls that their first node refuses or does not answer.
+//! Calls that their first node rejects or does not answer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -48,7 +48,7 @@ impl Letters for Office {
     }
 }
 
-/// Refuses calls, in `before` or in `around`.
+/// Rejects calls, in `before` or in `around`.
 struct Closed(Arc<AtomicBool>);
 
 impl Plugin for Closed {
@@ -84,7 +84,7 @@ async fn call_of_a_spawned_method_goes_to_another_node_when_its_own_refuses() {
     }
 }
 
-/// Lets the method run, and refuses its reply.
+/// Lets the method run, and rejects its reply.
 struct DeniesReply;
 
 impl Plugin for DeniesReply {
@@ -128,7 +128,7 @@ trait Desk {
     async fn book(&self, seats: u32) -> String;
 }
 
-/// Its methods never return on a node that moves the service away.
+/// A handler whose methods never return on the node that the service is moving away from.
 struct Clerk {
     node: &'static str,
     moves: bool,
@@ -159,7 +159,7 @@ impl Desk for Clerk {
     }
 }
 
-/// Stops each method after 20 ms, as when its service moves to another node.
+/// Cancels each method after 20 ms, as when its service moves to another node.
 struct Moves;
 
 impl Plugin for Moves {

@@ -41,7 +41,7 @@ struct DeskHandler {
     asked: Arc<AtomicU32>,
     /// The results of a task that outlives its call.
     told: Notes,
-    /// Whether it never replies.
+    /// Whether the handler never replies.
     sleeps: bool,
 }
 
@@ -124,7 +124,7 @@ async fn pair(site: &mut Site, service: Service) -> [Node; 2] {
 }
 
 /// REQ-09: calls without a node, local calls and remote calls return the same headers. The last
-/// value of a key counts. An invalid header only fails in the handler.
+/// value set for a header wins. An invalid header causes an error only in the handler.
 #[tokio::test(start_paused = true)]
 async fn reply_headers_of_the_handler_reach_the_caller() {
     let clerk = DeskHandler { number: 3, ..DeskHandler::default() };
@@ -159,7 +159,7 @@ async fn reply_headers_of_the_handler_reach_the_caller() {
     }
 }
 
-/// Headers beyond the limits of number and length are refused; all others are sent.
+/// Headers beyond the count and length limits are rejected; all others are sent.
 #[tokio::test(start_paused = true)]
 async fn reply_headers_over_the_limits_are_refused() {
     let mut site = Site::new();
@@ -177,7 +177,7 @@ async fn reply_headers_over_the_limits_are_refused() {
     }
 }
 
-/// Sets a header in each of its hooks, and notes the headers that exist by then.
+/// Sets a header in each of its hooks, and records the headers set so far.
 struct Stamps(Notes);
 
 impl Stamps {
@@ -233,7 +233,7 @@ impl Plugin for Knows {
 }
 
 /// REQ-09: plugins can set reply headers in every hook, see the earlier ones, and overwrite them. A
-/// refused call returns no headers.
+/// rejected call returns no headers.
 #[tokio::test(start_paused = true)]
 async fn plugins_read_and_set_reply_headers() {
     let mut site = Site::new();
@@ -297,8 +297,8 @@ impl Plugin for Impatient {
     }
 }
 
-/// REQ-09: when a plugin replaces a method that takes too long, the headers of the method are
-/// dropped, also those that it sets later. Headers of plugins are returned, whenever they were set.
+/// REQ-09: when a plugin replies in place of a slow method, the method's headers are dropped,
+/// including those that it sets later. Plugin headers are returned, whenever they were set.
 #[tokio::test(start_paused = true)]
 async fn headers_of_a_cancelled_method_are_dropped() {
     let clerk = DeskHandler { sleeps: true, ..clerk(1) };
@@ -335,7 +335,7 @@ fn clerk(number: u32) -> DeskHandler {
     DeskHandler { number, ..DeskHandler::default() }
 }
 
-/// REQ-09: each of several replies has its own headers, also if the caller is one of the nodes.
+/// REQ-09: each reply of a fan-out has its own headers, even if the caller is one of the nodes.
 #[tokio::test(start_paused = true)]
 async fn each_reply_of_a_fan_out_has_its_own_headers() {
     let mut site = Site::new();
@@ -405,7 +405,7 @@ async fn retried_call_returns_the_headers_of_the_node_that_replied() {
     ));
 }
 
-/// REQ-09: a hedged call returns the headers of the reply that counts.
+/// REQ-09: a hedged call returns the headers of the winning reply.
 #[tokio::test(start_paused = true)]
 async fn hedged_call_returns_the_headers_of_the_winning_reply() {
     let mut site = Site::new();

@@ -16,7 +16,7 @@ use crate::fixture::{Notes, Plain, Site, SumsClient, until};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Notes its hooks. Its position is after the plugins that it names.
+/// Records its hook calls. It is ordered after the plugins that it names.
 struct Noted {
     name: &'static str,
     notes: Notes,
@@ -233,7 +233,7 @@ async fn failed_start_stops_started_plugins_and_is_retried_for_a_launched_servic
 }
 
 /// LC-20 to LC-23, and "only running, ready services are advertised": a service that is not ready
-/// is available to no node. A draining service refuses calls as not executed.
+/// is unavailable to all nodes. A draining service rejects calls as not executed.
 #[tokio::test(start_paused = true)]
 async fn service_that_is_not_ready_or_drains_is_unavailable() {
     let mut site = Site::new();
@@ -298,7 +298,7 @@ async fn pause_activation_and_stop_of_a_service_reach_other_nodes() {
     until("it is gone", || !offered()).await;
 }
 
-/// LC-2 and gotcha 20: a service given to the builder has the same life cycle.
+/// LC-2 and gotcha 20: a service given to the builder has the same lifecycle.
 #[tokio::test(start_paused = true)]
 async fn service_served_by_the_node_builder_can_be_paused_and_activated() {
     let mut site = Site::new();
@@ -323,8 +323,8 @@ fn builders_and_services_are_send_and_sync() {
     check::<ServiceHandle>();
 }
 
-/// A service takes calls as soon as its start has returned, in real time and with a plugin that has
-/// all hooks.
+/// A service accepts calls as soon as its start has returned. Runs in real time, with a plugin that
+/// has all hooks.
 #[tokio::test]
 async fn started_service_takes_calls_at_once() {
     struct Any(bool);
@@ -357,7 +357,7 @@ async fn started_service_takes_calls_at_once() {
 async fn singleton_stands_by_unless_it_is_deactivated() {
     let mut site = Site::new();
     let node = site.node("web").await;
-    // Without voters, it runs nowhere.
+    // Without Raft voters, the singleton runs nowhere.
     let service = node.serve(Service::new(Plain::new()).singleton()).await.unwrap();
     let paused = Service::new(Plain::new()).name("paused").singleton().paused();
     let paused = node.serve(paused).await.unwrap();
@@ -368,7 +368,7 @@ async fn singleton_stands_by_unless_it_is_deactivated() {
     assert!(!paused.stands_by() && !ordinary.stands_by());
     service.deactivate("maintenance").await.unwrap();
     until("it takes no part", || !service.stands_by()).await;
-    // It takes part again, but does not run at once.
+    // The singleton returns to standby, but does not run immediately.
     service.activate("done").await.unwrap_err();
     until("it takes part", || service.stands_by()).await;
 }

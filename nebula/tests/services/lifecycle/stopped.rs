@@ -51,8 +51,8 @@ impl Vault for Slow {
     }
 }
 
-/// A call that is queued when its service stops is refused as not executed. The next service of the
-/// same name must not run it.
+/// A call that is queued when its service stops is rejected as not executed. The next service of
+/// the same name must not run it.
 #[tokio::test(start_paused = true)]
 async fn queued_call_does_not_run_on_the_next_service() {
     let mut site = Site::new();
@@ -82,8 +82,8 @@ async fn queued_call_does_not_run_on_the_next_service() {
     assert_eq!(notes.take(), [""; 0]);
 }
 
-/// A stopped service is dropped although handles and clients still exist. Only calls that run
-/// beyond its grace period keep it.
+/// A stopped service is dropped although handles and clients still exist. Only calls that outlast
+/// its grace period keep it alive.
 #[tokio::test(start_paused = true)]
 async fn stopped_service_is_dropped_while_handles_and_clients_exist() {
     let mut site = Site::new();
@@ -116,7 +116,7 @@ async fn stopped_service_is_dropped_while_handles_and_clients_exist() {
     assert_eq!(error.executed(), Executed::No, "{error:?}");
 }
 
-/// Panics when it is dropped, without a message on the screen.
+/// Panics on drop, without printing a message.
 struct Bad<const KIND: u8>(Notes);
 
 impl<const KIND: u8> Drop for Bad<KIND> {

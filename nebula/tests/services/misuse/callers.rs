@@ -60,8 +60,8 @@ pub(crate) async fn call(
     }
 }
 
-/// Checks that a call either passed exactly the plugins that the service had at one moment during
-/// the call, or was refused and passed none.
+/// Checks that a call either went through exactly the plugins that the service had at some instant
+/// during the call, or was rejected and went through none.
 fn judge(
     world: &SharedRecords,
     name: &str,

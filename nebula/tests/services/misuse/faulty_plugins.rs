@@ -21,11 +21,11 @@ const TAKES: Duration = Duration::from_millis(20);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Behavior {
     Well,
-    /// It never starts.
+    /// Always fails to start.
     Fails,
-    /// It never starts, and panics.
+    /// Always panics on start.
     Panics,
-    /// It starts only the first time.
+    /// Starts only the first time.
     Once,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct SharedRecords(Arc<Mutex<Records>>);
 pub(crate) struct Records {
     /// The service of these plugins.
     pub(crate) service: Option<ServiceHandle>,
-    /// The lists of plugins that the service has had, one after the other.
+    /// The history of the service's plugin list.
     pub(crate) lists: Vec<Vec<String>>,
     /// The plugins that calls have passed, in order.
     pub(crate) passed: Vec<String>,
@@ -103,7 +103,7 @@ pub(crate) fn name(kind: u8) -> &'static str {
     ["p0", "p1", "p2", "p3", "p4", "p5", "p6", "p0"][usize::from(kind)]
 }
 
-/// Counts itself while it exists.
+/// A guard that is counted while it lives.
 struct Alive(SharedRecords);
 
 impl Alive {

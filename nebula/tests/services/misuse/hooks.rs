@@ -1,4 +1,4 @@
-//! Plugins that hang, panic or refuse do not affect other plugins or the service.
+//! Plugins that hang, panic or reject do not affect other plugins or the service.
 
 use std::borrow::Cow;
 use std::future::pending;
@@ -358,8 +358,8 @@ async fn duplicate_plugin_does_not_change_the_configuration() {
     assert_eq!(notes.take(), ["starts with 1"]);
 }
 
-/// If a call is refused here and retried on another node, changes that a plugin made to its
-/// arguments are not sent.
+/// If a call is rejected locally and retried on another node, a plugin's changes to its arguments
+/// are not sent.
 #[tokio::test(start_paused = true)]
 async fn retried_call_has_its_original_arguments() {
     struct Doubles;
@@ -381,7 +381,7 @@ async fn retried_call_has_its_original_arguments() {
             Err(Refusal::Overloaded { retry_after: SECOND })
         }
     }
-    /// Refuses later than `before`.
+    /// Rejects calls in `around`, which runs after `before`.
     struct Late;
     impl Plugin for Late {
         const HOOKS: Hooks = Hooks::AROUND;
@@ -431,7 +431,7 @@ impl Plugin for Tank {
     }
 }
 
-/// Refuses every change of its configuration.
+/// Rejects every change of its configuration.
 struct Stiff;
 
 impl Plugin for Stiff {

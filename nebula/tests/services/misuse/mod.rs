@@ -1,5 +1,6 @@
-//! Wrong use of services: operations in any order, with broken plugins, cancelled half-way, two at
-//! once, and on nodes that leave. The tests use virtual time and an in-memory network.
+//! Misuse of services: operations in any order, with broken plugins, cancelled midway, two running
+//! concurrently, and on nodes that are leaving. The tests use virtual time and an in-memory
+//! network.
 
 mod callers;
 mod faulty_plugins;

@@ -66,7 +66,7 @@ pub(crate) enum OpResult {
     Disordered,
     /// The configuration is invalid.
     Wrong,
-    /// A plugin does not start, or refuses its configuration.
+    /// A plugin fails to start, or rejects its configuration.
     Refused,
     /// The service has failed, or is still failed.
     Failed,
@@ -164,7 +164,7 @@ impl Model {
         self.items.iter().any(|item| item.kind == kind)
     }
 
-    /// Returns the size in force, or `None` if the configured one is invalid.
+    /// Returns the effective size, or `None` if the configured size is invalid.
     fn wanted(&self) -> Option<u32> {
         match self.size {
             None => Some(1),
@@ -218,7 +218,7 @@ impl Model {
         }
     }
 
-    /// Starts all plugins from the lowest on, until one fails.
+    /// Starts all plugins bottom-up, until one fails.
     pub(crate) fn attempt(&mut self) -> bool {
         let wanted = self.wanted();
         for at in (0..self.items.len()).rev() {

@@ -27,7 +27,7 @@ struct Starts {
     size: u32,
 }
 
-/// Takes its time to stop and to start.
+/// A plugin that is slow to stop and to start.
 #[derive(Default)]
 struct Slow(AtomicBool);
 
@@ -77,7 +77,7 @@ fn reconfigure(service: &ServiceHandle, said: &'static str) -> Asked {
 async fn is_refused(client: &SumsClient) {
     let refused = client.add(1.0, 2.0).no_wait().timeout(SECOND).await.unwrap_err();
     assert_eq!(refused.executed(), Executed::No);
-    // Remote calls are retried after random pauses, possibly until their deadline.
+    // Remote calls are retried with jittered backoff, possibly until their deadline.
     assert!(matches!(refused, CallError::NoProvider(_) | CallError::Deadline(_)), "{refused}");
 }
 
@@ -103,7 +103,7 @@ async fn no_call_runs_while_a_plugin_restarts() {
     both(true).await;
 
     for asked in [restart(&service), reconfigure(&service, "plugins.Slow.size = 2")] {
-        // The two operations run one after the other.
+        // The two operations run sequentially.
         sleep(TAKES / 2).await;
         both(false).await;
         sleep(TAKES).await;
@@ -133,7 +133,7 @@ async fn no_call_runs_while_a_plugin_restarts() {
     both(true).await;
 }
 
-/// Calls that are refused meanwhile go to another node.
+/// Calls that are rejected during the restart fail over to another node.
 #[tokio::test(start_paused = true)]
 async fn calls_go_to_another_node_while_a_plugin_restarts() {
     let mut site = Site::new();

@@ -1,6 +1,5 @@
-//! Compares a service with a model after random operations: one after the other, two at once, and
-//! cancelled half-way. The service is called from its own node and from another one, after each
-//! step and continuously.
+//! Model-based test of a service under random operations: sequential, two concurrent, and cancelled
+//! midway. The service is called locally and remotely, both after each step and continuously.
 
 use std::future::Future;
 use std::pin::pin;
@@ -23,7 +22,7 @@ use crate::misuse::model::{Model, Op, OpResult, Patch, Size};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The longest pause before a failed service is retried, plus a margin.
+/// The maximum backoff before a failed service is retried, plus a margin.
 const RETRIED: Duration = Duration::from_secs(70);
 
 /// The interval at which the readiness of plugins is polled, plus a margin.
@@ -185,7 +184,7 @@ fn is_superseded(result: &Result<bool, ServiceError>) -> bool {
 /// Returns whether the result of one of two concurrent operations is possible for it alone.
 fn agrees(op: &Op, other: &Op, result: &Result<bool, ServiceError>, expected: OpResult) -> bool {
     let supersedes = is_state(other) || matches!(other, Op::Stop);
-    // Both operations wait for the same end.
+    // Both operations wait for the same stop.
     let both_stop = matches!((op, other), (Op::Stop, Op::Stop)) && told(result) == OpResult::Done;
     both_stop || is_superseded(result) && is_state(op) && supersedes || told(result) == expected
 }
@@ -203,7 +202,7 @@ struct Case<'s> {
     fixture: &'s Fixture,
     service: ServiceHandle,
     world: SharedRecords,
-    /// The possible states. There are several only where the result is not determined.
+    /// The possible states. There are several only where the result is nondeterministic.
     models: Vec<Model>,
 }
 
@@ -250,7 +249,7 @@ impl Fixture {
         let (done, (), ()) =
             tokio::join!(managed, calls("near", &self.near), calls("far", &self.far));
         let mut seen = called.seen();
-        // The extension holds the service, and the service holds the extension.
+        // Break the reference cycle between the extension and the service.
         seen.service = None;
         prop_assert!(seen.wrong.is_empty(), "{:?}", seen.wrong);
         done
@@ -328,12 +327,13 @@ impl Case<'_> {
         self.check().await
     }
 
-    /// Checks that the service has one of the possible states, and takes calls if that state does.
+    /// Checks that the service is in one of the possible states, and accepts calls if that state
+    /// does.
     async fn check(&mut self) -> Result<(), TestCaseError> {
         let failed = self.models.iter().any(|model| model.failed);
         for mut model in self.models.clone() {
             if model.failed && model.admin == nebula::DesiredState::Active {
-                // The service is retried sooner or later.
+                // The service is eventually retried.
                 let before = self.models.iter().position(|other| *other == model);
                 if model.attempt()
                     && let Some(at) = before

@@ -161,7 +161,7 @@ async fn cancelled_start_completes_in_the_background() {
     }
 }
 
-/// A service that is created while its node leaves is refused, and nothing of it remains.
+/// A service that is created while its node is leaving is rejected, and leaves nothing behind.
 #[tokio::test(start_paused = true)]
 async fn service_does_not_start_on_a_node_that_leaves() {
     type Leaving = Pin<Box<dyn Future<Output = nebula::Result<()>> + Send>>;
@@ -213,7 +213,7 @@ async fn started_plugins_are_stopped_when_their_node_leaves() {
     }
 }
 
-/// A crash ends all tasks that the services of the node had started, without calling any hook.
+/// A crash aborts all tasks that the node's services had spawned, without calling any hook.
 #[tokio::test(start_paused = true)]
 async fn crash_ends_all_tasks_of_the_services_without_stop_hooks() {
     let mut cluster = Cluster::new(1);

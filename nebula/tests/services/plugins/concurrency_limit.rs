@@ -22,7 +22,8 @@ async fn begin(client: &SumsClient) -> tokio::task::JoinHandle<()> {
     call
 }
 
-/// Makes a call as soon as there is room, since a dropped remote call ends a little later.
+/// Makes a call as soon as there is capacity, since a dropped remote call is cancelled a little
+/// later.
 async fn passes(client: &SumsClient) {
     for _ in 0..1000 {
         if client.add(1.0, 2.0).await.is_ok() {
@@ -62,7 +63,7 @@ async fn method_can_have_its_own_concurrency_limit() {
     assert!(unknown.contains("there is no method `ad` in `Sums`: it has `add`, "), "{unknown}");
 }
 
-/// Refuses some calls and panics in others, below the limit.
+/// A plugin below the limiter that rejects some calls and panics in others.
 struct Below;
 
 #[plugin]

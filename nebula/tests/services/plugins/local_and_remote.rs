@@ -1,4 +1,4 @@
-//! A service with a caller on its own node and one on another node.
+//! A service with a local and a remote caller.
 
 use std::time::Duration;
 

@@ -122,7 +122,7 @@ async fn metrics_plugin_counts_calls_by_method_and_outcome() {
         let seconds = recorded.get("nebula_call_seconds Sums wait");
         assert!((seconds - 3.0 * times).abs() < 0.1, "{seconds}");
     }
-    // A call that another plugin refuses is counted, too.
+    // A call that another plugin rejects is counted, too.
     both.service.reconfigure("plugins.access.others = 'deny'").await.unwrap();
     both.far.add(1.0, 2.0).await.unwrap_err();
     assert_eq!(recorded.get("nebula_calls_total Sums add denied"), 1.0);

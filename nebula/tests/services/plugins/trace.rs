@@ -149,7 +149,7 @@ async fn tracing_plugin_records_the_outcome_of_each_call() {
                 ("divide", "failed", ""),
                 ("fail", "panicked", ""),
                 ("wait", "expired", "expired"),
-                // These are the event of the refusal, and the next span.
+                // These are the rejection event and the next span.
                 ("wait", "expired", "expired"),
                 ("wait", "cancelled", ""),
             ]

@@ -1,5 +1,5 @@
-//! The parts of a call with streams: handler, reader, source and caller. Each waits at the phase of
-//! its case, and then does what the end of the case says.
+//! The parts of a streaming call: handler, reader, source and caller. Each waits at the phase of
+//! its case, and then acts on the case's termination cause.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -20,15 +20,15 @@ pub(super) struct Case {
     pub(super) phase: Phase,
     pub(super) end: Cause,
     pub(super) is_spawned: bool,
-    /// Becomes true when the end is due.
+    /// Becomes true when the call is due to terminate.
     pub(super) go: watch::Receiver<bool>,
     /// The parts that have begun, and when they have ended.
     pub(super) parts: Mutex<BTreeMap<&'static str, Option<Instant>>>,
-    /// Whether the reader was told that it has all items.
+    /// Whether the reader saw a clean end of stream.
     pub(super) is_read_whole: Mutex<Option<bool>>,
 }
 
-/// Notes the end of a part when it is dropped.
+/// Records the end of a part when it is dropped.
 struct Part(Arc<Case>, &'static str);
 
 impl Drop for Part {
