@@ -1,5 +1,5 @@
 //! `-- all`: runs all benchmarks in the repository. Saves the output of each in `results/`, and
-//! merges their targets into one table in `docs/performance.md`.
+//! merges their targets into one table in `bench/targets.md`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -103,7 +103,7 @@ pub fn run(mut args: Args) -> Result<(), Failure> {
         }
     }
     if let Some(table) = table() {
-        let page = Path::new(HERE).join("../docs/performance.md");
+        let page = Path::new(HERE).join("targets.md");
         let text = std::fs::read_to_string(&page)?;
         std::fs::write(page, between(&text, "targets", &table)?)?;
     }
@@ -161,7 +161,7 @@ fn table() -> Option<String> {
             .extend(text.lines().find_map(|line| line.strip_prefix(MACHINE)).map(str::to_owned));
         let targets = target_rows(&text);
         if !targets.is_empty() {
-            let _ = writeln!(rows, "| **[{}](../bench/results/{}.md)** | | | |", one.title, one.id);
+            let _ = writeln!(rows, "| **[{}](results/{}.md)** | | | |", one.title, one.id);
         }
         targets.iter().for_each(|row| {
             let _ = writeln!(rows, "{row}");
@@ -181,7 +181,7 @@ fn target_rows(text: &str) -> Vec<&str> {
 /// Replaces the text between two markers.
 fn between(text: &str, name: &str, new: &str) -> Result<String, Failure> {
     let (begin, end) = (format!("<!-- {name}: begin -->"), format!("<!-- {name}: end -->"));
-    let missing = || format!("docs/performance.md lacks `{begin}` or `{end}`");
+    let missing = || format!("bench/targets.md lacks `{begin}` or `{end}`");
     let (head, rest) = text.split_once(&begin).ok_or_else(missing)?;
     let (_, tail) = rest.split_once(&end).ok_or_else(missing)?;
     Ok(format!("{head}{begin}\n{}\n{end}{tail}", new.trim()))
