@@ -7,7 +7,7 @@ use std::time::Duration;
 use macula::{IncidentKind, Mesh};
 use metrics::{Counter, Gauge, Unit, counter, describe_counter, describe_gauge, gauge};
 
-use crate::service::served::ServiceSlots;
+use crate::service::slot::ServiceSlots;
 
 /// An incident counts as a warning for this time after it has last happened.
 const RECENT: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use crate::bootstrap::gauges::PeriodicNodeMetrics;
 use crate::cluster::live::ClusterObserver;
 use crate::cluster::{Nodes, Runtime};
 use crate::diagnostics::HistoryRecorder;
-use crate::service::served::ServiceSlots;
+use crate::service::slot::ServiceSlots;
 
 /// Watches one node as long as it runs.
 pub(super) struct NodeMonitor {

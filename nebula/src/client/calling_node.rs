@@ -34,7 +34,8 @@ use crate::cluster::topology_cell::{DeclaredTopology, TopologyCell};
 use crate::context::Caller;
 use crate::contract::by_name::ContractRegistry;
 use crate::contract::policy::Policy;
-use crate::service::served::{ServedService, ServiceSlots};
+use crate::service::served::ServedService;
+use crate::service::slot::ServiceSlots;
 
 /// The state of a node that its calls share: the mesh, the known nodes, and the limits.
 pub(crate) struct CallingNode {

@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::client::attempt::RunningAttempt;
-use crate::client::attempt::encoding::{EncodedArgs, has_args, is_input_taken};
+use crate::client::attempt::encoded_args::{EncodedArgs, has_args, is_input_taken};
 use crate::client::attempt::failed::FailedAttempt;
 use crate::client::attempt::local::{LocalAttempt, LocalStart};
 use crate::client::attempt::remote::AttemptOptions;
@@ -25,9 +25,9 @@ use crate::client::call_spec::NodePicker;
 use crate::client::calling_node::{CallingNode, enter, in_runtime};
 use crate::client::candidates::order::CandidateOrder;
 use crate::client::candidates::{Candidates, NoCandidates, WaitUntil, cancelled};
+use crate::client::counters;
 use crate::client::error::CallError;
 use crate::client::error::attempt::{AttemptLog, Executed};
-use crate::client::observe;
 use crate::client::plan::{CallPlan, TargetFilter};
 use crate::client::strategy::retry::{FailoverMachine, RetryDecision, RetryFacts};
 use crate::cluster::choices::CallRandom;
@@ -315,7 +315,7 @@ impl CallDriver {
         self.hedge = None;
         self.starts_next = self.failover.hedge(&own_node.retries);
         if self.starts_next {
-            observe::count(observe::HEDGES, &own_node.name);
+            counters::count(counters::HEDGES, &own_node.name);
         }
         self.starts_next
     }
@@ -361,7 +361,7 @@ impl CallDriver {
         let remaining = plan.remaining();
         let step = failover.after_failure(failed, is_waiting, remaining, &own_node.retries, rng);
         if let Some(RetryDecision::TryNext | RetryDecision::StartOver { .. }) = step {
-            observe::count(observe::RETRIES, &own_node.name);
+            counters::count(counters::RETRIES, &own_node.name);
         }
         let next = match step {
             Some(RetryDecision::GiveUp) => {

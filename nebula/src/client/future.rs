@@ -23,7 +23,8 @@ use crate::cluster::topology_cell::DeclaredTopology;
 use crate::payload::method::{Error, Method, Value};
 use crate::payload::shape::ShapeOf as _;
 use crate::payload::values::{CallPayload, CallValues};
-use crate::service::served::{ServedService, ServedServiceRef};
+use crate::service::served::ServedService;
+use crate::service::slot::ServedServiceRef;
 
 /// The future of a [`Call`](crate::Call). Nothing happens before its first poll; dropping it cancels the call.
 /// It panics if it is polled after its end.

@@ -8,7 +8,8 @@ use nebula_util::fnv::method_id;
 use crate::client::error::attempt::Outcome;
 use crate::client::stored::StoredSignature;
 use crate::contract::{MethodInfo, ServiceInfo};
-use crate::service::served::{ServedService, ServedServiceRef, ServiceSlot};
+use crate::service::served::ServedService;
+use crate::service::slot::{ServedServiceRef, ServiceSlot};
 
 /// The method of a call, as far as the caller knows it.
 #[derive(Clone, Debug)]

@@ -14,6 +14,7 @@ pub(crate) mod call_spec;
 pub(crate) mod calling_node;
 pub(crate) mod candidates;
 pub(crate) mod cast;
+mod counters;
 pub(crate) mod declared;
 pub(crate) mod driver;
 pub(crate) mod error;

@@ -12,7 +12,8 @@ use crate::contract::limits::{CallTimeLimits, EXTENSIONS_DEFAULT, TIMEOUT_DEFAUL
 use crate::contract::policy::Policy;
 use crate::contract::{MethodInfo, ProviderWaitLimit, ServiceInfo};
 use crate::payload::types::TypesKey;
-use crate::service::served::{ServedService, ServiceSlot};
+use crate::service::served::ServedService;
+use crate::service::slot::ServiceSlot;
 
 /// The data that all calls of a handle share.
 #[derive(Clone, Debug)]

@@ -22,7 +22,7 @@ use nebula_supervisor::lifecycle::{ServiceState, ServiceStatus};
 use tokio::sync::watch;
 
 use crate::cluster::VersionRequirement;
-use crate::cluster::logic::conflict::MODULE_METADATA;
+use crate::cluster::logic::contract_conflict::MODULE_METADATA;
 use crate::contract::ServiceInfo;
 use crate::contract::method::SignatureKey;
 use crate::error::Error;

@@ -4,10 +4,14 @@
 //! load. A [`Selector`] chooses the nodes that a call may go to, and a [`Policy`](crate::Policy) puts them in
 //! order.
 
+pub(crate) mod call_history;
+pub(crate) mod callers;
 pub(crate) mod choices;
+mod cpu_quota;
 pub(crate) mod instances;
 pub(crate) mod live;
 pub(crate) mod logic;
+pub(crate) mod outlier_detector;
 pub(crate) mod routes;
 pub(crate) mod sample;
 pub(crate) mod topology_cell;
@@ -19,9 +23,10 @@ pub use macula_selector::{
 pub(crate) use macula_selector::{closest, short_name};
 
 pub use logic::conflict::TopologyConflict;
+pub use logic::names::{IntoSelector, NodeName, Tag};
 pub use logic::runtime::Runtime;
 pub use logic::snapshot::{NodeFacts, NodeInfo, Nodes, NodesIter};
-pub use logic::topology::{IntoSelector, NodeName, Tag, Topology, TopologyHash};
+pub use logic::topology::{Topology, TopologyHash};
 pub(crate) use logic::version::is_version;
 pub use logic::version::{BadVersion, VersionRequirement};
 pub use routes::{

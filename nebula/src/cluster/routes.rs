@@ -8,6 +8,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod build;
+mod json;
 mod render;
 
 use std::collections::BTreeSet;
@@ -224,7 +225,7 @@ impl Routes {
     /// `method`, `selector`, and `cells` in the order of the nodes), `nodes_left_out`,
     /// `methods_left_out`. `Serialize` gives the same structure.
     pub fn to_json(&self) -> String {
-        render::write(self)
+        json::write(self)
     }
 }
 

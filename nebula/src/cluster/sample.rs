@@ -7,21 +7,14 @@
 //! elsewhere, so it can be called in an async task. It never reads the list of processes. CPU usage
 //! is measured over at least 200 ms: calls in shorter intervals return the previous figure.
 
-use std::collections::VecDeque;
-use std::fs;
 use std::num::NonZero;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use macula::rpc::CallCounts;
-use macula::sync::Mutex;
-use macula::{Mesh, MethodCalls};
 use sysinfo::{CpuRefreshKind, MemoryRefreshKind, RefreshKind, System};
 use tokio::runtime::Handle;
-use tokio::time;
 
+use super::cpu_quota::CpuQuotaSampler;
 use super::logic::runtime::Runtime;
-use crate::contract::is_internal_service;
 
 /// Keeps the last measurement, with which the next one is compared.
 #[derive(Debug)]
@@ -154,144 +147,6 @@ fn resident(status: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-// Measures how much of its CPU quota a container uses.
-//
-// The system reports all processors of the machine to a container. Its CPU quota is in the files
-// of its control group, in one of two layouts (`cgroups(7)`).
-
-/// The control group of a container, as mounted inside it.
-const ROOT: &str = "/sys/fs/cgroup";
-
-/// Keeps the last measurement, with which the next one is compared.
-#[derive(Debug)]
-pub(super) struct CpuQuotaSampler {
-    root: PathBuf,
-    /// The time of the last measurement, the CPU time used until then, and the last result.
-    last: Option<(Instant, Duration, u16)>,
-}
-
-impl CpuQuotaSampler {
-    pub(super) fn new() -> Self {
-        Self { root: ROOT.into(), last: None }
-    }
-
-    /// The share of the quota that was used since the last measurement, at most 1000; `None`
-    /// without a quota.
-    pub(super) fn used_permille(&mut self, now: Instant) -> Option<u16> {
-        let (processors, used) = quota(&self.root)?;
-        let share = match self.last {
-            Some((then, was_used, _)) if now > then => {
-                let allowed = (now - then).as_secs_f64() * processors;
-                let share = used.saturating_sub(was_used).as_secs_f64() / allowed;
-                // The cast saturates, and converts NaN to 0.
-                ((share * 1000.0).round() as u16).min(1000)
-            }
-            Some((_, _, share)) => share,
-            None => 0,
-        };
-        self.last = Some((now, used, share));
-        Some(share)
-    }
-}
-
-/// Reads the quota as a number of processors, and the CPU time used so far.
-fn quota(root: &Path) -> Option<(f64, Duration)> {
-    let read = |path: &str| fs::read_to_string(root.join(path)).ok();
-    let number = |path: &str| read(path)?.trim().parse::<f64>().ok();
-    let (quota, period, used) = match read("cpu.max") {
-        Some(max) => {
-            let mut words = max.split_whitespace();
-            // `max` means no quota, and does not parse as a number.
-            let mut next = || words.next()?.parse::<f64>().ok();
-            let (quota, period) = (next()?, next()?);
-            let stat = read("cpu.stat")?;
-            let used = stat.lines().find_map(|line| line.strip_prefix("usage_usec "))?;
-            (quota, period, Duration::from_micros(used.trim().parse().ok()?))
-        }
-        None => {
-            let used = read("cpuacct/cpuacct.usage")?.trim().parse().ok()?;
-            let quota = number("cpu/cpu.cfs_quota_us")?;
-            (quota, number("cpu/cpu.cfs_period_us")?, Duration::from_nanos(used))
-        }
-    };
-    (quota > 0.0 && period > 0.0).then_some((quota / period, used))
-}
-
-/// The interval in which the counts of all methods are stored.
-const STORE_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The counts of all methods at earlier times, the oldest first: at most two, so that the oldest is 30 to 60 s old.
-#[derive(Debug, Default)]
-pub(crate) struct ServedCallHistory(Mutex<VecDeque<(time::Instant, Vec<MethodCalls>)>>);
-
-impl ServedCallHistory {
-    /// Returns the calls of the last 30 to 60 s by method, and how long that is.
-    pub(crate) fn recent(&self, mesh: &Mesh) -> (Duration, Vec<MethodCalls>) {
-        let mut calls = mesh.served_calls();
-        let stored = self.0.lock();
-        let Some((since, before)) = stored.front() else { return (Duration::ZERO, calls) };
-        // Both lists have the order of registration, and mostly the same methods.
-        let mut before = before.iter().peekable();
-        for method in &mut calls {
-            let is_same =
-                |one: &&MethodCalls| one.service == method.service && one.method == method.method;
-            let known = before.next_if(is_same).or_else(|| before.clone().find(is_same));
-            if let Some(known) = known {
-                method.counts = method.counts.since(&known.counts);
-            }
-        }
-        (since.elapsed(), calls)
-    }
-
-    fn store(&self, mesh: &Mesh, now: time::Instant) {
-        let mut stored = self.0.lock();
-        let is_due = |(last, _): &(time::Instant, _)| now.duration_since(*last) >= STORE_INTERVAL;
-        if stored.back().is_none_or(is_due) {
-            stored.push_back((now, mesh.served_calls()));
-            if stored.len() > 2 {
-                stored.pop_front();
-            }
-        }
-    }
-}
-
-/// Computes the figures about calls in the samples of this node.
-#[derive(Debug)]
-pub(super) struct CallFigureSampler {
-    before: CallCounts,
-    at: time::Instant,
-}
-
-impl CallFigureSampler {
-    pub(super) fn new() -> Self {
-        Self { before: CallCounts::default(), at: time::Instant::now() }
-    }
-
-    /// Adds the figures of the calls since the last sample.
-    pub(super) fn add_to(
-        &mut self,
-        sample: &mut Runtime,
-        mesh: &Mesh,
-        history: &ServedCallHistory,
-    ) {
-        let (counts, now) =
-            (mesh.all_served_calls(|service| !is_internal_service(service)), time::Instant::now());
-        let calls = match counts.ended < self.before.ended {
-            // A service was removed, and its calls are no longer counted.
-            true => CallCounts::default(),
-            false => counts.since(&self.before),
-        };
-        let seconds = now.duration_since(self.at).as_secs_f64().max(0.1);
-        // The cast saturates.
-        let per_second = |count: u64| (count as f64 / seconds).ceil() as u32;
-        sample.calls_per_second = per_second(calls.ended);
-        sample.failed_per_second = per_second(calls.failed);
-        (sample.latency_p50, sample.latency_p99) = (calls.percentile(50), calls.percentile(99));
-        (self.before, self.at) = (counts, now);
-        history.store(mesh, now);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -341,66 +196,6 @@ mod tests {
         assert_eq!(resident(status), Some(1760 * 1024));
         for other in ["", "VmRSS:", "VmRSS: x kB", "VmRSS: 5", "VmRSS: 18446744073709551615 kB"] {
             assert_eq!(resident(other), None, "{other}");
-        }
-    }
-
-    const SECOND: Duration = Duration::from_secs(1);
-
-    fn write(root: &Path, files: &[(&str, &str)]) {
-        for (path, content) in files {
-            let path = root.join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, content).unwrap();
-        }
-    }
-
-    #[test]
-    fn cpu_share_is_relative_to_the_quota() {
-        let start = Instant::now();
-        let layouts: [[&[(&str, &str)]; 2]; 2] = [
-            [
-                &[("cpu.max", "50000 100000\n"), ("cpu.stat", "usage_usec 1000000\nuser_usec 1\n")],
-                &[("cpu.stat", "usage_usec 1250000\n")],
-            ],
-            [
-                &[
-                    ("cpu/cpu.cfs_quota_us", "50000\n"),
-                    ("cpu/cpu.cfs_period_us", "100000\n"),
-                    ("cpuacct/cpuacct.usage", "1000000000\n"),
-                ],
-                &[("cpuacct/cpuacct.usage", "1250000000\n")],
-            ],
-        ];
-        for [first, second] in layouts {
-            let folder = tempfile::tempdir().unwrap();
-            write(folder.path(), first);
-            let mut quota = CpuQuotaSampler { root: folder.path().into(), last: None };
-            assert_eq!(quota.used_permille(start), Some(0));
-            write(folder.path(), second);
-            // 0.25 s of CPU time in one second, with a quota of half a processor.
-            assert_eq!(quota.used_permille(start + SECOND), Some(500));
-            assert_eq!(quota.used_permille(start + SECOND), Some(500));
-            assert_eq!(quota.used_permille(start + 2 * SECOND), Some(0));
-        }
-    }
-
-    #[test]
-    fn cpu_share_is_none_without_a_quota() {
-        let unlimited: [&[(&str, &str)]; 4] = [
-            &[],
-            &[("cpu.max", "max 100000\n"), ("cpu.stat", "usage_usec 1\n")],
-            &[("cpu.max", "50000 100000\n")],
-            &[
-                ("cpu/cpu.cfs_quota_us", "-1\n"),
-                ("cpu/cpu.cfs_period_us", "100000\n"),
-                ("cpuacct/cpuacct.usage", "1\n"),
-            ],
-        ];
-        for files in unlimited {
-            let folder = tempfile::tempdir().unwrap();
-            write(folder.path(), files);
-            let mut quota = CpuQuotaSampler { root: folder.path().into(), last: None };
-            assert_eq!(quota.used_permille(Instant::now()), None, "{files:?}");
         }
     }
 }

@@ -9,6 +9,7 @@ use macula::identity::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use super::contract::{NodeDiagnosticsClient, NodeReport};
+use super::drain;
 use super::service;
 use crate::client::error::CallError;
 use crate::cluster::NodeInfo;
@@ -125,7 +126,7 @@ pub(crate) async fn drain(
 ) -> Result<Vec<String>, CallError> {
     let within = within.min(MAX_DRAIN_TIME);
     if which == node.id() {
-        return Ok(service::drain(node, within).await);
+        return Ok(drain::drain(node, within).await);
     }
     let client = NodeDiagnosticsClient::new(node);
     client.drain(within).to(which).no_wait().timeout(within + CALL_TIME).await
@@ -133,7 +134,7 @@ pub(crate) async fn drain(
 
 pub(crate) async fn resume(node: &Node, which: NodeId) -> Result<Vec<String>, CallError> {
     if which == node.id() {
-        return Ok(service::resume(node).await);
+        return Ok(drain::resume(node).await);
     }
     NodeDiagnosticsClient::new(node).resume().to(which).no_wait().await
 }

@@ -11,7 +11,7 @@ use macula_macros::{api, service};
 use serde::{Deserialize, Serialize};
 
 use crate::client::calling_node::FailedCall;
-use crate::cluster::logic::conflict::ContractConflict;
+use crate::cluster::logic::contract_conflict::ContractConflict;
 use crate::keyed::ObjectsReport;
 use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;

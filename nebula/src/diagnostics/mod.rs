@@ -21,6 +21,8 @@
 
 pub(crate) mod ask;
 mod contract;
+mod departures_file;
+mod drain;
 #[cfg(feature = "json")]
 mod event_schema;
 #[cfg(feature = "json")]
@@ -32,7 +34,7 @@ mod service;
 pub use macula::{Incident, IncidentKind};
 
 pub use crate::client::calling_node::FailedCall;
-pub use crate::cluster::logic::conflict::ContractConflict;
+pub use crate::cluster::logic::contract_conflict::ContractConflict;
 pub use crate::contract::is_internal_service;
 pub use crate::node::history::ClusterHistory;
 pub use crate::node::history::departures::Departure;

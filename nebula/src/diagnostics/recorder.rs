@@ -1,24 +1,18 @@
 //! Keeps the history of a node up to date.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
 use macula::directory::{NodeStatus, View};
 use macula::{IncidentKind, Mesh};
-use nebula_codec::Format;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use super::NodeCell;
 use super::contract::NodeDiagnosticsClient;
+use super::departures_file::{departures_path, keep_departures, read_departures};
 use crate::cluster::{NodeInfo, Nodes, Runtime};
-use crate::codec;
 use crate::node::Node;
 use crate::node::history::NodeHistory;
 use crate::node::history::departures::Departure;
@@ -233,127 +227,6 @@ fn note_troubles(node: &Node) {
                 service.name(),
                 &failure.message,
             );
-        }
-    }
-}
-
-// Keeps the departures in a file beside the key of the node, so that they outlast a restart of all nodes that saw them.
-//
-// Format 1: the bytes `nebgone1`, then [`StoredDepartures`] in CBOR.
-
-const FORMAT: &[u8] = b"nebgone1";
-/// The longest file, in bytes.
-const MAX_BYTES: u64 = 4 << 20;
-/// The pause after each write.
-const PAUSE: Duration = Duration::from_secs(1);
-
-#[derive(Deserialize, Serialize)]
-struct StoredDepartures {
-    /// The time at which they had their ages.
-    written: SystemTime,
-    departures: Vec<Departure>,
-}
-
-/// The file of a node with this key file.
-pub(super) fn departures_path(key: &Path) -> PathBuf {
-    key.with_added_extension("departures")
-}
-
-/// Returns the departures with their ages at the time `now`. A node starts without them if they cannot be read.
-pub(super) fn read_departures(path: &Path, now: SystemTime) -> Vec<Departure> {
-    let mut bytes = Vec::new();
-    let stored =
-        match File::open(path).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut bytes)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Vec::new(),
-            Err(error) => Err(error.to_string()),
-            Ok(_) => decode_departures(&bytes),
-        };
-    match stored {
-        Ok(StoredDepartures { written, mut departures }) => {
-            let passed = now.duration_since(written).unwrap_or_default();
-            departures.iter_mut().for_each(|one| one.ago = one.ago.saturating_add(passed));
-            departures
-        }
-        Err(reason) => {
-            let path = path.display();
-            tracing::warn!(
-                target: "nebula::diagnostics::recorder",
-                %path,
-                reason,
-                "the list of lost nodes cannot be read, and begins anew"
-            );
-            Vec::new()
-        }
-    }
-}
-
-fn decode_departures(bytes: &[u8]) -> Result<StoredDepartures, String> {
-    let content = bytes.strip_prefix(FORMAT).ok_or("it was not written by this release")?;
-    codec::decode(content, Format::Cbor).map_err(|error| error.to_string())
-}
-
-fn write_departures(path: &Path, stored: &StoredDepartures) -> io::Result<()> {
-    if stored.departures.is_empty() {
-        return fs::remove_file(path);
-    }
-    let content = codec::encode(stored, Format::Cbor).map_err(io::Error::other)?;
-    let new = path.with_added_extension("new");
-    fs::write(&new, [FORMAT, &content].concat())?;
-    macula::disk::rename(&new, path)
-}
-
-/// Writes the file after each change, until the sender of `changes` is dropped.
-pub(super) async fn keep_departures(
-    path: PathBuf,
-    history: Arc<NodeHistory>,
-    mesh: Mesh,
-    mut changes: watch::Receiver<u64>,
-) {
-    while changes.changed().await.is_ok() {
-        let stored =
-            StoredDepartures { written: SystemTime::now(), departures: history.departures() };
-        let to = path.clone();
-        match spawn_blocking(move || write_departures(&to, &stored)).await {
-            // Not found: there is nothing to remove, or somebody has removed the whole directory.
-            Ok(Err(error)) if error.kind() != io::ErrorKind::NotFound && !mesh.is_draining() => {
-                let subject = path.display().to_string();
-                mesh.note_incident(IncidentKind::Storage, &subject, &error.to_string());
-                changes.mark_changed();
-            }
-            _ => {}
-        }
-        sleep(PAUSE).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/departures-1");
-
-    fn written() -> SystemTime {
-        SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_000_000)
-    }
-
-    #[test]
-    fn file_of_format_1_is_read_with_the_time_that_has_passed() {
-        let [lost] = &read_departures(Path::new(SAMPLE), written() + Duration::from_secs(60))[..]
-        else {
-            panic!("one departure");
-        };
-        assert_eq!((&*lost.name, &*lost.machine, lost.ago.as_secs()), ("db-3", "b", 65));
-        assert_eq!(lost.addr, Some(([10, 77, 0, 12], 9443).into()));
-        assert!(lost.services == ["Orders"] && lost.was_voter && lost.is_missed());
-    }
-
-    #[test]
-    fn file_that_is_cut_or_foreign_counts_as_empty() {
-        let (dir, sample) = (tempfile::tempdir().unwrap(), fs::read(SAMPLE).unwrap());
-        let path = dir.path().join("key.departures");
-        for content in (0..sample.len()).map(|end| &sample[..end]).chain([&b"nebgone2\xa0"[..]]) {
-            fs::write(&path, content).unwrap();
-            assert_eq!(read_departures(&path, written()), []);
         }
     }
 }

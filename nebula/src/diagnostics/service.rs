@@ -1,36 +1,32 @@
 //! Answers the questions of operators.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
 use futures_util::stream::{self, Stream};
-use futures_util::{FutureExt, StreamExt as _};
-use macula::IncidentKind;
 use macula::identity::NodeId;
-use nebula_supervisor::lifecycle::{DesiredState, ServiceState};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use nebula_supervisor::lifecycle::ServiceState;
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::contract::{
     MethodReport, NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
     ServiceReport, TappedEvent, TimedEvent,
 };
-use crate::contract::bridges::BRIDGE_METHOD;
+use super::drain::{drain, resume};
 use crate::contract::is_internal_service;
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ObjectList;
-use crate::lock::FencingToken;
 use crate::node::Node;
+use crate::node::history::ClusterHistory;
 use crate::node::history::figures::PastFigures;
-use crate::node::history::{ClusterHistory, DrainedService};
 use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::service::instance::ServiceHandle;
 use crate::shared::storage_error;
 
 /// The interval at which a stream of events looks for new types and whether the node stops, and a drain for its guards.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest reason for the state of a service, in bytes.
 const MAX_REASON: usize = 256;
 /// The number of objects that a report lists for each keyed service.
@@ -230,79 +226,4 @@ pub(super) fn report_objects(
     most: usize,
 ) -> Option<ObjectsReport> {
     Some(service.extensions().get::<ObjectList>()?.0.upgrade()?.report(key, most))
-}
-
-// Takes a node out of use while it runs, and puts it back.
-
-const DRAINED: &str = "an operator has drained the node";
-const RESUMED: &str = "an operator has resumed the node";
-
-/// Withdraws the services, and waits for their calls. Returns those that still have work after this time.
-pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
-    let history = node.history();
-    if !history.is_drained.swap(true, Ordering::Relaxed) {
-        tracing::info!(target: "nebula::diagnostics::service", "{DRAINED}");
-        node.mesh().note_incident(IncidentKind::Drained, node.name(), "");
-    }
-    let drained = {
-        let mut drained = history.drained.lock();
-        for service in offered_services(node) {
-            let status = service.status();
-            // What somebody else has stopped stays so when the node is resumed.
-            let is_wanted = status.admin == DesiredState::Active && !status.draining;
-            let is_singleton =
-                service.stands_by() || service.extensions().get::<FencingToken>().is_some();
-            let is_known = drained.iter().any(|known| known.name == service.name());
-            if (is_wanted || service.stands_by()) && !is_known {
-                drained.push(DrainedService { name: service.name().to_owned(), is_singleton });
-            }
-        }
-        drained.clone()
-    };
-    let withdraw = async |DrainedService { name, is_singleton }| {
-        let service = node.service(&name)?;
-        let has_ended = match is_singleton {
-            // Only then it gives its lock back.
-            true => matches!(timeout(within, service.deactivate(DRAINED)).await, Ok(Ok(()))),
-            false => service.drain(within).await.is_ok(),
-        };
-        (!has_ended).then_some(name)
-    };
-    let unguarded = async {
-        while Arc::strong_count(&history.drain_guards) > 1 {
-            sleep(LOOK_INTERVAL).await;
-        }
-    };
-    let (busy, unguarded) = tokio::join!(
-        join_all(drained.into_iter().map(withdraw).map(FutureExt::boxed)),
-        timeout(within, unguarded)
-    );
-    let bridge = unguarded.is_err().then(|| BRIDGE_METHOD.0.to_owned());
-    busy.into_iter().flatten().chain(bridge).collect()
-}
-
-/// Offers the services again that [`drain`] has withdrawn. Returns what has gone wrong.
-pub(super) async fn resume(node: &Node) -> Vec<String> {
-    let history = node.history();
-    if history.is_drained.swap(false, Ordering::Relaxed) {
-        tracing::info!(target: "nebula::diagnostics::service", "{RESUMED}");
-        node.mesh().note_incident(IncidentKind::Resumed, node.name(), "");
-    }
-    let drained = std::mem::take(&mut *history.drained.lock());
-    let offer = async |DrainedService { name, is_singleton }| {
-        let service: ServiceHandle = node.service(&name)?;
-        let status = service.status();
-        let offered = match status.admin {
-            // A singleton that is paused takes part in the election.
-            DesiredState::Inactive if is_singleton => service.pause(RESUMED).await,
-            DesiredState::Active if !is_singleton => service.activate(RESUMED).await,
-            _ => Ok(()),
-        };
-        offered.err().filter(|_| !is_singleton).map(|error| format!("`{name}`: {error}"))
-    };
-    join_all(drained.into_iter().map(offer).map(FutureExt::boxed))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
 }

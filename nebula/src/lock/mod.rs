@@ -13,6 +13,7 @@ pub mod contract;
 mod error;
 mod holder;
 mod jobs;
+mod last_run;
 #[doc(hidden)]
 pub mod lease;
 mod limits;

@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::contract::{EventWorkerClient, HandleReply};
 use super::group_worker::{ARE_YOU_FREE, CONCURRENCY_METADATA};
-use super::logic::group_queue::{GroupJob, UnansweredJob, WorkerBalancer, WorkerId};
+use super::logic::balancer::{WorkerBalancer, WorkerId};
+use super::logic::group_queue::{GroupJob, UnansweredJob};
 use super::logic::outbox::WorkerGroup;
 use super::logic::subscribing_nodes::group_service;
 use super::topic::Topic;

@@ -1,22 +1,16 @@
 //! Workers of a group: each event goes to one of them.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::marker::PhantomData;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use macula::identity::NodeId;
-use macula::sync::Mutex;
 use nebula_codec::Format;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::sleep;
 
 use super::announce::announce_worker;
 use super::contract::{EventWorker, HandleReply};
@@ -24,6 +18,7 @@ use super::error::SubscribeError;
 use super::event::Event;
 use super::logic::subscribing_nodes::group_service;
 use super::subscription::Received;
+use super::worker_slots::WorkerSlots;
 use crate::builtin::{StopHook, in_runtime};
 use crate::client::reply::NodeRef;
 use crate::codec;
@@ -250,238 +245,5 @@ impl EventWorker for WorkerService {
 
     async fn handle_idempotent(&self, cx: &Context, event: Bytes) -> HandleReply {
         self.run(cx, event).await
-    }
-}
-
-// The slots of a worker: an event takes one while it is handled.
-//
-// Events wait for a slot as long as others begin and end. If none has for [`BUSY_AFTER`], the worker is busy, and the
-// publishers give their events to others. A publisher may also ask for a slot before it sends an event.
-
-/// A worker is busy if no event has begun or ended for this time.
-const BUSY_AFTER: Duration = Duration::from_millis(20);
-/// How much longer events wait whose publishers give them to the same worker again every 20 ms.
-const WAIT_LONGER: Duration = Duration::from_millis(30);
-/// The longest time that an event waits.
-const MAX_WAIT: Duration = Duration::from_millis(500);
-/// The same for a question. It is long, since a publisher that is far away would lose its turn by asking again.
-const MAX_QUESTION_WAIT: Duration = Duration::from_secs(4);
-/// How long a slot is kept for a node that has asked for it. Without that, a node nearby could take each slot first.
-const KEPT_FOR: Duration = Duration::from_millis(250);
-
-/// The slots of a worker.
-pub(super) struct WorkerSlots {
-    count: u32,
-    free: Arc<Semaphore>,
-    /// When an event has begun or ended last.
-    changed: Mutex<Instant>,
-    /// Notified when none has for some time.
-    stalled: Notify,
-    /// Those that are kept for nodes that have asked for one, each until some time.
-    kept: Mutex<BTreeMap<NodeId, (Instant, OwnedSemaphorePermit)>>,
-}
-
-/// The slot of an event until this is dropped.
-pub(super) struct WorkerSlot {
-    slots: Arc<WorkerSlots>,
-    _permit: OwnedSemaphorePermit,
-}
-
-impl WorkerSlots {
-    pub(super) fn new(count: u32) -> Arc<Self> {
-        Arc::new(Self {
-            count,
-            free: Arc::new(Semaphore::new(count as usize)),
-            changed: Mutex::new(Instant::now()),
-            stalled: Notify::new(),
-            kept: Mutex::default(),
-        })
-    }
-
-    pub(super) fn count(&self) -> u32 {
-        self.count
-    }
-
-    /// Waits for a slot for an event of this node. `None` if the worker is busy.
-    pub(super) async fn take(
-        self: &Arc<Self>,
-        publisher: NodeId,
-        waits_longer: bool,
-    ) -> Option<WorkerSlot> {
-        let kept = self.kept.lock().remove(&publisher);
-        let permit = match kept {
-            Some((_, permit)) => permit,
-            None => self.wait(waits_longer).await?,
-        };
-        self.note_change();
-        Some(WorkerSlot { slots: Arc::clone(self), _permit: permit })
-    }
-
-    async fn wait(&self, waits_longer: bool) -> Option<OwnedSemaphorePermit> {
-        let mut permit = pin!(Arc::clone(&self.free).acquire_owned());
-        let mut stalled = pin!(self.stalled.notified());
-        stalled.as_mut().enable();
-        let is_busy = async {
-            if !self.is_stalled() {
-                stalled.await;
-            }
-        };
-        tokio::select! {
-            biased;
-            permit = &mut permit => return permit.ok(),
-            () = is_busy => {}
-            () = sleep(MAX_WAIT) => return None,
-        }
-        let longer = if waits_longer { WAIT_LONGER } else { Duration::ZERO };
-        timeout(longer, permit).await.ok()?.ok()
-    }
-
-    /// Waits for a slot, and keeps it for this node for a short time. Returns `false` if the worker is busy.
-    pub(super) async fn keep(self: &Arc<Self>, publisher: NodeId) -> bool {
-        let permit = timeout(MAX_QUESTION_WAIT, Arc::clone(&self.free).acquire_owned()).await;
-        let Ok(Ok(permit)) = permit else { return false };
-        let (slots, until) = (Arc::clone(self), Instant::now() + KEPT_FOR);
-        slots.kept.lock().insert(publisher, (until, permit));
-        tokio::spawn(
-            async move {
-                slots.watch().await;
-                sleep_until(until).await;
-                slots.kept.lock().retain(|_, (until, _)| *until > Instant::now());
-            }
-            .boxed(),
-        );
-        true
-    }
-
-    /// Waits until all events that have begun have ended.
-    pub(super) async fn all_free(&self) {
-        // The semaphore is never closed.
-        let _ = self.free.acquire_many(self.count).await;
-    }
-
-    fn note_change(&self) {
-        *self.changed.lock() = Instant::now();
-    }
-
-    fn is_stalled(&self) -> bool {
-        *self.changed.lock() + BUSY_AFTER <= Instant::now()
-    }
-
-    /// Called whenever a slot is taken: tells the events that wait if nothing happens afterwards. So they need not
-    /// look at the time themselves.
-    async fn watch(&self) {
-        sleep(BUSY_AFTER).await;
-        // After a pause of the whole process, others that have ended meanwhile go first.
-        yield_now().await;
-        if self.is_stalled() {
-            self.stalled.notify_waiters();
-        }
-    }
-}
-
-impl WorkerSlot {
-    /// Handles an event here.
-    pub(super) async fn run<T>(self, mut handled: BoxFuture<'static, T>) -> T {
-        tokio::select! {
-            biased;
-            result = &mut handled => return result,
-            () = self.slots.watch() => {}
-        }
-        handled.await
-    }
-}
-
-impl Drop for WorkerSlot {
-    fn drop(&mut self) {
-        self.slots.note_change();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::poll_fn;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use futures_util::future::join_all;
-
-    use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-
-    fn node(number: u8) -> NodeId {
-        NodeId::from_bytes([number; 32])
-    }
-
-    /// An event that takes so long. Returns when it began, or when the worker was found to be busy.
-    async fn handle(
-        slots: &Arc<WorkerSlots>,
-        from: u8,
-        time: Duration,
-    ) -> Result<Duration, Duration> {
-        let arrived = Instant::now();
-        let slot = slots.take(node(from), false).await.ok_or_else(|| arrived.elapsed())?;
-        let waited = arrived.elapsed();
-        slot.run(sleep(time).boxed()).await;
-        Ok(waited)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn waiting_events_wake_only_for_their_places() {
-        for (count, time) in [(1, 7), (2, 15), (8, 19)] {
-            let (slots, polls) = (WorkerSlots::new(count), AtomicUsize::new(0));
-            let events = (0..50).map(async |_| {
-                let mut slot = Box::pin(slots.take(node(1), false));
-                let slot = poll_fn(|task| {
-                    polls.fetch_add(1, Ordering::Relaxed);
-                    slot.as_mut().poll(task)
-                });
-                slot.await.unwrap().run(sleep(time * MS).boxed()).await;
-            });
-            join_all(events).await;
-            let polls = polls.into_inner();
-            assert!(polls <= 3 * 50, "{polls}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn worker_is_busy_when_events_neither_begin_nor_end() {
-        let slots = WorkerSlots::new(2);
-        let hour = 3600 * 1000 * MS;
-        let later = async {
-            sleep(MS).await;
-            join_all((0..3).map(|_| handle(&slots, 1, hour))).await
-        };
-        let longer = async {
-            sleep(MS).await;
-            let arrived = Instant::now();
-            assert!(slots.take(node(1), true).await.is_none());
-            arrived.elapsed()
-        };
-        let all = async {
-            tokio::join!(handle(&slots, 1, hour), handle(&slots, 1, 10 * MS), later, longer)
-        };
-        let (_, _, later, longer) = all.await;
-        assert_eq!(later, [Ok(9 * MS), Err(29 * MS), Err(29 * MS)]);
-        assert_eq!(longer, 59 * MS);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn event_does_not_wait_for_ever() {
-        let slots = WorkerSlots::new(1);
-        let waited = join_all((0..100).map(|_| handle(&slots, 1, 10 * MS))).await;
-        let handled = waited.iter().filter(|waited| waited.is_ok()).count();
-        assert!((49..=51).contains(&handled), "{handled}");
-        assert!(waited.contains(&Err(MAX_WAIT)));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn place_is_kept_for_the_node_that_has_asked() {
-        let slots = WorkerSlots::new(1);
-        assert!(slots.keep(node(2)).await);
-        assert_eq!(handle(&slots, 1, MS).await, Err(BUSY_AFTER));
-        assert_eq!(handle(&slots, 2, MS).await, Ok(Duration::ZERO));
-        assert!(slots.keep(node(2)).await);
-        sleep(KEPT_FOR + MS).await;
-        assert_eq!(handle(&slots, 1, MS).await, Ok(Duration::ZERO));
     }
 }

@@ -51,8 +51,6 @@ mod opaque;
 mod publish;
 #[cfg(feature = "json")]
 mod raw;
-#[cfg(test)]
-mod restart_simulation;
 #[cfg(feature = "json")]
 mod schemas;
 mod subscribe;
@@ -60,8 +58,11 @@ mod subscribers;
 mod subscription;
 mod tap;
 mod telemetry;
+#[cfg(test)]
+mod tests;
 mod topic;
 mod transfer;
+mod worker_slots;
 
 pub use crate::builtin::key::IntoKey;
 use crate::client::reply::NodeRef;

@@ -17,7 +17,7 @@ use super::error::{NotReceived, PublishError};
 use super::event::Event;
 use super::hub::{EventHub, begin_to_publish};
 use super::logic::frames::EncodedEvent;
-use super::logic::keys::{encode_key, key_bytes};
+use super::logic::key_bytes::{encode_key, key_bytes};
 use super::logic::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
 use super::logic::receipt::DeliveryOutcome;
 use super::subscribers::SharedEvent;

@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 
 use super::event::{Event, EventInfo};
 use super::logic::buffer::MissedReason;
-use super::logic::kept::NewestEventTimes;
-use super::logic::keys::key_bytes;
+use super::logic::event_times::NewestEventTimes;
+use super::logic::key_bytes::key_bytes;
 use super::logic::outbox::{NeededEncodings, Outbox, OutgoingEvent, PublishSummary};
 use super::logic::subscribing_nodes::EventTypeKeys;
 use super::subscribers::{AfterUnlock, DeliveredEvent, LocalSubscriptions, SharedEvent};

@@ -11,12 +11,14 @@ use macula::rpc::{self, DeadlineBudget, Handled, HandlerError, Headers, Incoming
 use tokio::time::Instant;
 
 use super::describe::describe;
-use super::running::{RunningCall, ServerSpan, Unfinished, decode, poll_in_place};
-use super::served::{ServedService, ServedServiceRef, ServiceCore, ServiceSlot};
+use super::running::{RunningCall, Unfinished, decode, poll_in_place};
+use super::served::{ServedService, ServiceCore};
+use super::slot::{ServedServiceRef, ServiceSlot};
+use super::span::ServerSpan;
 use super::stream_handler::StreamingCall;
 use super::stream_stop::StopRule;
-use crate::cluster::live::CallerDirectory;
-use crate::cluster::logic::conflict::add_module;
+use crate::cluster::callers::CallerDirectory;
+use crate::cluster::logic::contract_conflict::add_module;
 use crate::context::Context;
 use crate::context::trace::wanted;
 use crate::contract::description::DESCRIBE;

@@ -15,5 +15,7 @@ pub(crate) mod running;
 pub(crate) mod serve;
 pub(crate) mod served;
 pub(crate) mod serving_node;
+pub(crate) mod slot;
+mod span;
 pub(crate) mod stream_handler;
 pub(crate) mod stream_stop;

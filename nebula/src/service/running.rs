@@ -10,14 +10,12 @@ use std::thread;
 
 use bytes::Bytes;
 use macula::rpc::{CallControl, Headers, RpcError};
-use tracing::field::{Empty, display};
-use tracing::{Level, Span, debug_span, span_enabled};
 
 use super::failure::Failure;
 use super::input::ErasedHandlerFuture;
 use super::plugin::chain::{AfterHooksGuard, begin_with_plugins};
 use super::served::ServedService;
-use crate::context::trace::{self, new_span, wanted};
+use super::span::ServerSpan;
 use crate::context::{Context, HandlerScope};
 use crate::payload::codec::CallCodec;
 use crate::payload::values::TypedPayload;
@@ -243,85 +241,5 @@ impl Drop for RunningCall {
             self.scope.cancel();
             let _ = self.scope.enter(|| drop(execution));
         }
-    }
-}
-
-// The tracing span of a call on the node that serves it.
-
-const TARGET: &str = "nebula::server";
-const NAME: &str = "nebula.serve";
-
-/// The span of one call on the serving node.
-pub(crate) struct ServerSpan {
-    span: Span,
-    /// The outcome of the call, as far as it is known.
-    outcome: &'static str,
-}
-
-impl ServerSpan {
-    /// Creates the span of a call if tracing is enabled, as a child of the caller's span. Spans of
-    /// the handler become its children.
-    #[inline]
-    pub(crate) fn new(
-        served: &ServedService,
-        position: u16,
-        cx: &mut Context,
-    ) -> Option<Box<Self>> {
-        if wanted() { Self::begin(served, position, cx) } else { None }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn begin(served: &ServedService, position: u16, cx: &mut Context) -> Option<Box<Self>> {
-        let method = served.info().at(position)?;
-        if !span_enabled!(target: TARGET, Level::DEBUG) {
-            return None;
-        }
-        let parent = trace::named(cx.headers());
-        let own = new_span(parent);
-        let span = debug_span!(
-            target: TARGET,
-            NAME,
-            otel.kind = "server",
-            service = method.service_name(),
-            method = method.method_name(),
-            caller = cx.caller().map(|caller| &*caller.name),
-            trace_id = %own.trace_hex(),
-            span_id = %own.span_hex(),
-            parent_id = Empty,
-            outcome = Empty,
-        );
-        if let Some(parent) = parent {
-            span.record("parent_id", display(parent.span_hex()));
-        }
-        cx.set_span(own);
-        Some(Box::new(Self { span, outcome: "cancelled" }))
-    }
-
-    /// Records that the call was refused before it started.
-    pub(super) fn refused(mut self) {
-        self.outcome = "refused";
-    }
-
-    /// Polls the call inside the span, and records the outcome.
-    pub(super) fn poll<T>(
-        &mut self,
-        poll: impl FnOnce() -> Poll<Result<T, Box<Failure>>>,
-    ) -> Poll<Result<T, Box<Failure>>> {
-        let polled = self.span.in_scope(poll);
-        if let Poll::Ready(ended) = &polled {
-            self.outcome = match ended.as_ref().map_err(Box::as_ref) {
-                Ok(_) => "replied",
-                Err(Failure::Rpc(RpcError::Panicked(_))) => "panicked",
-                Err(_) => "refused",
-            };
-        }
-        polled
-    }
-}
-
-impl Drop for ServerSpan {
-    fn drop(&mut self) {
-        self.span.record("outcome", self.outcome);
     }
 }

@@ -1,15 +1,12 @@
 //! A service that a node serves: its implementation, its admission gates, and its plugins.
 
 use std::any::TypeId;
-use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Deref;
 use std::sync::atomic::AtomicU8;
-use std::sync::atomic::Ordering::{self, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use macula::rpc::admission::Gate;
 use macula::sync::Mutex;
 use nebula_supervisor::lifecycle::managed::log_panic;
@@ -278,133 +275,5 @@ impl fmt::Debug for ServedService {
             .field("closed", &self.is_closed())
             .field("plugins", &self.chain)
             .finish_non_exhaustive()
-    }
-}
-
-// A slot holds the current service of one name on a node, while services start, change and stop.
-//
-// Every call of a client reads the slot. The first service in a slot is never replaced in memory,
-// so it is found with one atomic load. Later ones can be replaced while they are in use, so
-// reading them also costs a reference count.
-
-const EMPTY: u8 = 0;
-const FIRST: u8 = 1;
-const LATER: u8 = 2;
-
-/// The slot of one service name.
-#[derive(Default)]
-pub(crate) struct ServiceSlot {
-    /// Which of the two fields is current.
-    state: AtomicU8,
-    first: OnceLock<Arc<ServedService>>,
-    later: ArcSwapOption<ServedService>,
-    /// Locked while the slot changes.
-    changing: Mutex<()>,
-}
-
-/// A reference to the service in a slot.
-pub(crate) enum ServedServiceRef<'s> {
-    First(&'s Arc<ServedService>),
-    Later(Arc<ServedService>),
-}
-
-impl ServiceSlot {
-    /// Returns the current service.
-    #[inline]
-    pub(crate) fn get(&self) -> Option<ServedServiceRef<'_>> {
-        match self.state.load(Ordering::Acquire) {
-            FIRST => self.first.get().map(ServedServiceRef::First),
-            LATER => self.later.load_full().map(ServedServiceRef::Later),
-            _ => None,
-        }
-    }
-
-    /// Returns the current service, if it accepts calls.
-    #[inline]
-    pub(crate) fn open(&self) -> Option<ServedServiceRef<'_>> {
-        self.get().filter(|served| !served.is_closed())
-    }
-
-    /// Stores a service, and replaces the current one.
-    pub(crate) fn put(&self, served: Arc<ServedService>) {
-        let _changing = self.changing.lock();
-        match self.first.set(Arc::clone(&served)) {
-            Ok(()) => self.state.store(FIRST, Ordering::Release),
-            Err(_) => {
-                self.later.store(Some(served));
-                self.state.store(LATER, Ordering::Release);
-            }
-        }
-    }
-
-    /// Removes the current service.
-    pub(crate) fn clear(&self) {
-        let _changing = self.changing.lock();
-        self.state.store(EMPTY, Ordering::Release);
-        self.later.store(None);
-    }
-}
-
-impl fmt::Debug for ServiceSlot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ServiceSlot").field(&self.get().as_deref()).finish()
-    }
-}
-
-impl ServedServiceRef<'_> {
-    /// Converts the reference to an owned one.
-    pub(crate) fn into_arc(self) -> Arc<ServedService> {
-        match self {
-            Self::First(served) => Arc::clone(served),
-            Self::Later(served) => served,
-        }
-    }
-}
-
-impl Deref for ServedServiceRef<'_> {
-    type Target = Arc<ServedService>;
-
-    #[inline]
-    fn deref(&self) -> &Arc<ServedService> {
-        match self {
-            Self::First(served) => served,
-            Self::Later(served) => served,
-        }
-    }
-}
-
-/// All slots of a node, by wire name. A slot is never removed.
-#[derive(Debug, Default)]
-pub(crate) struct ServiceSlots(Mutex<BTreeMap<String, Arc<ServiceSlot>>>);
-
-impl ServiceSlots {
-    /// Returns the slot of this name, and creates it if necessary. The number of slots is bounded
-    /// by the number of service names in the program.
-    pub(crate) fn slot(&self, service: &str) -> Arc<ServiceSlot> {
-        let mut slots = self.0.lock();
-        if let Some(slot) = slots.get(service) {
-            return Arc::clone(slot);
-        }
-        Arc::clone(slots.entry(service.to_owned()).or_default())
-    }
-
-    /// Returns the slot of this name, if it exists.
-    pub(crate) fn known(&self, service: &str) -> Option<Arc<ServiceSlot>> {
-        self.0.lock().get(service).cloned()
-    }
-
-    /// Returns the current service of this name.
-    pub(crate) fn served(&self, service: &str) -> Option<Arc<ServedService>> {
-        self.known(service)?.get().map(ServedServiceRef::into_arc)
-    }
-
-    /// Returns all current services, sorted by name.
-    pub(crate) fn all(&self) -> Vec<Arc<ServedService>> {
-        self.0
-            .lock()
-            .values()
-            .filter_map(|slot| slot.get())
-            .map(ServedServiceRef::into_arc)
-            .collect()
     }
 }

@@ -10,8 +10,8 @@ use macula::sync::Mutex;
 use tokio::sync::watch;
 
 use super::instance::{ServiceError, ServiceHandle};
-use super::served::ServiceSlots;
-use crate::cluster::live::CallerDirectory;
+use super::slot::ServiceSlots;
+use crate::cluster::callers::CallerDirectory;
 use crate::contract::by_name::ContractRegistry;
 use crate::service::events::ServiceEventBus;
 

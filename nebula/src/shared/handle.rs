@@ -13,10 +13,11 @@ use macula::sync::Mutex;
 use nebula_codec::keys::has_list;
 
 use super::SharedError;
-use super::encoded::{Encoded, KeyForms, KeyReader};
+use super::encoded::Encoded;
 use super::hub::ObjectHub;
-use super::objects::PendingChange;
+use super::key_forms::{KeyForms, KeyReader};
 use super::protocol::ExchangeProtocol;
+use super::watchers::PendingChange;
 use crate::node::Node;
 
 /// The maximum length of a name in bytes.

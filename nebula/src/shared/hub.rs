@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::SharedError;
-use super::encoded::KeyForms;
+use super::key_forms::KeyForms;
 use super::metrics::SharedMetrics;
 use super::protocol::{ExchangeProtocol, SendDecision};
 use crate::builtin::{node_of, run_in_task, spawn};

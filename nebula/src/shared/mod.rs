@@ -17,12 +17,14 @@ mod encoded;
 mod error;
 mod handle;
 mod hub;
+mod key_forms;
 mod metrics;
 mod node;
 mod objects;
 mod presence;
 mod protocol;
 mod replicated;
+mod watchers;
 
 use crate::node::Node;
 pub use error::SharedError;

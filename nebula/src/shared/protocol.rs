@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use macula::identity::NodeId;
 
-use super::encoded::{Encoded, KeyForms};
+use super::encoded::Encoded;
+use super::key_forms::KeyForms;
 use super::metrics::ExchangeStats;
 use super::objects::{KeyEntries, ObjectTable};
 use crate::client::reply::NodeRef;

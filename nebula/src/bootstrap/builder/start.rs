@@ -19,8 +19,9 @@ use crate::client::background::BackgroundCalls;
 use crate::client::calling_node::{CallingNode, FailedCallLog, NodeCallDefaults};
 use crate::client::history::{MethodHistories, ProviderCache};
 use crate::client::strategy::retry::RetryBudget;
+use crate::cluster::callers::CallerDirectory;
 use crate::cluster::choices::CallRandomSource;
-use crate::cluster::live::{CallerDirectory, LiveCluster, follow};
+use crate::cluster::live::{LiveCluster, follow};
 use crate::cluster::topology_cell::{self, TopologyCell, UncountedVotesWarning};
 use crate::context::Caller;
 use crate::contract::ServiceInfo;
@@ -35,8 +36,9 @@ use crate::service::exported::{ExportOptions, export};
 use crate::service::instance::{Service, ServiceError};
 use crate::service::plugin::host::Extensions;
 use crate::service::serve::{Dispatch, Serve as _};
-use crate::service::served::{ServedService, ServiceSlot, ServiceSlots};
+use crate::service::served::ServedService;
 use crate::service::serving_node::{LocalServiceRegistry, ServingNode};
+use crate::service::slot::{ServiceSlot, ServiceSlots};
 
 /// The retry budget: retries per thousand calls, and the burst that an outage may need at once.
 const RETRY_PERMILLE: u32 = 200;

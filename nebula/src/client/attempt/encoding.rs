@@ -15,14 +15,12 @@ use bytes::Bytes;
 use macula::rpc::{Headers, RpcError};
 use nebula_util::panics::catch_panic;
 
-use crate::client::calling_node::CallingNode;
+use super::encoded_args::EncodedArgs;
 use crate::payload::args::leave_out;
 use crate::payload::codec::{CBOR, CallCodec, HEADER};
 use crate::payload::reply_samples::{self, SAMPLES};
 use crate::payload::types::{NO_KEY, OTHER_TYPES, TYPES_HEADER, TypesKey, key_text};
-use crate::payload::values::{CallPayload, TypedPayload};
-use crate::service::failure::Failure;
-use crate::service::served::ServedService;
+use crate::payload::values::CallPayload;
 
 /// The encoding and the key with which a node takes calls of a method.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -178,82 +176,12 @@ impl NegotiatedEncoding {
 /// writes it.
 const UNREAD: &str = "they are in the form `cbor`";
 
-// The encoded arguments of a call, kept while another attempt may need them.
-
-#[derive(Clone, Default)]
-pub(crate) struct EncodedArgs {
-    /// A copy for later attempts, also for one in this process if an earlier handler has taken the
-    /// arguments of the payload.
-    pub(crate) kept: Option<(CallCodec, Bytes)>,
-    /// The reason why they cannot be encoded.
-    fault: Option<String>,
-}
-
-impl EncodedArgs {
-    /// Encodes the arguments with this codec, or in CBOR if this codec cannot carry them. Keeps
-    /// them if they are needed again, since a handler in this process may take those of the
-    /// payload.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason as text if the arguments cannot be sent.
-    pub(crate) fn encode(
-        &mut self,
-        payload: &mut dyn CallPayload,
-        codec: CallCodec,
-        keep: bool,
-    ) -> Result<(CallCodec, Bytes), String> {
-        if let Some((kept, body)) = &self.kept
-            && *kept == codec
-        {
-            return Ok((*kept, body.clone()));
-        }
-        let fault = match self.fault.take() {
-            Some(fault) => fault,
-            None => match self.write(payload, codec) {
-                Ok(args) if keep => return Ok(self.kept.insert(args).clone()),
-                Ok(args) => return Ok(args),
-                Err(fault) => fault,
-            },
-        };
-        let fault = self.fault.insert(fault);
-        Err(format!("the arguments cannot be written: {fault}; mend their `Serialize`"))
-    }
-
-    fn write(
-        &self,
-        payload: &mut dyn CallPayload,
-        codec: CallCodec,
-    ) -> Result<(CallCodec, Bytes), String> {
-        if let Some((kept, body)) = &self.kept
-            && let Some(values) = payload.values()
-        {
-            // The arguments of the payload may be gone.
-            let mut values = values.empty();
-            kept.read_args(body, &mut *values)?;
-            return codec.write_args(&*values);
-        }
-        codec.write_args(payload)
-    }
-}
-
-/// Whether the payload still has the arguments. A call by name always does.
-pub(crate) fn has_args(payload: &mut dyn CallPayload) -> bool {
-    payload.values().is_none_or(|values| values.args().is_some())
-}
-
-/// Whether a node has begun to read the stream that is the input of the call.
-pub(crate) fn is_input_taken(payload: &dyn CallPayload) -> bool {
-    payload.input().is_some_and(|input| input.is_taken())
-}
-
-// Checks that this node can read the replies of a method on another node, before the method runs.
-//
-// A node with other types is asked once for samples of its replies, and the `Deserialize` of this
-// node decides. Differences that depend on the value, such as a new variant, show only in the
-// reply itself.
-
+/// Checks that this node can read the replies of a method on another node, before the method runs.
 /// Reads the samples into the types of the caller.
+///
+/// A node with other types is asked once for samples of its replies, and the `Deserialize` of this
+/// node decides. Differences that depend on the value, such as a new variant, show only in the
+/// reply itself.
 ///
 /// # Errors
 ///
@@ -272,61 +200,9 @@ pub(super) fn check_replies(samples: &Bytes, payload: &mut dyn CallPayload) -> R
     reply_samples::read(samples).into_iter().try_for_each(&mut reads)
 }
 
-// Encodes and decodes the values of local calls as if they went to another node, if the node is
-// configured so, as in builds with debug assertions.
-//
-// A handler in the same process receives its arguments unchanged, including fields that an
-// attribute such as `#[serde(skip)]` keeps from being sent. With the round trip the first test of
-// a service shows that, not the first call between two nodes. Services that only their own node
-// can call are left out.
-
-/// Whether local calls to this service are encoded and decoded. Never for a client without a node.
-#[inline]
-pub(super) fn is_encoded(own_node: Option<&CallingNode>, served: &ServedService) -> bool {
-    own_node.is_some_and(|own_node| own_node.encodes_local_calls) && served.info().is_global()
-}
-
-/// Replaces the arguments by the values that another node would read.
-///
-/// # Errors
-///
-/// Fails if they cannot be written or read.
-#[cold]
-#[inline(never)]
-pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<Failure>> {
-    if values.args().is_none() {
-        return Ok(());
-    }
-    let written = CallCodec::of_types(values.types()).write_args(values);
-    let read = written.and_then(|(codec, args)| codec.read_args(&args, values));
-    read.map_err(|why| {
-        RpcError::Malformed(format!("another node could not read them: {why}")).into()
-    })
-}
-
-/// Replaces the reply, if there is one, by the value that another node would read.
-///
-/// # Errors
-///
-/// Fails if it cannot be written or read.
-#[cold]
-#[inline(never)]
-pub(super) fn round_trip_reply(values: &mut dyn TypedPayload) -> Result<(), Box<Failure>> {
-    if values.reply().is_none() {
-        return Ok(());
-    }
-    let written = CallCodec::of_types(values.types()).write_reply(values);
-    let read = written.and_then(|(codec, reply)| codec.read_reply(&reply, values));
-    read.map_err(|why| {
-        RpcError::ReplyUnwritable(format!("another node could not read it: {why}")).into()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::fanout::tests::Next;
-    use crate::payload::values::CallValues;
 
     const METHOD: [u8; 8] = [1; 8];
     const OWN: [u8; 8] = [2; 8];
@@ -375,14 +251,5 @@ mod tests {
             NegotiatedEncoding::Names(None).after(&still, METHOD, TypesKey::Known(OWN)),
             None
         );
-    }
-
-    #[test]
-    fn arguments_are_encoded_again_when_another_codec_is_requested() {
-        let (mut args, mut payload) = (EncodedArgs::default(), CallValues::<Next>::new((), ()));
-        for codec in [CallCodec::Cbor, CallCodec::Postcard, CallCodec::Cbor] {
-            let (written, _) = args.encode(&mut payload, codec, true).unwrap();
-            assert_eq!(written, codec);
-        }
     }
 }

@@ -20,9 +20,9 @@ use macula::rpc::{CallControl, DeadlineBudget, Executed, Headers, Phase, RpcErro
 use tokio::time::Instant;
 
 use super::AttemptResult;
-use super::encoding::{is_encoded, round_trip_args, round_trip_reply};
 use super::failed::{FailedAttempt, FailureContext};
 use super::local_handler::{AdmittedHandler, DeadlineWatch, LocalEnd, LocalStreams};
+use super::round_trip::{is_encoded, round_trip_args, round_trip_reply};
 use crate::client::calling_node::{CallingNode, enter, is_in_runtime};
 use crate::client::method::CalledMethod;
 use crate::client::observe::record_attempt;

@@ -2,19 +2,22 @@
 //!
 //! Attempts do not know the types of the call. The payload that each poll receives has them.
 
+pub(crate) mod encoded_args;
 pub(crate) mod encoding;
 pub(crate) mod failed;
 pub(crate) mod local;
 mod local_handler;
 pub(crate) mod remote;
 pub(crate) mod request;
+mod round_trip;
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use macula::rpc::Headers;
 
-use self::encoding::{EncodedArgs, NegotiatedEncoding};
+use self::encoded_args::EncodedArgs;
+use self::encoding::NegotiatedEncoding;
 use self::failed::FailedAttempt;
 use self::local::{LocalAttempt, LocalStart};
 use self::remote::{AttemptOptions, RemoteAttempt};

@@ -13,18 +13,20 @@ use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::AttemptResult;
-use super::encoding::{EncodedArgs, NegotiatedEncoding, check_replies};
+use super::encoded_args::EncodedArgs;
+use super::encoding::{NegotiatedEncoding, check_replies};
 use super::failed::{FailedAttempt, FailureContext};
 use super::request::{RemoteRequest, verdict};
 use crate::client::calling_node::{CallingNode, enter};
+use crate::client::counters;
 use crate::client::error::attempt::Executed;
 use crate::client::history::MethodHistory;
-use crate::client::observe::{self, record_attempt};
+use crate::client::observe::record_attempt;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::streams::source::{OpenedItems, OpenedStream, StreamOrigin};
-use crate::cluster::choices::{AttemptVerdict, EndedAttempt};
 use crate::cluster::logic::snapshot::{Path, path_to};
+use crate::cluster::outlier_detector::{AttemptVerdict, EndedAttempt};
 use crate::payload::codec::{CBOR, CallCodec, HEADER, RUN_TIME_HEADER};
 use crate::payload::types::NO_KEY;
 use crate::payload::values::CallPayload;
@@ -337,7 +339,7 @@ impl RemoteAttempt {
                 .then_some(Executed::No),
         };
         let failed = FailedAttempt::new(failure, &asked);
-        observe::failed(&self.request.own_node.name, &failed.attempt.outcome);
+        counters::failed(&self.request.own_node.name, &failed.attempt.outcome);
         failed
     }
 

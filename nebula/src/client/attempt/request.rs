@@ -9,12 +9,13 @@ use macula::rpc::{
 };
 use tokio::time::Instant;
 
-use super::encoding::{EncodedArgs, NegotiatedEncoding};
+use super::encoded_args::EncodedArgs;
+use super::encoding::NegotiatedEncoding;
 use crate::client::calling_node::CallingNode;
 use crate::client::plan::CallPlan;
 use crate::client::reply::NodeRef;
 use crate::client::streams::upload;
-use crate::cluster::choices::AttemptVerdict;
+use crate::cluster::outlier_detector::AttemptVerdict;
 use crate::contract::bridges::{CallHints, HINTS_HEADER};
 use crate::payload::codec::RUN_TIME_HEADER;
 use crate::payload::values::CallPayload;

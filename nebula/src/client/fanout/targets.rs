@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{FanoutAttemptEnd, FanoutCall};
 use crate::client::attempt::RunningAttempt;
-use crate::client::attempt::encoding::EncodedArgs;
+use crate::client::attempt::encoded_args::EncodedArgs;
 use crate::client::attempt::remote::AttemptOptions;
 use crate::client::call_spec::CallSpec;
 use crate::client::calling_node::CallingNode;

@@ -168,5 +168,5 @@ pub(super) struct Attempt {
     /// Whether the caller has sent a cancellation.
     pub(super) cancelled: bool,
     /// The entry for outlier detection, if the server is another node.
-    pub(super) noted: Option<crate::cluster::choices::EndedAttempt>,
+    pub(super) noted: Option<crate::cluster::outlier_detector::EndedAttempt>,
 }

@@ -6,8 +6,9 @@ use tokio::time::Instant;
 use super::world::{SECOND, Time};
 use crate::client::strategy::retry::RetryBudget;
 use crate::client::strategy::timing::LatencyEstimate;
-use crate::cluster::choices::{CallRandomSource, OutlierDetector};
+use crate::cluster::choices::CallRandomSource;
 use crate::cluster::logic::order::Candidate;
+use crate::cluster::outlier_detector::OutlierDetector;
 use crate::contract::sticky_key::StickyKey;
 
 /// The time for which a reported load is used, as in links.

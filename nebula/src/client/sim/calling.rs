@@ -14,7 +14,7 @@ use super::server::Health;
 use super::world::{MS, Time};
 use crate::client::attempt::request;
 use crate::client::error::attempt::Executed;
-use crate::cluster::choices::{AttemptVerdict, EndedAttempt};
+use crate::cluster::outlier_detector::{AttemptVerdict, EndedAttempt};
 use crate::contract::policy::Policy;
 
 /// The time without messages after which a server counts as silent.

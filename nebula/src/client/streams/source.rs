@@ -26,7 +26,8 @@ use crate::client::reply::NodeRef;
 use crate::cluster::logic::snapshot::Path;
 use crate::payload::codec::CallCodec;
 use crate::payload::shape::ShapeOf;
-use crate::payload::streams::output::{EncodeItems, HandlerItems, read_item};
+use crate::payload::streams::item::read_item;
+use crate::payload::streams::output::{EncodeItems, HandlerItems};
 use crate::service::failure::Failure;
 use crate::service::stream_stop::IdleTimer;
 
@@ -249,7 +250,7 @@ impl<V: Wire> ItemFormat for JsonItems<V> {
     }
 
     fn read(item: &Bytes, codec: CallCodec) -> DecodedItem<Self> {
-        use crate::payload::streams::output::split;
+        use crate::payload::streams::item::split;
 
         let (_, value) = split(item, codec).map_err(|error| error.to_string())?;
         serde_json::from_slice(&value).map_err(|error| error.to_string())

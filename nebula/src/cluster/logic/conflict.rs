@@ -2,18 +2,14 @@
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 
-use macula::directory::{MAX_METADATA, MAX_METADATA_VALUE_BYTES, NodeStatus, ServiceRecord, View};
+use macula::directory::{NodeStatus, View};
 use macula::identity::NodeId;
-use macula::text::{Safe, is_hidden};
-use serde::{Deserialize, Serialize};
 
 use super::topology::TopologyHash;
 use crate::cluster::logic::snapshot::NodeRef;
-use crate::contract::{ServiceInfo, is_internal_service};
 
 /// The maximum number of nodes whose reported conflicts are remembered.
 const REMEMBERED: usize = 16_384;
@@ -85,163 +81,10 @@ impl ConflictLog {
     }
 }
 
-// Finds names for which other nodes serve another contract than this node has.
-//
-// A node announces the module of the trait with each service. Methods and types may differ between
-// the releases of one contract, so only the module tells two contracts apart. Nodes that announce
-// none are not compared.
-
-/// The key in the metadata of a service for the module of its trait.
-pub(crate) const MODULE_METADATA: &str = "nebula.module";
-/// The most conflicts that are reported at a time.
-const MAX_CURRENT: usize = 64;
-/// The most conflicts that are logged while a node runs.
-const MAX_LOGGED: usize = 1024;
-
-/// A contract of this node, and whether the node serves it.
-type OwnContract = (&'static ServiceInfo, bool);
-
-/// Adds the module of a contract to the metadata of its service, if there is room.
-pub(crate) fn add_module(metadata: &mut BTreeMap<String, String>, info: &ServiceInfo) {
-    if let Some(module) = module_of(info).filter(|_| metadata.len() < MAX_METADATA) {
-        metadata.insert(MODULE_METADATA.to_owned(), module.to_owned());
-    }
-}
-
-/// The module by which a contract is compared. Those of nebula itself may move between releases.
-fn module_of(info: &ServiceInfo) -> Option<&'static str> {
-    let module = info.module();
-    let fits =
-        (1..=MAX_METADATA_VALUE_BYTES).contains(&module.len()) && !module.contains(is_hidden);
-    (fits && !is_internal_service(info.service_name())).then_some(module)
-}
-
-/// The conflicts of a node.
-#[derive(Debug, Default)]
-pub(crate) struct ContractConflicts {
-    /// What `current` was found from.
-    view: Arc<View>,
-    contracts: Vec<OwnContract>,
-    current: Vec<ContractConflict>,
-    /// The service and both modules of each conflict that was returned as new.
-    logged: BTreeSet<[String; 3]>,
-}
-
-impl ContractConflicts {
-    pub(crate) fn current(&self) -> &[ContractConflict] {
-        &self.current
-    }
-
-    /// Compares the contracts of the node `itself` with the view. Returns the conflicts that it has
-    /// never returned before.
-    pub(crate) fn update(
-        &mut self,
-        view: Arc<View>,
-        itself: &NodeId,
-        contracts: Vec<OwnContract>,
-    ) -> Vec<ContractConflict> {
-        let id = |(info, is_served): &OwnContract| (std::ptr::from_ref(*info), *is_served);
-        if Arc::ptr_eq(&self.view, &view)
-            && self.contracts.iter().map(id).eq(contracts.iter().map(id))
-        {
-            return Vec::new();
-        }
-        self.current = find(&view, itself, &contracts);
-        (self.view, self.contracts) = (view, contracts);
-        let is_new = |it: &&ContractConflict| {
-            let key = [&it.service, &it.module, &it.other_module].map(String::clone);
-            self.logged.len() < MAX_LOGGED && self.logged.insert(key)
-        };
-        self.current.iter().filter(is_new).cloned().collect()
-    }
-}
-
-fn find(view: &View, itself: &NodeId, contracts: &[OwnContract]) -> Vec<ContractConflict> {
-    // For each name of this node: the modules that others serve, each with one of the nodes.
-    let mut served: BTreeMap<&str, BTreeMap<&str, (&str, &ServiceRecord)>> =
-        contracts.iter().map(|(info, _)| (info.service_name(), BTreeMap::new())).collect();
-    let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
-    for record in records.filter(|it| it.node != *itself && it.status == NodeStatus::Serving) {
-        for service in &record.services {
-            if let Some(modules) = served.get_mut(&*service.name)
-                && let Some(module) = service.metadata.get(MODULE_METADATA)
-            {
-                modules.entry(module).or_insert((&record.name, service));
-            }
-        }
-    }
-    let mut found = Vec::new();
-    for &(info, is_served) in contracts {
-        let (Some(module), Some(modules)) = (module_of(info), served.get(info.service_name()))
-        else {
-            continue;
-        };
-        for (&other, &(node, service)) in modules.iter().filter(|(other, _)| **other != module) {
-            // A program that only calls a service may have a copy of its trait, or of a part of it.
-            let is_copy = !is_served && !modules.contains_key(module) && has_methods(service, info);
-            if !is_copy && found.len() < MAX_CURRENT {
-                found.push(ContractConflict {
-                    service: info.service_name().to_owned(),
-                    module: module.to_owned(),
-                    is_served,
-                    other_module: other.to_owned(),
-                    other_node: node.to_owned(),
-                });
-            }
-        }
-    }
-    found
-}
-
-/// Whether a service has a method for each name in the contract.
-fn has_methods(service: &ServiceRecord, info: &ServiceInfo) -> bool {
-    info.methods().iter().all(|own| service.methods.iter().any(|it| it.id == own.wire_id()))
-}
-
-/// Two traits that have one name in the cluster, so that calls for one may go to the other. `Display` is one sentence with
-/// both places.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[non_exhaustive]
-pub struct ContractConflict {
-    /// The name of the service.
-    pub service: String,
-    /// The module with the trait of the node that reports it, such as `billing::api`.
-    pub module: String,
-    /// Whether that node serves it. Otherwise it only has a client.
-    pub is_served: bool,
-    /// The module with the other trait.
-    pub other_module: String,
-    /// The name of a node that serves the other trait.
-    pub other_node: String,
-}
-
-impl ContractConflict {
-    /// What to do about it.
-    pub const REMEDY: &str = "give one of them another name with `#[service(name = \"…\")]`, or share one trait if they \
-                              are the same contract";
-}
-
-impl fmt::Display for ContractConflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "two contracts are called `{}`, so calls may go to the wrong one: this node {} the one in `{}`, and `{}` \
-             serves the one in `{}`",
-            Safe(&self.service),
-            if self.is_served { "serves" } else { "calls" },
-            Safe(&self.module),
-            Safe(&self.other_node),
-            Safe(&self.other_module),
-        )
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use macula::directory::{MethodRecord, NodeRecord, NodeView};
 
     use super::*;
-    use crate::contract::MethodInfo;
 
     fn conflict(node: u8, ours: u8, theirs: u8) -> TopologyConflict {
         let id = NodeId::from_bytes([node; 32]);
@@ -277,89 +120,5 @@ mod tests {
         // It had the same topology in the meantime.
         assert!(logged.take_new(&theirs[..1], alive).is_empty());
         assert_eq!(logged.take_new(&theirs, alive), [&theirs[1]]);
-    }
-
-    const LIST: MethodInfo = MethodInfo::new("Jobs", "list", "()->u8");
-    const STOP: MethodInfo = MethodInfo::new("Jobs", "stop", "()->u8").index(1);
-    const LIST_2: MethodInfo = MethodInfo::new("Jobs", "list", "(u8)->String").version(2);
-    static PRINT: ServiceInfo = ServiceInfo::new("Jobs", &[&LIST]).global_in("print::api");
-    static PRINT_2: ServiceInfo =
-        ServiceInfo::new("Jobs", &[&LIST_2, &STOP]).global_in("print::api");
-    static HIRE: ServiceInfo = ServiceInfo::new("Jobs", &[&LIST]).global_in("hire");
-    /// As a node of an older release announces it.
-    static NOWHERE: ServiceInfo = ServiceInfo::new("Jobs", &[&STOP]);
-
-    /// A view in which each contract is served by a node of its own.
-    fn view(served: &[&ServiceInfo]) -> Arc<View> {
-        Arc::new(View::of(served.iter().zip(1..).map(|(info, number)| {
-            let id = NodeId::from_bytes([number; 32]);
-            let mut metadata = BTreeMap::new();
-            add_module(&mut metadata, info);
-            let methods = info.methods().iter().map(|method| MethodRecord {
-                name: method.method_name().into(),
-                id: method.wire_id(),
-                key: method.key(),
-            });
-            let service = ServiceRecord {
-                name: info.service_name().into(),
-                methods: methods.collect(),
-                metadata: metadata.iter().collect(),
-                ..ServiceRecord::default()
-            };
-            let record = NodeRecord {
-                node: id,
-                incarnation: 1,
-                version: 1,
-                name: format!("n{number}"),
-                tags: [].into(),
-                addrs: Vec::new(),
-                status: NodeStatus::Serving,
-                services: vec![service],
-                topology: None,
-            };
-            NodeView { id, addr: ([10, 0, 0, number], 1).into(), record: Some(record.into()) }
-        })))
-    }
-
-    fn others(own: OwnContract, served: &[&ServiceInfo]) -> Vec<String> {
-        let found = find(&view(served), &NodeId::from_bytes([0; 32]), &[own]);
-        found.into_iter().map(|conflict| conflict.other_module).collect()
-    }
-
-    #[test]
-    fn contract_has_no_conflict_when_other_nodes_have_other_releases_of_it() {
-        for is_served in [true, false] {
-            for own in [&PRINT, &PRINT_2, &NOWHERE] {
-                assert!(others((own, is_served), &[&PRINT, &PRINT_2, &NOWHERE]).is_empty());
-            }
-        }
-    }
-
-    #[test]
-    fn client_has_a_conflict_when_its_trait_is_no_copy_of_the_served_one() {
-        assert!(others((&HIRE, false), &[&PRINT_2]).is_empty());
-        assert_eq!(others((&PRINT_2, false), &[&HIRE]), ["hire"]);
-        assert_eq!(others((&PRINT, false), &[&HIRE, &PRINT]), ["hire"]);
-    }
-
-    #[test]
-    fn conflict_is_new_once_when_its_nodes_come_and_go() {
-        let (mut conflicts, itself) = (ContractConflicts::default(), NodeId::from_bytes([0; 32]));
-        let mut update = |served: &[&ServiceInfo]| {
-            let new = conflicts.update(view(served), &itself, vec![(&HIRE, true)]);
-            (new.len(), conflicts.current().len())
-        };
-        assert_eq!(update(&[&HIRE]), (0, 0));
-        assert_eq!(update(&[&HIRE, &PRINT, &PRINT_2]), (1, 1));
-        assert_eq!(update(&[]), (0, 0));
-        assert_eq!(update(&[&PRINT_2]), (0, 1));
-    }
-
-    #[test]
-    fn module_is_left_out_when_the_metadata_is_full() {
-        let mut full: BTreeMap<_, _> =
-            (0..MAX_METADATA).map(|key| (key.to_string(), String::new())).collect();
-        add_module(&mut full, &HIRE);
-        assert_eq!(full.len(), MAX_METADATA);
     }
 }

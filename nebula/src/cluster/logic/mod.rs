@@ -3,6 +3,8 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub(crate) mod conflict;
+pub(crate) mod contract_conflict;
+pub(crate) mod names;
 pub(crate) mod order;
 pub(super) mod outlier;
 pub(crate) mod runtime;

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
-use std::ops::{BitAnd, BitOr, Not};
 use std::path::Path;
 
 use macula::text::decode;
@@ -18,7 +17,6 @@ pub(crate) use macula_selector::topology::{name_fault, tag_fault};
 use macula_selector::{Selector, SelectorParseError, UnknownInSelector};
 use nebula_util::fnv::{FNV_OFFSET, fnv1a};
 
-use crate::cluster::{node, tag};
 use crate::error::Error;
 
 /// The configured nodes and their tags, from code or from TOML.
@@ -214,149 +212,6 @@ impl fmt::Debug for TopologyHash {
     }
 }
 
-// Names that are known at compile time: the types of the constants of
-// [`topology!`](crate::topology!).
-
-/// A tag that is known at compile time. It converts into a selector, and combines into larger ones
-/// with `&`, `|` and `!`.
-///
-/// ```
-/// use nebula::nodes::{NodeName, Tag};
-///
-/// const DB: Tag = Tag::new("db");
-/// const BACKUP: NodeName = NodeName::new("backup");
-/// assert_eq!((DB & !BACKUP).to_string(), "&db !@backup");
-/// ```
-///
-/// The constants of [`topology!`](crate::topology!) exist in the topology file. A value made with
-/// [`new`](Self::new) is not checked.
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct Tag(&'static str);
-
-/// The name of a node that is known at compile time, full (`db-1@h1`) or short (`db-1`, which
-/// matches every node with this short name). Used like [`Tag`].
-#[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
-pub struct NodeName(&'static str);
-
-/// The argument of `on`: a [`Selector`], or a value that converts into one, such as [`Tag`] and
-/// [`NodeName`].
-///
-/// Implemented for all types that are `Into<Selector>`. It exists for the compiler message for all
-/// other types.
-#[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a selector",
-    label = "does not say which nodes are meant",
-    note = "write `tag(\"db\")`, `node(\"web\")` or `sel!(&db !@web)`, and for text that comes from \
-            elsewhere `text.parse::<Selector>()?`"
-)]
-pub trait IntoSelector {
-    /// The selector.
-    fn into_selector(self) -> Selector;
-}
-
-#[diagnostic::do_not_recommend]
-impl<S: Into<Selector>> IntoSelector for S {
-    fn into_selector(self) -> Selector {
-        self.into()
-    }
-}
-
-impl From<Tag> for Selector {
-    /// The nodes that have the tag.
-    fn from(name: Tag) -> Self {
-        tag(name.0)
-    }
-}
-
-impl From<NodeName> for Selector {
-    /// The nodes with the name.
-    fn from(name: NodeName) -> Self {
-        node(name.0)
-    }
-}
-
-macro_rules! name {
-    ($name:ident) => {
-        impl $name {
-            /// A name, as it is written in a topology.
-            pub const fn new(name: &'static str) -> Self {
-                Self(name)
-            }
-
-            /// The name as text.
-            pub const fn as_str(self) -> &'static str {
-                self.0
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.pad(self.0)
-            }
-        }
-
-        impl AsRef<str> for $name {
-            fn as_ref(&self) -> &str {
-                self.0
-            }
-        }
-
-        impl From<$name> for String {
-            fn from(name: $name) -> Self {
-                name.0.into()
-            }
-        }
-
-        impl Not for $name {
-            type Output = Selector;
-
-            /// The nodes that the name does not match.
-            fn not(self) -> Selector {
-                !Selector::from(self)
-            }
-        }
-
-        impl<S: Into<Selector>> BitAnd<S> for $name {
-            type Output = Selector;
-
-            /// The nodes that match both sides.
-            fn bitand(self, other: S) -> Selector {
-                Selector::from(self) & other.into()
-            }
-        }
-
-        impl<S: Into<Selector>> BitOr<S> for $name {
-            type Output = Selector;
-
-            /// The nodes that match either side.
-            fn bitor(self, other: S) -> Selector {
-                Selector::from(self) | other.into()
-            }
-        }
-
-        impl BitAnd<$name> for Selector {
-            type Output = Self;
-
-            /// The nodes that match both sides.
-            fn bitand(self, other: $name) -> Self {
-                self & Self::from(other)
-            }
-        }
-
-        impl BitOr<$name> for Selector {
-            type Output = Self;
-
-            /// The nodes that match either side.
-            fn bitor(self, other: $name) -> Self {
-                self | Self::from(other)
-            }
-        }
-    };
-}
-
-name!(Tag);
-name!(NodeName);
-
 /// Parses a topology that the macro has validated at compile time: `name tag tag`, one line for
 /// each node.
 ///
@@ -387,37 +242,6 @@ mod hash_tests {
         assert_eq!(hash.to_string(), "00010203abcdefff");
         assert_eq!(format!("{hash:?}"), "00010203abcdefff");
         assert_eq!(TopologyHash::from_bytes(hash.to_bytes()), hash);
-    }
-
-    const DB: Tag = Tag::new("db");
-    const EU: Tag = Tag::new("eu");
-    const BACKUP: NodeName = NodeName::new("backup");
-
-    #[test]
-    fn tag_and_node_constants_combine_with_selectors_in_any_order() {
-        for (selector, shown) in [
-            (DB.into(), "&db"),
-            (BACKUP.into(), "@backup"),
-            (!DB, "!&db"),
-            (DB & EU, "&db &eu"),
-            (DB | BACKUP, "&db | @backup"),
-            (BACKUP & DB, "@backup &db"),
-            (DB & !BACKUP, "&db !@backup"),
-            (!BACKUP & DB, "!@backup &db"),
-            ((DB | EU) & BACKUP, "(&db | &eu) @backup"),
-            (tag("x") | DB, "&x | &db"),
-            (DB & node("y") & EU, "&db @y &eu"),
-        ] {
-            assert_eq!(Selector::to_string(&selector), shown);
-        }
-    }
-
-    #[test]
-    fn tag_and_node_constants_convert_into_text() {
-        assert_eq!(format!("{DB} {BACKUP:>8}"), "db   backup");
-        assert_eq!((String::from(DB), BACKUP.as_ref()), ("db".to_owned(), "backup"));
-        assert_eq!(tag(DB), Selector::from(DB));
-        const { assert!(DB.as_str().len() == 2) };
     }
 
     #[test]

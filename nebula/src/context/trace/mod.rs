@@ -6,6 +6,7 @@
 //! Without these headers, nothing is parsed or generated.
 
 mod headers;
+mod tracestate;
 
 use macula::rpc::Headers;
 use tracing::level_filters::LevelFilter;
@@ -94,7 +95,7 @@ pub(crate) fn below(headers: &Headers, own: &TraceContext) -> Headers {
 }
 
 fn valid_state(headers: &Headers) -> Option<&str> {
-    headers.get(STATE).filter(|text| headers::is_valid(text))
+    headers.get(STATE).filter(|text| tracestate::is_valid(text))
 }
 
 #[cfg(test)]

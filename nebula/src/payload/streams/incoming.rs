@@ -22,7 +22,8 @@ use tokio::runtime::Handle;
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, sleep};
 
-use super::output::{EncodeItems, read_item, write_item};
+use super::item::{read_item, write_item};
+use super::output::EncodeItems;
 use crate::payload::codec::CallCodec;
 use crate::payload::shape::Shape;
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod incoming;
 pub(crate) mod input;
+pub(crate) mod item;
 pub(crate) mod item_errors;
 pub(crate) mod output;
 

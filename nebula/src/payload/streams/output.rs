@@ -3,7 +3,6 @@
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
 use std::any::Any;
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::pin;
@@ -12,15 +11,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context as Task, Poll, ready};
 
-use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use macula::rpc::ItemBuffer;
 use macula::sync::Mutex;
-use nebula_codec::shared_body;
-use nebula_codec::wire::{Malformed, Unencodable, put_byte_string_head};
-use nebula_util::panics::catch_panic;
 use tokio::sync::{mpsc, oneshot};
 
+use super::item::{LIKE_THE_CALL, write_item};
 use super::item_errors::ItemErrors;
 use crate::context::Context;
 use crate::payload::codec::CallCodec;
@@ -178,110 +174,4 @@ fn write_output<S: ShapeOf<R>, R: 'static>(
     items: &mut ItemBuffer,
 ) -> Result<(), String> {
     errors.write(item, LIKE_THE_CALL, items, |item, items| write_item::<S, R>(item, codec, items))
-}
-
-// The encoding of a single item.
-//
-// Protocol: an item is one byte for its form, and its value. With 0, the value is encoded like the
-// arguments of the call. With 1, it has names (CBOR), since it cannot be encoded by position.
-
-const LIKE_THE_CALL: u8 = 0;
-const NAMED: u8 = 1;
-
-/// The shortest byte string that is sent without a copy. Shorter ones are gathered with others.
-const MIN_SHARED: usize = 16 << 10;
-
-/// Encodes an item of the type `R`, and appends it to those that are sent.
-///
-/// # Errors
-///
-/// Returns the reason as text if it cannot be encoded.
-pub(super) fn write_item<S: ShapeOf<R>, R>(
-    mut item: R,
-    codec: CallCodec,
-    items: &mut ItemBuffer,
-) -> Result<(), String> {
-    let long = take_long_bytes::<S, R>(&mut item, codec);
-    let needs_names = Cell::new(false);
-    let mut write = |form, codec: CallCodec| {
-        items.push(|out| {
-            out.push(form);
-            catch_panic(|| {
-                encode::<S, R>(&item, codec, out)
-                    .inspect_err(|error| needs_names.set(error.needs_names()))
-            })?;
-            if let Some(long) = &long {
-                // The length of the empty value that is there now takes one byte.
-                out.pop();
-                put_byte_string_head(long.len(), codec.format(), out);
-            }
-            Ok(long.clone())
-        })
-    };
-    match write(LIKE_THE_CALL, codec) {
-        Err(_) if needs_names.get() => write(NAMED, CallCodec::Cbor),
-        written => written,
-    }
-}
-
-/// Takes a long byte string out of an item that is nothing else, and leaves an empty one.
-fn take_long_bytes<S: ShapeOf<R>, R>(item: &mut R, codec: CallCodec) -> Option<Bytes> {
-    let value: &mut dyn Any = S::value(item)?;
-    let bytes = value.downcast_mut::<Bytes>()?;
-    (bytes.len() >= MIN_SHARED && !codec.is_json()).then(|| std::mem::take(bytes))
-}
-
-fn encode<S: ShapeOf<R>, R>(
-    item: &R,
-    codec: CallCodec,
-    out: &mut Vec<u8>,
-) -> Result<(), Unencodable> {
-    match codec {
-        #[cfg(feature = "json")]
-        CallCodec::Json | CallCodec::PublicJson => S::encode_json(item, out),
-        _ => S::encode(item, codec.format(), out),
-    }
-}
-
-/// Splits a received item into its value and the encoding of that.
-pub(crate) fn split(item: &Bytes, codec: CallCodec) -> Result<(CallCodec, Bytes), Malformed> {
-    match item.first() {
-        Some(&LIKE_THE_CALL) => Ok((codec, item.slice(1..))),
-        Some(&NAMED) => Ok((CallCodec::Cbor, item.slice(1..))),
-        _ => Err(Malformed::of("it has an unknown form")),
-    }
-}
-
-/// Decodes an item of the type `R`.
-///
-/// # Errors
-///
-/// Returns the reason as text if it cannot be decoded.
-pub(crate) fn read_item<S: ShapeOf<R>, R>(item: &Bytes, codec: CallCodec) -> Result<R, String> {
-    let (codec, value) = split(item, codec).map_err(|error| error.to_string())?;
-    catch_panic(|| shared_body::read(&value, |bytes| S::decode(bytes, codec.format())))
-}
-
-#[cfg(test)]
-mod tests {
-    use macula::rpc::ItemBuffer;
-
-    use super::*;
-    use crate::payload::shape::Shape;
-
-    #[test]
-    fn long_bytes_are_encoded_like_short_ones() {
-        for codec in [CallCodec::Postcard, CallCodec::Cbor] {
-            for length in [0, 1, MIN_SHARED - 1, MIN_SHARED, 100_000] {
-                let (bytes, mut items) = (Bytes::from(vec![7; length]), ItemBuffer::default());
-                write_item::<Shape<false>, _>(bytes.clone(), codec, &mut items).unwrap();
-                let result: Result<Bytes, u8> = Ok(bytes.clone());
-                write_item::<Shape<true>, _>(result.clone(), codec, &mut items).unwrap();
-                let [first, second] = &items.take_items()[..] else { panic!("there are two") };
-                let read = read_item::<Shape<false>, Bytes>(first, codec);
-                assert_eq!(read, Ok(bytes), "{length}");
-                assert_eq!(read_item::<Shape<true>, _>(second, codec), Ok(result), "{length}");
-            }
-        }
-    }
 }

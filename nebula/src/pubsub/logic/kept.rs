@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::frames::EncodedEvent;
-use crate::pubsub::publish::MAX_KEY;
 
 /// The maximum number of keys whose last event is kept.
 pub(crate) const MAX_KEYS: usize = 1024;
@@ -69,57 +68,6 @@ impl LastEvents {
     }
 }
 
-// When the newest event of each key was published, as far as this node knows. It tells which of the events that
-// several nodes have kept is the last one.
-//
-// Limits: [`MAX_TIMED_KEYS`]. Beyond it, the keys with the oldest events are forgotten.
-
-/// The maximum number of keys.
-const MAX_TIMED_KEYS: usize = 16_384;
-
-/// The times of the newest events, in nanoseconds since the Unix epoch.
-#[derive(Debug, Default)]
-pub(crate) struct NewestEventTimes {
-    times: BTreeMap<Bytes, u64>,
-    keys: BTreeSet<(u64, Bytes)>,
-}
-
-impl NewestEventTimes {
-    /// Remembers the time of an event. Returns `false` if a newer one of its key is known.
-    pub(crate) fn add(&mut self, key: &[u8], time: u64) -> bool {
-        if key.len() > MAX_KEY {
-            return true;
-        }
-        if let Some(known) = self.times.get_mut(key) {
-            if time < *known {
-                return cfg!(mutant = "kept_event_replaces_a_newer_one");
-            }
-            let Some((_, key)) = self.keys.take(&(*known, Bytes::copy_from_slice(key))) else {
-                return true;
-            };
-            *known = time;
-            self.keys.insert((time, key));
-            return true;
-        }
-        let key = Bytes::copy_from_slice(key);
-        self.keys.insert((time, key.clone()));
-        self.times.insert(key, time);
-        if self.times.len() > MAX_TIMED_KEYS
-            && let Some((_, oldest)) = self.keys.pop_first()
-        {
-            self.times.remove(&oldest);
-        }
-        true
-    }
-
-    /// The time for an event that is published `now`: later than those that are known.
-    pub(crate) fn next(&mut self, key: &[u8], now: u64) -> u64 {
-        let time = self.times.get(key).map_or(now, |known| now.max(known.saturating_add(1)));
-        self.add(key, time);
-        time
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use nebula_codec::Format;
@@ -162,38 +110,5 @@ mod tests {
         last.insert(10_000, event(0, MAX_BYTES));
         assert_eq!(numbers(&last), [10_000]);
         assert_eq!((last.numbers.len(), last.bytes), (1, event(0, MAX_BYTES).len()));
-    }
-
-    #[test]
-    fn newest_event_of_each_key_is_known_whatever_the_order() {
-        let mut newest = NewestEventTimes::default();
-        assert!(newest.add(b"a", 5) && newest.add(b"b", 3) && newest.add(b"a", 7));
-        assert!(!newest.add(b"a", 6) && newest.add(b"b", 4) && newest.add(b"a", 7));
-        // A clock that is behind does not make an event older than those that the node has seen.
-        assert_eq!(
-            (newest.next(b"a", 2), newest.next(b"a", 100), newest.next(b"c", 1)),
-            (8, 100, 1)
-        );
-        assert!(!newest.add(b"a", 99));
-    }
-
-    #[test]
-    fn event_can_be_published_after_one_from_the_end_of_time() {
-        let mut newest = NewestEventTimes::default();
-        for time in [u64::MAX - 1, u64::MAX] {
-            assert!(newest.add(b"a", time));
-            assert_eq!((newest.next(b"a", 5), newest.next(b"a", 6)), (u64::MAX, u64::MAX));
-        }
-        assert_eq!(newest.next(b"b", 5), 5);
-    }
-
-    #[test]
-    fn oldest_keys_are_forgotten_when_there_are_too_many() {
-        let mut newest = NewestEventTimes::default();
-        for time in 1..3 * MAX_TIMED_KEYS as u64 {
-            newest.add(&(time / 2).to_be_bytes(), time);
-        }
-        assert_eq!((newest.times.len(), newest.keys.len()), (MAX_TIMED_KEYS, MAX_TIMED_KEYS));
-        assert!(!newest.add(&(3 * MAX_TIMED_KEYS as u64 / 2 - 1).to_be_bytes(), 1));
     }
 }

@@ -3,11 +3,14 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
+pub(super) mod balancer;
 pub(super) mod buffer;
+pub(super) mod event_times;
 pub(super) mod frames;
 pub(super) mod group_queue;
 pub(super) mod interest;
 pub(super) mod kept;
+pub(super) mod key_bytes;
 pub(super) mod keys;
 pub(super) mod outbox;
 pub(super) mod peer_queue;

@@ -11,9 +11,9 @@
 mod changes;
 mod entries;
 mod service;
-#[cfg(test)]
-mod simulation;
 mod state;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -24,10 +24,11 @@ use nebula_codec::wire::Wire;
 use self::entries::PresenceEntries;
 use self::service::{SERVICE, presence_hub};
 use self::state::PresenceState;
-use super::encoded::{Encoded, KeyForms, KeyReader};
+use super::encoded::Encoded;
 use super::handle::private::OpenObject;
 use super::handle::{KeyChange, ObjectHandle, WatchedObject as _, impl_shared_object};
 use super::hub::ObjectHub;
+use super::key_forms::{KeyForms, KeyReader};
 use super::protocol::ExchangeProtocol as _;
 use super::{Change, Key, SharedError, Watch};
 use crate::builtin::key::IntoKey;

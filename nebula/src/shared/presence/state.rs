@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use super::changes::{Batch, OwnEntries, ReceivedEntries};
 use super::entries::{PresenceEntries, PresenceEntry};
 use crate::client::reply::NodeRef;
-use crate::shared::encoded::{Encoded, KeyForms};
+use crate::shared::encoded::Encoded;
+use crate::shared::key_forms::KeyForms;
 use crate::shared::metrics::ExchangeStats;
 use crate::shared::objects::ObjectTable;
 use crate::shared::protocol::{

@@ -9,9 +9,10 @@ use super::logic::versions::Kind;
 use super::object::{ReplicatedObject, ReplicatedWrite};
 use crate::builtin::key::IntoKey;
 use crate::node::Node;
-use crate::shared::encoded::{Encoded, KeyReader};
+use crate::shared::encoded::Encoded;
 use crate::shared::handle::private::OpenObject;
 use crate::shared::handle::{WatchedObject as _, impl_shared_object};
+use crate::shared::key_forms::KeyReader;
 use crate::shared::{Change, Key, SharedError, Watch};
 
 /// Keys with values that all nodes can change.

@@ -1,18 +1,16 @@
 //! A number to which all nodes add: [`Counter`].
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 
-use super::logic::replica::Replica;
 use super::logic::store::read_number;
-use super::logic::versions::{Kind, ObjectId, ValuePlace};
+use super::logic::versions::Kind;
 use super::object::{ReplicatedObject, ReplicatedWrite};
+use super::open_counters::AtomicCounter;
 use crate::node::Node;
-use crate::shared::encoded::{Encoded, KeyReader};
 use crate::shared::handle::KeyChange;
 use crate::shared::handle::private::OpenObject;
+use crate::shared::key_forms::KeyReader;
 use crate::shared::{Key, SharedError, SharedObject, Watch};
 
 /// A number to which all nodes can add at the same time. Every addition counts.
@@ -95,87 +93,5 @@ impl fmt::Debug for Counter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = &self.object.handle.id.name;
         f.debug_struct("Counter").field("name", name).field("sum", &self.get()).finish()
-    }
-}
-
-// The counters of this node. Adding to one only changes two numbers. What was added is written to the replica
-// soon afterwards, together.
-
-/// What all handles of a counter share.
-#[derive(Debug, Default)]
-pub(super) struct AtomicCounter {
-    /// The sum of all nodes, with all that was added here.
-    sum: AtomicI64,
-    /// What was added here and is not in the replica.
-    unwritten: AtomicI64,
-}
-
-impl AtomicCounter {
-    pub(super) fn sum(&self) -> i64 {
-        self.sum.load(Ordering::Relaxed)
-    }
-
-    /// Adds a number. Returns whether nothing else waits to be written.
-    pub(super) fn add(&self, number: i64) -> bool {
-        self.sum.fetch_add(number, Ordering::Relaxed);
-        self.unwritten.fetch_add(number, Ordering::AcqRel) == 0
-    }
-}
-
-/// The counters that have handles on this node.
-#[derive(Debug, Default)]
-pub(super) struct OpenCounters {
-    all: BTreeMap<Arc<ObjectId>, OpenCounter>,
-}
-
-#[derive(Debug)]
-struct OpenCounter {
-    cell: Arc<AtomicCounter>,
-    /// What this run of the node has added, as far as it is in the replica.
-    own: i64,
-    /// What others have added, as far as it is in the cell.
-    others: i64,
-}
-
-/// The key of what this run of the node has added. Nobody else changes it.
-fn own_key(replica: &Replica) -> Encoded {
-    replica.writer().to_le_bytes()[..].into()
-}
-
-impl OpenCounters {
-    /// Opens a counter.
-    pub(super) fn open(&mut self, id: &Arc<ObjectId>, replica: &Replica) -> Arc<AtomicCounter> {
-        let counter = self.all.entry(Arc::clone(id)).or_insert_with(|| {
-            let (store, sum) = (&replica.store, replica.store.sum(id));
-            let own = store.get(id, &own_key(replica)).map_or(0, |value| read_number(value));
-            let cell = AtomicCounter { sum: sum.into(), ..AtomicCounter::default() };
-            OpenCounter { cell: Arc::new(cell), own, others: sum.wrapping_sub(own) }
-        });
-        Arc::clone(&counter.cell)
-    }
-
-    /// Writes what was added to the replica, and forgets counters without handles.
-    pub(super) fn write(&mut self, replica: &mut Replica) {
-        self.all.retain(|id, counter| {
-            // Read first: without other handles, nothing can be added any more.
-            let has_handles = Arc::strong_count(&counter.cell) > 1;
-            let added = counter.cell.unwritten.swap(0, Ordering::AcqRel);
-            if added != 0 {
-                counter.own = counter.own.wrapping_add(added);
-                let place = ValuePlace { object: Arc::clone(id), key: own_key(replica) };
-                replica.put_unlimited(place, 0, counter.own.to_le_bytes()[..].into());
-            }
-            has_handles
-        });
-    }
-
-    /// Adds to the cells what others have added since the last call.
-    pub(super) fn read(&mut self, replica: &Replica) {
-        for (id, counter) in &mut self.all {
-            let others = replica.store.sum(id).wrapping_sub(counter.own);
-            let added = others.wrapping_sub(counter.others);
-            counter.others = others;
-            counter.cell.sum.fetch_add(added, Ordering::Relaxed);
-        }
     }
 }

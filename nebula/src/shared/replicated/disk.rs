@@ -1,29 +1,23 @@
 //! Keeps a copy of counters, registers, sets and maps on disk.
 
-use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::fs::{self, OpenOptions};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use nebula_codec::Format;
-use redb::{Database, DatabaseError, ReadableDatabase, ReadableTable, TableDefinition};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
+use super::database::{KeyVersions, StoredFile, UnsavedChanges, storage_error};
+use super::handover::finish;
 use super::logic::exchange::ReplicatedState;
 use super::logic::merge::MergeError;
-use super::logic::versions::{Delta, DeltaBuilder, ObjectId, Removed, Seen, ValuePlace, Version};
-use super::service::{ReplicatedHub, SERVICE, finish};
+use super::logic::versions::Seen;
+use super::service::{ReplicatedHub, SERVICE};
 use super::steps::{STEP, repeat};
 use crate::builtin::{StopHook, run_in_task, spawn};
-use crate::codec;
 use crate::node::Node;
 use crate::shared::SharedError;
-use crate::shared::encoded::Encoded;
 use crate::shared::protocol::ExchangeProtocol as _;
 
 /// The time from the beginning of one transaction to that of the next. If all nodes crash, what was written since
@@ -222,218 +216,4 @@ async fn save_rest(copy: Arc<DiskCopy>, node: Option<Node>) -> crate::error::Res
     // Afterwards, nothing is written to the objects any more, so nothing is missing on disk.
     finish(Arc::clone(&copy.hub), node).await?;
     Ok(copy.finish().await?)
-}
-
-// The file with the copy, a database of the crate `redb`.
-//
-// Format 1 has three tables: `format` with the number of the format, `seen` with the number of the last change of
-// each writer, and `values` with the versions of each key of each object, both encoded with names. Each
-// transaction takes the file from one state of the node to a later one, so a crash leaves one of them.
-
-const NAME: &str = "shared.redb";
-const VERSION: u64 = 1;
-
-const FORMAT: TableDefinition<'_, (), u64> = TableDefinition::new("format");
-const SEEN: TableDefinition<'_, u64, u64> = TableDefinition::new("seen");
-const VALUES: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("values");
-
-/// The file of a node.
-struct StoredFile {
-    path: PathBuf,
-    database: Database,
-    /// Whether it has what this run of the node has loaded and merged.
-    is_current: AtomicBool,
-}
-
-type KeyVersions = BTreeMap<ValuePlace, Vec<Version>>;
-
-/// What has changed in a node.
-#[derive(Clone, Default)]
-struct UnsavedChanges {
-    /// The versions of the keys that have changed; none if the key is gone.
-    values: KeyVersions,
-    /// The writers with new changes, and the numbers of their last ones.
-    seen: BTreeMap<u64, u64>,
-}
-
-impl UnsavedChanges {
-    fn is_empty(&self) -> bool {
-        self.values.is_empty() && self.seen.is_empty()
-    }
-}
-
-/// The content cannot be read.
-fn damaged(reason: impl Display) -> DatabaseFailure {
-    format!("{reason}. If it is damaged, delete it: the node gets everything from the others")
-        .into()
-}
-
-/// An error of the database, or text that says what is wrong.
-type DatabaseFailure = Box<dyn std::error::Error + Send + Sync>;
-
-fn storage_error(path: &Path, reason: impl Display) -> SharedError {
-    SharedError::Storage { path: path.into(), reason: reason.to_string().into() }
-}
-
-impl StoredFile {
-    /// Opens the file in a directory, or creates both.
-    fn open(dir: &Path) -> Result<Self, SharedError> {
-        let path = dir.join(NAME);
-        let database = open_database(dir, &path).map_err(|reason| storage_error(&path, reason))?;
-        Ok(Self { path, database, is_current: AtomicBool::new(false) })
-    }
-
-    /// What it has.
-    fn read(&self) -> Result<Delta, SharedError> {
-        read(&self.database).map_err(|reason| self.error(damaged(reason)))
-    }
-
-    /// The error for a file that nobody can read.
-    fn damaged(dir: &Path) -> SharedError {
-        storage_error(&dir.join(NAME), damaged("its content makes no sense"))
-    }
-
-    fn error(&self, reason: impl Display) -> SharedError {
-        storage_error(&self.path, reason)
-    }
-
-    /// Writes changes in one transaction. The first one must have all values, and replaces the whole content.
-    fn write(&self, changes: &UnsavedChanges) -> Result<(), SharedError> {
-        self.try_write(changes).map_err(|reason| self.error(reason))
-    }
-
-    fn try_write(&self, changes: &UnsavedChanges) -> Result<(), DatabaseFailure> {
-        let transaction = self.database.begin_write()?;
-        if !self.is_current.load(Ordering::Relaxed) {
-            transaction.delete_table(VALUES)?;
-            transaction.delete_table(SEEN)?;
-        }
-        transaction.open_table(FORMAT)?.insert((), VERSION)?;
-        let mut seen = transaction.open_table(SEEN)?;
-        for (writer, last) in &changes.seen {
-            seen.insert(writer, last)?;
-        }
-        drop(seen);
-        let mut values = transaction.open_table(VALUES)?;
-        for (place, versions) in &changes.values {
-            let key =
-                codec::encode(&(ObjectId::clone(&place.object), place.key.clone()), Format::Cbor)?;
-            if versions.is_empty() {
-                values.remove(&*key)?;
-            } else {
-                let mut bytes = Vec::new();
-                codec::encode_into(versions, Format::Cbor, &mut bytes)?;
-                values.insert(&*key, &*bytes)?;
-            }
-        }
-        drop(values);
-        transaction.commit()?;
-        self.is_current.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-}
-
-fn open_database(dir: &Path, path: &Path) -> Result<Database, DatabaseFailure> {
-    fs::create_dir_all(dir)?;
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false);
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    drop(options.open(path)?);
-    macula::disk::sync_directory(&dir.join("."))?;
-    // Otherwise the database trusts a file that was closed in good order.
-    let checks = !cfg!(mutant = "damaged_copy_is_loaded");
-    Database::builder().set_check_integrity_on_open(checks).create(path).map_err(
-        |error| match error {
-            DatabaseError::DatabaseAlreadyOpen => {
-                "another node uses it: give each node a directory of its own".into()
-            }
-            error => damaged(error),
-        },
-    )
-}
-
-/// Reads the content, as what a node that has seen nothing lacks.
-fn read(database: &Database) -> Result<Delta, DatabaseFailure> {
-    let transaction = database.begin_read()?;
-    let (mut seen, mut values) = (Seen::default(), DeltaBuilder::default());
-    // A new file has no tables.
-    if transaction.list_tables()?.next().is_none() {
-        return Ok(values.into_delta(Seen::default(), seen, Removed::AllBut(Vec::new())));
-    }
-    let format = transaction.open_table(FORMAT)?.get(())?.map(|format| format.value());
-    if format != Some(VERSION) {
-        let format = format.unwrap_or_default();
-        return Err(format!("it has format {format}, and this program knows {VERSION}").into());
-    }
-    for entry in transaction.open_table(SEEN)?.iter()? {
-        let (writer, last) = entry?;
-        seen.add(writer.value(), last.value());
-    }
-    let mut versions = Vec::new();
-    for entry in transaction.open_table(VALUES)?.iter()? {
-        let (key, value) = entry?;
-        let (object, key): (ObjectId, Encoded) = codec::decode(key.value(), Format::Cbor)?;
-        let place = ValuePlace { object: Arc::new(object), key };
-        let all: Vec<Version> = codec::decode(value.value(), Format::Cbor)?;
-        versions.extend(all.into_iter().map(|version| (place.clone(), version)));
-    }
-    versions.iter().for_each(|(place, version)| values.add(place, version));
-    Ok(values.into_delta(Seen::default(), seen, Removed::AllBut(Vec::new())))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::panic::{AssertUnwindSafe, catch_unwind};
-
-    use super::super::logic::versions::{ChangeId, Kind};
-    use super::*;
-
-    fn changes(first: u64) -> UnsavedChanges {
-        let place = |number: u64| ValuePlace {
-            object: Arc::new(ObjectId { kind: Kind::SET, name: format!("object {}", number % 3) }),
-            key: format!("user {number}").as_bytes().into(),
-        };
-        let version = |number| Version {
-            change: ChangeId { writer: 7, number },
-            time: 1,
-            value: [number as u8; 20][..].into(),
-        };
-        let values = (first..first + 100).map(|number| (place(number), vec![version(number)]));
-        UnsavedChanges { values: values.collect(), seen: [(7, first + 99)].into() }
-    }
-
-    #[test]
-    fn damaged_file_is_refused_or_has_everything() {
-        let dir = std::env::temp_dir().join(format!("nebula-damaged-{}", std::process::id()));
-        let file = StoredFile::open(&dir).unwrap();
-        file.write(&changes(1)).unwrap();
-        file.write(&changes(101)).unwrap();
-        let whole = file.read().unwrap();
-        assert_eq!(whole.values.len(), 200);
-        drop(file);
-        let path = dir.join(NAME);
-        let bytes = std::fs::read(&path).unwrap();
-        let used: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
-        let mut refused = 0;
-        for (bit, at) in used.iter().step_by(used.len() / 300).enumerate() {
-            let mut damaged = bytes.clone();
-            damaged[*at] ^= 1 << (bit % 8);
-            std::fs::write(&path, damaged).unwrap();
-            let open = || StoredFile::open(&dir).and_then(|file| file.read());
-            // The database may panic, which the caller handles.
-            match catch_unwind(AssertUnwindSafe(open)) {
-                Ok(Ok(content)) => assert_eq!(content, whole, "bit {} of byte {at}", bit % 8),
-                Ok(Err(error)) => {
-                    assert!(error.to_string().contains("delete it"), "{error}");
-                    refused += 1;
-                }
-                Err(_) => refused += 1,
-            }
-        }
-        assert!(refused > 50, "{refused}");
-        std::fs::write(&path, bytes).unwrap();
-        assert_eq!(StoredFile::open(&dir).unwrap().read().unwrap(), whole);
-        std::fs::remove_dir_all(dir).unwrap();
-    }
 }

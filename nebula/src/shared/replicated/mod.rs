@@ -12,26 +12,26 @@
 mod collections;
 mod counter;
 #[cfg(feature = "persist")]
+mod database;
+#[cfg(feature = "persist")]
 mod disk;
-#[cfg(test)]
-mod exchange_simulation;
 mod fetch;
+mod handover;
 mod logic;
-#[cfg(test)]
-mod macula_cases;
 mod object;
+mod open_counters;
 mod service;
-#[cfg(test)]
-mod simulation;
 mod steps;
+#[cfg(test)]
+mod tests;
 
 use crate::node::Node;
 pub use collections::{Map, Register, Set, SetChange};
 pub use counter::Counter;
 #[cfg(feature = "persist")]
 pub(super) use disk::persist;
+pub(crate) use handover::hand_over;
 pub use object::ReplicatedWrite;
-pub(crate) use service::hand_over;
 
 /// Why the copy on disk of a node is not up to date.
 pub(crate) fn storage_error(node: &Node) -> Option<String> {

@@ -11,9 +11,10 @@ use super::service::{ReplicatedHub, SERVICE};
 use crate::builtin::{others_serving, since_epoch};
 use crate::node::Node;
 use crate::shared::SharedError;
-use crate::shared::encoded::{Encoded, KeyForms, KeyReader};
+use crate::shared::encoded::Encoded;
 use crate::shared::handle::{KeyChange, ObjectHandle, WatchedObject};
 use crate::shared::hub::ObjectHub;
+use crate::shared::key_forms::{KeyForms, KeyReader};
 
 /// An object of a node.
 pub(super) struct ReplicatedObject {

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use super::removals::Removal;
 use super::replica::Replica;
-use super::store::Removal;
 use super::versions::{ChangeId, Delta, DeltaBuilder, Removed, Seen, ValuePlace, Version};
 
 /// A delta that is being copied.

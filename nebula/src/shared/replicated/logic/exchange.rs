@@ -16,13 +16,14 @@ use super::replica::Replica;
 use super::versions::{Delta, ObjectId, Seen, Version};
 use crate::client::reply::NodeRef;
 use crate::shared::MAX_RECEIVED_BYTES;
-use crate::shared::encoded::{Encoded, KeyForms};
+use crate::shared::encoded::Encoded;
+use crate::shared::key_forms::KeyForms;
 use crate::shared::metrics::ExchangeStats;
 use crate::shared::objects::ObjectTable;
 use crate::shared::protocol::{
     DirectoryPeers, ExchangePeer, ExchangePeers, ExchangeProtocol, SendDecision,
 };
-use crate::shared::replicated::counter::{AtomicCounter, OpenCounters};
+use crate::shared::replicated::open_counters::{AtomicCounter, OpenCounters};
 
 /// The values of a node, and the other nodes.
 #[derive(Debug)]

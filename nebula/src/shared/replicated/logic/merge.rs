@@ -8,8 +8,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::vec;
 
+use super::removals::Removal;
 use super::replica::Replica;
-use super::store::{Removal, cost};
+use super::store::cost;
 use super::versions::{ChangeId, Delta, DeltaValue, Removed, Seen, ValuePlace, Version};
 use crate::shared::MAX_RECEIVED_BYTES;
 

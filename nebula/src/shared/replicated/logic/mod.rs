@@ -7,6 +7,7 @@ pub(super) mod copy;
 pub(super) mod exchange;
 mod leaving;
 pub(super) mod merge;
+pub(super) mod removals;
 pub(super) mod replica;
 pub(super) mod store;
 pub(super) mod versions;

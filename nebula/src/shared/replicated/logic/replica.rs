@@ -8,7 +8,8 @@
 //! In the terms of the literature, this is a delta-state CRDT, an observed-remove map without tombstones: a
 //! [`ChangeId`] is a dot, and [`Seen`] a version vector.
 
-use super::store::{Removal, RemovalLog, VersionStore, cost};
+use super::removals::{Removal, RemovalLog};
+use super::store::{VersionStore, cost};
 use super::versions::{
     ChangeId, Delta, DeltaBuilder, Removed, Seen, VALUE_BYTES, ValuePlace, Version,
 };

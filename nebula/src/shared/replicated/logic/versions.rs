@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::store::Removal;
+use super::removals::Removal;
 use crate::shared::encoded::Encoded;
 
 /// What identifies a change: who made it, and its number among the changes of that writer.

@@ -9,9 +9,9 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::state::{EntryPlace, Message, PresenceState};
 use crate::client::reply::NodeRef;
 use crate::shared::encoded::Encoded;
+use crate::shared::presence::state::{EntryPlace, Message, PresenceState};
 use crate::shared::protocol::{ExchangeProtocol as _, SendDecision};
 
 const NODES: usize = 7;
@@ -203,10 +203,9 @@ fn nodes_show_the_same_entries_after_losses_partitions_and_crashes() {
         world.check_all_equal();
         let table = &world.nodes[0].state.table;
         let entries = (0..NODES).map(|node| world.entries_of(node, 0));
-        let bytes = entries
-            .clone()
-            .flatten()
-            .map(|(EntryPlace { name, key, .. }, value)| super::state::cost(&name, &key, &value));
+        let bytes = entries.clone().flatten().map(|(EntryPlace { name, key, .. }, value)| {
+            crate::shared::presence::state::cost(&name, &key, &value)
+        });
         assert_eq!(table.bytes(), bytes.sum::<usize>());
         assert_eq!(table.entries(), entries.map(|entries| entries.len()).sum::<usize>());
     }

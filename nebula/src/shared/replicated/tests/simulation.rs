@@ -8,13 +8,13 @@ use std::sync::Arc;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::logic::merge::{Merge, MergeError};
-use super::logic::replica::Replica;
-use super::logic::store::read_number;
-use super::logic::versions::{
+use crate::shared::encoded::Encoded;
+use crate::shared::replicated::logic::merge::{Merge, MergeError};
+use crate::shared::replicated::logic::replica::Replica;
+use crate::shared::replicated::logic::store::read_number;
+use crate::shared::replicated::logic::versions::{
     ChangeId, Delta, DeltaBuilder, Kind, ObjectId, Removed, Seen, ValuePlace, Version,
 };
-use crate::shared::encoded::Encoded;
 
 const KINDS: [Kind; 4] = [Kind::COUNTER, Kind::REGISTER, Kind::SET, Kind::MAP];
 
@@ -194,7 +194,9 @@ impl World {
             assert_eq!(node.store.sum(&counter), sum);
             let bytes = versions(node)
                 .iter()
-                .map(|(place, version)| super::logic::store::cost(place, &version.value))
+                .map(|(place, version)| {
+                    crate::shared::replicated::logic::store::cost(place, &version.value)
+                })
                 .sum::<usize>();
             assert_eq!(node.store.bytes(), bytes);
         }

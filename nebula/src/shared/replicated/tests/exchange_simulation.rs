@@ -8,11 +8,11 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::logic::exchange::{Answer, Message, ReplicatedState};
-use super::logic::replica::Replica;
-use super::logic::versions::{Kind, ObjectId, ValuePlace};
 use crate::client::reply::NodeRef;
 use crate::shared::protocol::{ExchangeProtocol as _, SendDecision};
+use crate::shared::replicated::logic::exchange::{Answer, Message, ReplicatedState};
+use crate::shared::replicated::logic::replica::Replica;
+use crate::shared::replicated::logic::versions::{Kind, ObjectId, ValuePlace};
 
 struct World {
     rng: SmallRng,

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use Step::{Add, Insert, Put, Remove, Send, Set};
 
-use super::logic::exchange::ReplicatedState;
-use super::logic::replica::Replica;
-use super::logic::versions::{Kind, ObjectId, Seen, ValuePlace};
 use crate::shared::encoded::Encoded;
 use crate::shared::protocol::ExchangeProtocol as _;
+use crate::shared::replicated::logic::exchange::ReplicatedState;
+use crate::shared::replicated::logic::replica::Replica;
+use crate::shared::replicated::logic::versions::{Kind, ObjectId, Seen, ValuePlace};
 
 /// The nodes. The number of the first one is the smallest.
 const A: usize = 0;

@@ -14,16 +14,17 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::contract::HandleReply;
-use super::logic::frames;
-use super::logic::frames::tests::encoded;
-use super::logic::group_queue::{GroupJob, UnansweredJob, WorkerBalancer, WorkerId};
-use super::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
-use super::logic::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
-use super::logic::receipt::{DeliveryOutcome, Receipt};
-use super::logic::sequence::{BatchSequencer, UnknownSession};
-use super::logic::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
 use crate::client::reply::NodeRef;
+use crate::pubsub::contract::HandleReply;
+use crate::pubsub::logic::balancer::{WorkerBalancer, WorkerId};
+use crate::pubsub::logic::frames;
+use crate::pubsub::logic::frames::tests::encoded;
+use crate::pubsub::logic::group_queue::{GroupJob, UnansweredJob};
+use crate::pubsub::logic::outbox::{EventDestination, Outbox, OutgoingEvent};
+use crate::pubsub::logic::peer_queue::{BATCH_BYTES, EventBatch, UnencodedBatch};
+use crate::pubsub::logic::receipt::{DeliveryOutcome, Receipt};
+use crate::pubsub::logic::sequence::{BatchSequencer, UnknownSession};
+use crate::pubsub::logic::subscribing_nodes::{EventTypeKeys, SubscribingNode, SubscribingNodes};
 
 const GROUP: &str = "work";
 const TYPES: EventTypeKeys = EventTypeKeys { event: Some(1), key: Some(2) };

@@ -1,0 +1,91 @@
+//! The encoded arguments of a call, kept while another attempt may need them.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use bytes::Bytes;
+
+use crate::payload::codec::CallCodec;
+use crate::payload::values::CallPayload;
+
+#[derive(Clone, Default)]
+pub(crate) struct EncodedArgs {
+    /// A copy for later attempts, also for one in this process if an earlier handler has taken the
+    /// arguments of the payload.
+    pub(crate) kept: Option<(CallCodec, Bytes)>,
+    /// The reason why they cannot be encoded.
+    fault: Option<String>,
+}
+
+impl EncodedArgs {
+    /// Encodes the arguments with this codec, or in CBOR if this codec cannot carry them. Keeps
+    /// them if they are needed again, since a handler in this process may take those of the
+    /// payload.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason as text if the arguments cannot be sent.
+    pub(crate) fn encode(
+        &mut self,
+        payload: &mut dyn CallPayload,
+        codec: CallCodec,
+        keep: bool,
+    ) -> Result<(CallCodec, Bytes), String> {
+        if let Some((kept, body)) = &self.kept
+            && *kept == codec
+        {
+            return Ok((*kept, body.clone()));
+        }
+        let fault = match self.fault.take() {
+            Some(fault) => fault,
+            None => match self.write(payload, codec) {
+                Ok(args) if keep => return Ok(self.kept.insert(args).clone()),
+                Ok(args) => return Ok(args),
+                Err(fault) => fault,
+            },
+        };
+        let fault = self.fault.insert(fault);
+        Err(format!("the arguments cannot be written: {fault}; mend their `Serialize`"))
+    }
+
+    fn write(
+        &self,
+        payload: &mut dyn CallPayload,
+        codec: CallCodec,
+    ) -> Result<(CallCodec, Bytes), String> {
+        if let Some((kept, body)) = &self.kept
+            && let Some(values) = payload.values()
+        {
+            // The arguments of the payload may be gone.
+            let mut values = values.empty();
+            kept.read_args(body, &mut *values)?;
+            return codec.write_args(&*values);
+        }
+        codec.write_args(payload)
+    }
+}
+
+/// Whether the payload still has the arguments. A call by name always does.
+pub(crate) fn has_args(payload: &mut dyn CallPayload) -> bool {
+    payload.values().is_none_or(|values| values.args().is_some())
+}
+
+/// Whether a node has begun to read the stream that is the input of the call.
+pub(crate) fn is_input_taken(payload: &dyn CallPayload) -> bool {
+    payload.input().is_some_and(|input| input.is_taken())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::fanout::tests::Next;
+    use crate::payload::values::CallValues;
+
+    #[test]
+    fn arguments_are_encoded_again_when_another_codec_is_requested() {
+        let (mut args, mut payload) = (EncodedArgs::default(), CallValues::<Next>::new((), ()));
+        for codec in [CallCodec::Cbor, CallCodec::Postcard, CallCodec::Cbor] {
+            let (written, _) = args.encode(&mut payload, codec, true).unwrap();
+            assert_eq!(written, codec);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Encodes and decodes the values of local calls as if they went to another node, if the node is
+//! configured so, as in builds with debug assertions.
+//!
+//! A handler in the same process receives its arguments unchanged, including fields that an
+//! attribute such as `#[serde(skip)]` keeps from being sent. With the round trip the first test of
+//! a service shows that, not the first call between two nodes. Services that only their own node
+//! can call are left out.
+
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use macula::rpc::RpcError;
+
+use crate::client::calling_node::CallingNode;
+use crate::payload::codec::CallCodec;
+use crate::payload::values::TypedPayload;
+use crate::service::failure::Failure;
+use crate::service::served::ServedService;
+
+/// Whether local calls to this service are encoded and decoded. Never for a client without a node.
+#[inline]
+pub(super) fn is_encoded(own_node: Option<&CallingNode>, served: &ServedService) -> bool {
+    own_node.is_some_and(|own_node| own_node.encodes_local_calls) && served.info().is_global()
+}
+
+/// Replaces the arguments by the values that another node would read.
+///
+/// # Errors
+///
+/// Fails if they cannot be written or read.
+#[cold]
+#[inline(never)]
+pub(super) fn round_trip_args(values: &mut dyn TypedPayload) -> Result<(), Box<Failure>> {
+    if values.args().is_none() {
+        return Ok(());
+    }
+    let written = CallCodec::of_types(values.types()).write_args(values);
+    let read = written.and_then(|(codec, args)| codec.read_args(&args, values));
+    read.map_err(|why| {
+        RpcError::Malformed(format!("another node could not read them: {why}")).into()
+    })
+}
+
+/// Replaces the reply, if there is one, by the value that another node would read.
+///
+/// # Errors
+///
+/// Fails if it cannot be written or read.
+#[cold]
+#[inline(never)]
+pub(super) fn round_trip_reply(values: &mut dyn TypedPayload) -> Result<(), Box<Failure>> {
+    if values.reply().is_none() {
+        return Ok(());
+    }
+    let written = CallCodec::of_types(values.types()).write_reply(values);
+    let read = written.and_then(|(codec, reply)| codec.read_reply(&reply, values));
+    read.map_err(|why| {
+        RpcError::ReplyUnwritable(format!("another node could not read it: {why}")).into()
+    })
+}

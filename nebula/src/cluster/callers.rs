@@ -1,0 +1,84 @@
+//! Looks up the names and tags of nodes that call this one, for
+//! [`Context::caller`](crate::Context::caller).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use arc_swap::ArcSwap;
+use macula::directory::NodeRecord;
+use macula::identity::NodeId;
+
+use crate::context::Caller;
+
+/// The names and tags of callers. Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct CallerDirectory(Arc<CallerTables>);
+
+#[derive(Default)]
+struct CallerTables {
+    /// The nodes that were live at the last update.
+    known: ArcSwap<BTreeMap<NodeId, Arc<Caller>>>,
+    /// Finds the records of other nodes. It is set when the node has started.
+    records: OnceLock<RecordLookup>,
+}
+
+/// Returns the record of a node, if there is one.
+type RecordLookup = Box<dyn Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync>;
+
+impl CallerDirectory {
+    /// Replaces the known nodes by those that are live now.
+    pub(crate) fn store(&self, known: BTreeMap<NodeId, Arc<Caller>>) {
+        self.0.known.store(Arc::new(known));
+    }
+
+    /// Sets the function that finds the records of unknown nodes.
+    pub(crate) fn set_lookup(
+        &self,
+        records: impl Fn(&NodeId) -> Option<Arc<NodeRecord>> + Send + Sync + 'static,
+    ) {
+        let _ = self.0.records.set(Box::new(records));
+    }
+
+    /// Returns the caller with this id. Its name and tags are empty until its record has arrived.
+    pub(crate) fn get(&self, id: NodeId) -> Arc<Caller> {
+        self.0.known.load().get(&id).cloned().unwrap_or_else(|| self.look_up(id))
+    }
+
+    /// The table is updated after the directory, and a node may call after it was removed from the
+    /// table.
+    #[cold]
+    fn look_up(&self, id: NodeId) -> Arc<Caller> {
+        match self.0.records.get().and_then(|find| find(&id)) {
+            Some(record) => caller(&record),
+            None => Arc::new(Caller { id, name: "".into(), tags: [].into() }),
+        }
+    }
+}
+
+/// Makes a caller of the record of a node.
+pub(crate) fn caller(record: &NodeRecord) -> Arc<Caller> {
+    Arc::new(Caller {
+        id: record.node,
+        name: record.name.as_str().into(),
+        tags: record.tags.iter().map(|tag| tag.as_str().into()).collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_missing_in_the_table_are_found_by_record() {
+        let builder = crate::node::Node::builder("a").tag("web").cookie("of this test");
+        let network = macula::MemoryNetwork::new(1);
+        let node = builder.memory(network, "10.0.0.1:1".parse().unwrap()).start().await.unwrap();
+        let callers = &node.server().callers;
+        let known = callers.get(node.id());
+        assert_eq!((&*known.name, known.tags.len()), ("a", 1));
+        callers.store(BTreeMap::new());
+        assert_eq!(callers.get(node.id()), known);
+        let stranger = NodeId::from_bytes([7; 32]);
+        assert_eq!((callers.get(stranger).id, &*callers.get(stranger).name), (stranger, ""));
+    }
+}

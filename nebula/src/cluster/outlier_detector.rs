@@ -1,0 +1,195 @@
+//! Records the results of attempts in the [`OutlierTable`] of a node. Its lock is taken only while some
+//! node has failures.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use macula::identity::NodeId;
+use macula::sync::Mutex;
+use macula::text::Safe;
+use tokio::time::Instant;
+
+use super::choices::CallRandomSource;
+use super::logic::outlier::{OutlierTable, jitter};
+use crate::cluster::logic::order::Candidate;
+
+/// A timeout shorter than this does not count as a failure of the node.
+const MIN_TIMEOUT: Duration = Duration::from_millis(10);
+/// A deadline that is noticed this late does not count either: this process was suspended or
+/// overloaded.
+const MAX_DELAY: Duration = Duration::from_millis(500);
+
+/// Outlier detection for the calls of a node.
+#[derive(Debug, Default)]
+pub(crate) struct OutlierDetector {
+    /// The number of nodes with failures, which is read without the lock.
+    count: AtomicUsize,
+    outliers: Mutex<OutlierTable>,
+}
+
+/// The result of an attempt for outlier detection.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum AttemptVerdict {
+    /// The method has run and the reply has arrived.
+    Answered,
+    /// The node was unreachable, did not respond, was lost, or exceeded the deadline.
+    Failed,
+    /// No conclusion: the node refused the call, or the call was cancelled.
+    Neither,
+}
+
+/// An attempt that has ended.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EndedAttempt {
+    pub(crate) node: NodeId,
+    pub(crate) began: Instant,
+    /// The deadline of the attempt.
+    pub(crate) deadline: Instant,
+    /// Whether it is a probe, as returned by [`OutlierDetector::begins`].
+    pub(crate) is_probe: bool,
+}
+
+impl OutlierDetector {
+    /// Records the start of an attempt on another node. Returns true if it probes an ejected node:
+    /// its end must be reported to [`ended`](Self::ended), whatever the result.
+    pub(crate) fn begins(&self, node: &NodeId, began: Instant) -> bool {
+        self.any() && self.outliers.lock().begins(node, began)
+    }
+
+    /// Records the end of an attempt on the node with this name.
+    pub(crate) fn ended(
+        &self,
+        choices: &CallRandomSource,
+        name: &str,
+        attempt: EndedAttempt,
+        verdict: AttemptVerdict,
+    ) {
+        let EndedAttempt { node, began, deadline, is_probe } = attempt;
+        if verdict != AttemptVerdict::Failed && !is_probe && !self.any() {
+            // This is the usual case. It does not even read the clock.
+            return;
+        }
+        let now = Instant::now();
+        let is_fair = deadline.saturating_duration_since(began) >= MIN_TIMEOUT
+            && now.saturating_duration_since(deadline) < MAX_DELAY;
+        match verdict {
+            AttemptVerdict::Failed if now >= deadline && !is_fair => {}
+            AttemptVerdict::Answered if self.any() => {
+                if self.change(|outliers| outliers.succeeded(&node)) {
+                    tracing::info!(
+                        target: "nebula::cluster::choices",
+                        name = %Safe(name),
+                        %node,
+                        "a node answers calls again"
+                    );
+                }
+            }
+            AttemptVerdict::Failed => {
+                let drawn = || jitter(&mut choices.jitter());
+                let failed = |outliers: &mut OutlierTable| outliers.failed(node, began, now, drawn);
+                if let Some(time) = self.change(failed) {
+                    tracing::warn!(
+                        target: "nebula::cluster::choices",
+                        name = %Safe(name), %node, ?time,
+                        "calls to a node failed in a row: it is asked after the others for a while"
+                    );
+                }
+            }
+            AttemptVerdict::Answered | AttemptVerdict::Neither => {}
+        }
+        if is_probe {
+            self.outliers.lock().probe_ended(&node, began);
+        }
+    }
+
+    /// Records that an attempt was dropped before its end. This counts as a failure only if its
+    /// deadline has passed: a call with several attempts drops all of them at the deadline.
+    pub(crate) fn dropped(&self, choices: &CallRandomSource, name: &str, attempt: EndedAttempt) {
+        let is_late = Instant::now() >= attempt.deadline;
+        let verdict = if is_late { AttemptVerdict::Failed } else { AttemptVerdict::Neither };
+        self.ended(choices, name, attempt, verdict);
+    }
+
+    /// Marks the ejected nodes among the candidates of a call as suspect.
+    pub(crate) fn pass_over(&self, candidates: &mut [Candidate], now: Instant) {
+        if self.any() {
+            self.outliers.lock().pass_over(candidates, now);
+        }
+    }
+
+    /// Removes the nodes that have left the cluster.
+    pub(crate) fn retain(&self, alive: impl Fn(&NodeId) -> bool) {
+        if self.any() {
+            self.change(|outliers| outliers.retain(alive));
+        }
+    }
+
+    /// Whether the last call to this node has failed.
+    pub(crate) fn has_failed(&self, node: &NodeId) -> bool {
+        self.any() && self.outliers.lock().contains(node)
+    }
+
+    fn any(&self) -> bool {
+        self.count.load(Relaxed) > 0
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut OutlierTable) -> T) -> T {
+        let mut outliers = self.outliers.lock();
+        let changed = change(&mut outliers);
+        self.count.store(outliers.len(), Relaxed);
+        changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Runs two attempts with the timeout `given` that end after `took`, and returns whether this
+    /// ejects the node.
+    async fn counts(given: Duration, took: Duration, end: Option<AttemptVerdict>) -> bool {
+        let (trouble, choices) = (OutlierDetector::default(), CallRandomSource::new(Some(7)));
+        let node = NodeId::from_bytes([1; 32]);
+        for _ in 0..2 {
+            let began = Instant::now();
+            let is_probe = trouble.begins(&node, began);
+            let attempt = EndedAttempt { node, began, deadline: began + given, is_probe };
+            advance(took).await;
+            match end {
+                Some(verdict) => trouble.ended(&choices, "db", attempt, verdict),
+                None => trouble.dropped(&choices, "db", attempt),
+            }
+        }
+        let other = NodeId::from_bytes([2; 32]);
+        let candidate =
+            |node| Candidate { node, itself: false, load: 0, trip: None, suspect: false };
+        let mut candidates = [candidate(node), candidate(other)];
+        trouble.pass_over(&mut candidates, Instant::now());
+        assert!(!candidates[1].suspect);
+        candidates[0].suspect
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_is_ejected_for_failures_and_for_attempts_dropped_at_the_deadline() {
+        let given = 100 * MS;
+        assert!(counts(given, MS, Some(AttemptVerdict::Failed)).await);
+        assert!(!counts(given, MS, Some(AttemptVerdict::Neither)).await);
+        assert!(!counts(given, MS, Some(AttemptVerdict::Answered)).await);
+        assert!(!counts(given, 99 * MS, None).await);
+        assert!(counts(given, given, None).await, "all are dropped at the deadline");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn exceeded_deadline_counts_unless_too_short_or_noticed_late() {
+        let fails = Some(AttemptVerdict::Failed);
+        assert!(!counts(9 * MS, 9 * MS, fails).await);
+        assert!(counts(10 * MS, 10 * MS, fails).await);
+        assert!(counts(9 * MS, MS, fails).await, "it failed before the deadline");
+        assert!(!counts(100 * MS, 700 * MS, fails).await);
+    }
+}

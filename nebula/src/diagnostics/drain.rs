@@ -1,0 +1,91 @@
+//! Takes a node out of use while it runs, and puts it back.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use macula::IncidentKind;
+use nebula_supervisor::lifecycle::DesiredState;
+use tokio::time::{sleep, timeout};
+
+use super::service::{LOOK_INTERVAL, offered_services};
+use crate::contract::bridges::BRIDGE_METHOD;
+use crate::lock::FencingToken;
+use crate::node::Node;
+use crate::node::history::DrainedService;
+use crate::service::instance::ServiceHandle;
+
+const DRAINED: &str = "an operator has drained the node";
+const RESUMED: &str = "an operator has resumed the node";
+
+/// Withdraws the services, and waits for their calls. Returns those that still have work after this time.
+pub(super) async fn drain(node: &Node, within: Duration) -> Vec<String> {
+    let history = node.history();
+    if !history.is_drained.swap(true, Ordering::Relaxed) {
+        tracing::info!(target: "nebula::diagnostics::service", "{DRAINED}");
+        node.mesh().note_incident(IncidentKind::Drained, node.name(), "");
+    }
+    let drained = {
+        let mut drained = history.drained.lock();
+        for service in offered_services(node) {
+            let status = service.status();
+            // What somebody else has stopped stays so when the node is resumed.
+            let is_wanted = status.admin == DesiredState::Active && !status.draining;
+            let is_singleton =
+                service.stands_by() || service.extensions().get::<FencingToken>().is_some();
+            let is_known = drained.iter().any(|known| known.name == service.name());
+            if (is_wanted || service.stands_by()) && !is_known {
+                drained.push(DrainedService { name: service.name().to_owned(), is_singleton });
+            }
+        }
+        drained.clone()
+    };
+    let withdraw = async |DrainedService { name, is_singleton }| {
+        let service = node.service(&name)?;
+        let has_ended = match is_singleton {
+            // Only then it gives its lock back.
+            true => matches!(timeout(within, service.deactivate(DRAINED)).await, Ok(Ok(()))),
+            false => service.drain(within).await.is_ok(),
+        };
+        (!has_ended).then_some(name)
+    };
+    let unguarded = async {
+        while Arc::strong_count(&history.drain_guards) > 1 {
+            sleep(LOOK_INTERVAL).await;
+        }
+    };
+    let (busy, unguarded) = tokio::join!(
+        join_all(drained.into_iter().map(withdraw).map(FutureExt::boxed)),
+        timeout(within, unguarded)
+    );
+    let bridge = unguarded.is_err().then(|| BRIDGE_METHOD.0.to_owned());
+    busy.into_iter().flatten().chain(bridge).collect()
+}
+
+/// Offers the services again that [`drain`] has withdrawn. Returns what has gone wrong.
+pub(super) async fn resume(node: &Node) -> Vec<String> {
+    let history = node.history();
+    if history.is_drained.swap(false, Ordering::Relaxed) {
+        tracing::info!(target: "nebula::diagnostics::service", "{RESUMED}");
+        node.mesh().note_incident(IncidentKind::Resumed, node.name(), "");
+    }
+    let drained = std::mem::take(&mut *history.drained.lock());
+    let offer = async |DrainedService { name, is_singleton }| {
+        let service: ServiceHandle = node.service(&name)?;
+        let status = service.status();
+        let offered = match status.admin {
+            // A singleton that is paused takes part in the election.
+            DesiredState::Inactive if is_singleton => service.pause(RESUMED).await,
+            DesiredState::Active if !is_singleton => service.activate(RESUMED).await,
+            _ => Ok(()),
+        };
+        offered.err().filter(|_| !is_singleton).map(|error| format!("`{name}`: {error}"))
+    };
+    join_all(drained.into_iter().map(offer).map(FutureExt::boxed))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}

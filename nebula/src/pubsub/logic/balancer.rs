@@ -1,0 +1,251 @@
+//! Which worker of a group gets the next event of this node.
+//!
+//! A worker that is busy says so at once. It gets nothing more until it has finished an event of this node, or says
+//! that it is free again. Among the others, the one with the fewest events of this node is next, for its concurrency.
+//! It may have up to [`MAX_WAITING`] more events than it handles at once, so that quick handlers need not wait for the
+//! network.
+//!
+//! Workers of 0.1.0-beta take up to half a second to say that they are busy. So they are asked before
+//! each event, unless they have just finished one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use macula::identity::NodeId;
+
+/// How many more events of this node a worker may have than it handles at once.
+const MAX_WAITING: usize = 64;
+
+/// A worker, from its start to its end. After an update of its node it is another one.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct WorkerId {
+    pub(crate) node: NodeId,
+    /// When it was started, by the clock of its node.
+    pub(crate) started: SystemTime,
+}
+
+/// The workers of a group, one on each node.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerBalancer {
+    all: BTreeMap<WorkerId, WorkerLoad>,
+    /// The number of events that were given to them.
+    given: u64,
+}
+
+#[derive(Debug)]
+struct WorkerLoad {
+    /// How many events it handles at once; `None` for an older release.
+    at_once: Option<usize>,
+    state: WorkerState,
+    /// The events of this node that it has.
+    events: usize,
+    /// How many more it may have than it handles at once. It falls when it is busy, and rises with each event.
+    waiting: usize,
+    /// The number of the last event that it was given.
+    last: u64,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum WorkerState {
+    /// It may have room.
+    Free,
+    /// It has none, as far as is known.
+    Busy,
+    /// It was asked to say when it has room.
+    Asked,
+}
+
+impl WorkerBalancer {
+    /// Sets which workers there are, and how many events each handles at once: `None` for an older release.
+    pub(crate) fn set(&mut self, now: &BTreeMap<WorkerId, Option<usize>>) {
+        self.all.retain(|id, worker| now.get(id) == Some(&worker.at_once));
+        for (id, &at_once) in now {
+            let state = if at_once.is_none() { WorkerState::Busy } else { WorkerState::Free };
+            self.all.entry(*id).or_insert(WorkerLoad {
+                at_once,
+                state,
+                events: 0,
+                waiting: MAX_WAITING,
+                last: 0,
+            });
+        }
+    }
+
+    /// The worker that gets the next event; `None` if all are busy.
+    pub(crate) fn next(&mut self) -> Option<WorkerId> {
+        self.next_except(&BTreeSet::new())
+    }
+
+    /// The same for an event that some workers cannot read.
+    pub(crate) fn next_except(&mut self, unable: &BTreeSet<WorkerId>) -> Option<WorkerId> {
+        let free = self.all.iter_mut().filter(|(id, worker)| {
+            let can_read = !unable.contains(id) || cfg!(mutant = "unreadable_event_returns");
+            can_read && worker.has_room()
+        });
+        let load = |worker: &WorkerLoad| worker.events / worker.at_once.unwrap_or(1).max(1);
+        let (id, worker) = free.min_by_key(|(_, worker)| (load(worker), worker.last))?;
+        self.given += 1;
+        worker.events += 1;
+        worker.last = self.given;
+        if worker.at_once.is_none() {
+            worker.state = WorkerState::Busy;
+        }
+        Some(*id)
+    }
+
+    pub(crate) fn contains(&self, worker: &WorkerId) -> bool {
+        self.all.contains_key(worker)
+    }
+
+    /// Whether there are workers, and all are among these.
+    pub(crate) fn are_all_among(&self, unable: &BTreeSet<WorkerId>) -> bool {
+        !self.all.is_empty() && self.all.keys().all(|id| unable.contains(id))
+    }
+
+    /// A worker has no event any more that it was given. `has_room` tells whether it may take another one.
+    pub(crate) fn finished(&mut self, id: WorkerId, has_room: bool) {
+        let Some(worker) = self.all.get_mut(&id) else { return };
+        worker.events = worker.events.saturating_sub(1);
+        worker.waiting = match has_room {
+            true => MAX_WAITING.min(worker.waiting + 1),
+            false => worker.waiting / 2,
+        };
+        match (has_room, worker.state) {
+            (true, _) => worker.state = WorkerState::Free,
+            (false, WorkerState::Free) => worker.state = WorkerState::Busy,
+            (false, _) => {}
+        }
+    }
+
+    /// Asks the busy workers to say when they have room, and returns those that were not asked yet.
+    pub(crate) fn ask_busy(&mut self) -> impl Iterator<Item = WorkerId> {
+        let busy = self.all.iter_mut().filter(|(_, worker)| worker.state == WorkerState::Busy);
+        busy.map(|(id, worker)| {
+            worker.state = WorkerState::Asked;
+            *id
+        })
+    }
+
+    /// No worker is asked any more.
+    pub(crate) fn forget_questions(&mut self) {
+        let asked = self.all.values_mut().filter(|worker| worker.state == WorkerState::Asked);
+        asked.for_each(|worker| worker.state = WorkerState::Busy);
+    }
+
+    /// A worker that was asked has room, or must be asked again.
+    pub(crate) fn answered(&mut self, id: WorkerId, has_room: bool) {
+        if let Some(worker) = self.all.get_mut(&id)
+            && worker.state == WorkerState::Asked
+        {
+            worker.state = if has_room { WorkerState::Free } else { WorkerState::Busy };
+        }
+    }
+}
+
+impl WorkerLoad {
+    fn has_room(&self) -> bool {
+        let most = self.at_once.unwrap_or(1).saturating_add(self.waiting);
+        self.state == WorkerState::Free && self.events < most
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use macula::identity::NodeId;
+
+    use super::*;
+
+    fn id(number: u8) -> WorkerId {
+        WorkerId { node: NodeId::from_bytes([number; 32]), started: SystemTime::UNIX_EPOCH }
+    }
+
+    fn workers(at_once: &[Option<usize>]) -> WorkerBalancer {
+        let mut workers = WorkerBalancer::default();
+        workers.set(&(0..).map(id).zip(at_once.iter().copied()).collect());
+        workers
+    }
+
+    #[test]
+    fn events_go_to_the_worker_with_the_fewest_and_then_in_turn() {
+        let mut workers = workers(&[Some(1); 3]);
+        let first: Vec<_> = (0..7).filter_map(|_| workers.next()).collect();
+        assert_eq!(first, [0, 1, 2, 0, 1, 2, 0].map(id));
+        workers.finished(id(1), true);
+        workers.finished(id(1), true);
+        assert_eq!(
+            [workers.next(), workers.next(), workers.next()],
+            [1, 1, 2].map(|n| Some(id(n)))
+        );
+    }
+
+    #[test]
+    fn worker_gets_events_for_its_concurrency_and_a_limited_number_more() {
+        let mut workers = workers(&[Some(1), Some(3)]);
+        let first: Vec<_> = (0..8).filter_map(|_| workers.next()).collect();
+        assert_eq!(first.iter().filter(|worker| **worker == id(1)).count(), 6);
+        assert_eq!(std::iter::from_fn(|| workers.next()).count(), 4 + 2 * MAX_WAITING - 8);
+        workers.finished(id(0), true);
+        assert_eq!((workers.next(), workers.next()), (Some(id(0)), None));
+    }
+
+    #[test]
+    fn busy_worker_gets_nothing_until_it_has_room() {
+        let mut workers = workers(&[Some(1); 2]);
+        assert_eq!(workers.next(), Some(id(0)));
+        assert_eq!(workers.next(), Some(id(1)));
+        workers.finished(id(0), false);
+        assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
+        workers.finished(id(1), false);
+        assert_eq!(workers.next(), None);
+        assert_eq!(workers.ask_busy().collect::<Vec<_>>(), [id(0), id(1)]);
+        assert_eq!(workers.ask_busy().count(), 0);
+        workers.answered(id(0), false);
+        assert_eq!((workers.next(), workers.ask_busy().collect::<Vec<_>>()), (None, vec![id(0)]));
+        workers.forget_questions();
+        assert_eq!(workers.ask_busy().count(), 2);
+        workers.answered(id(0), true);
+        assert_eq!(workers.next(), Some(id(0)));
+        // It has finished an earlier event meanwhile.
+        workers.finished(id(1), true);
+        workers.answered(id(1), false);
+        assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(0))));
+    }
+
+    #[test]
+    fn event_goes_to_a_worker_that_can_read_it() {
+        let mut workers = workers(&[Some(1); 3]);
+        assert_eq!(workers.next_except(&[id(0)].into()), Some(id(1)));
+        assert_eq!(workers.next_except(&[id(0), id(1)].into()), Some(id(2)));
+        workers.finished(id(2), false);
+        // The worker that is left is busy.
+        assert_eq!(workers.next_except(&[id(1), id(0)].into()), None);
+        assert!(!workers.are_all_among(&[id(1), id(0)].into()));
+        assert!(workers.are_all_among(&[id(2), id(1), id(0)].into()));
+        assert_eq!(workers.next(), Some(id(0)));
+        workers.set(&BTreeMap::new());
+        assert!(!workers.are_all_among(&[id(0)].into()));
+    }
+
+    #[test]
+    fn older_worker_is_asked_before_each_event_unless_it_has_just_finished_one() {
+        let mut workers = workers(&[None, Some(1)]);
+        assert_eq!((workers.next(), workers.next()), (Some(id(1)), Some(id(1))));
+        assert_eq!(workers.ask_busy().collect::<Vec<_>>(), [id(0)]);
+        workers.answered(id(0), true);
+        assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
+        workers.finished(id(0), true);
+        assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(1))));
+    }
+
+    #[test]
+    fn worker_that_is_updated_or_has_left_is_forgotten() {
+        let mut workers = workers(&[None, Some(1)]);
+        workers.set(&BTreeMap::from([(id(0), Some(4))]));
+        assert_eq!((workers.next(), workers.next()), (Some(id(0)), Some(id(0))));
+        workers.set(&BTreeMap::new());
+        workers.finished(id(0), true);
+        assert_eq!(workers.next(), None);
+    }
+}

@@ -1,0 +1,114 @@
+//! The bytes by which keys are compared on a node.
+//!
+//! Promise: equal keys of one type have equal bytes, and others have not. Nodes with the same type of keys
+//! compare these bytes. A node that has another type decodes the event, and takes the bytes of the key that it
+//! finds there.
+
+use nebula_codec::Format;
+use nebula_codec::keys::{clear_negative_zeros, has_list};
+use nebula_codec::wire::Wire;
+
+use crate::codec::{self, CodecError};
+
+/// How often a key is encoded anew to see whether its parts keep their order. For a set of two, each time shows it
+/// with a chance of a half.
+const ATTEMPTS: usize = 64;
+
+/// The bytes of a key.
+pub(crate) fn key_bytes<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = Vec::new();
+    encode_key(key, &mut bytes).map(|()| bytes)
+}
+
+/// Appends the bytes of a key: it in postcard, with `0.0` for each `-0.0`.
+pub(crate) fn encode_key<K: Wire>(key: &K, out: &mut Vec<u8>) -> Result<(), CodecError> {
+    let start = out.len();
+    codec::encode_into(key, Format::Postcard, out)?;
+    // The last bytes of `-0.0` in postcard. Other values may have them too.
+    let begins = |bytes: &[u8]| bytes.windows(4).any(|bytes| bytes == [0, 0, 0, 0x80]);
+    if !cfg!(mutant = "negative_zero_is_another_key") && out.get(start..).is_some_and(begins) {
+        let mut named = with_names(key)?;
+        if clear_negative_zeros(&mut named) {
+            out.truncate(start);
+            let key: K = codec::decode(&named, Format::Cbor)?;
+            codec::encode_into(&key, Format::Postcard, out)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a key is encoded in the same way each time. A `HashSet` with several elements is not.
+pub(crate) fn has_fixed_order<K: Wire>(key: &K) -> bool {
+    let Ok(first) = with_names(key) else { return true };
+    if !has_list(&first, 1) {
+        return true;
+    }
+    let is_same = |_| match codec::decode::<K>(&first, Format::Cbor) {
+        Ok(key) => with_names(&key).is_ok_and(|again| again == first),
+        Err(_) => true,
+    };
+    (0..ATTEMPTS).all(is_same)
+}
+
+fn with_names<K: Wire>(key: &K) -> Result<Vec<u8>, CodecError> {
+    let mut named = Vec::new();
+    codec::encode_into(key, Format::Cbor, &mut named).map(|()| named)
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_types, reason = "keys of users may have them")]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+
+    fn bytes<K: Wire>(key: &K) -> Vec<u8> {
+        let mut out = vec![7];
+        encode_key(key, &mut out).unwrap();
+        assert_eq!(out.remove(0), 7);
+        out
+    }
+
+    #[derive(Clone, Deserialize, Serialize)]
+    struct Place {
+        name: String,
+        at: Vec<(f32, Option<f64>)>,
+    }
+
+    #[test]
+    fn equal_keys_have_equal_bytes_when_a_zero_has_a_sign() {
+        assert_eq!(bytes(&-0.0_f64), bytes(&0.0_f64));
+        assert_eq!(bytes(&-0.0_f32), bytes(&0.0_f32));
+        let place =
+            |x, y| Place { name: "\0\0\0\u{80}".into(), at: vec![(x, Some(y)), (1.5, None)] };
+        assert_eq!(bytes(&place(-0.0, -0.0)), bytes(&place(0.0, 0.0)));
+        assert_ne!(bytes(&place(-0.0, -1.0)), bytes(&place(0.0, 1.0)));
+        assert_ne!(bytes(&f64::MIN_POSITIVE), bytes(&-f64::MIN_POSITIVE));
+    }
+
+    #[test]
+    fn other_keys_keep_their_bytes_when_they_look_like_a_zero_with_a_sign() {
+        for key in [[0, 0, 0, 0x80], [0xfb, 0x80, 0, 0], [0xfa, 0, 0, 0x80]] {
+            assert_eq!(bytes(&key), key);
+            let long = (key, "\0\0\0\u{80}\u{fb}\u{80}".repeat(99), key.to_vec(), u64::MAX);
+            assert_eq!(bytes(&long), codec::encode(&long, Format::Postcard).unwrap());
+        }
+        assert_eq!(bytes(&0x8000_0000_u32), [0x80, 0x80, 0x80, 0x80, 8]);
+    }
+
+    #[test]
+    fn order_is_fixed_unless_a_key_has_a_hash_table_with_several_entries() {
+        assert!(has_fixed_order(&"lobby".to_owned()) && has_fixed_order(&7_u32));
+        assert!(has_fixed_order(&vec![3, 1, 2]) && has_fixed_order(&(1, "x".to_owned())));
+        assert!(has_fixed_order(&BTreeSet::from([1, 2])));
+        assert!(has_fixed_order(&BTreeMap::from([(1, 2), (2, 3)])));
+        assert!(has_fixed_order(&HashSet::from([1])));
+        assert!(!has_fixed_order(&HashSet::from([1, 2])));
+        assert!(!has_fixed_order(&Some((
+            1,
+            HashMap::from([(1, "a".to_owned()), (2, "b".into())])
+        ))));
+    }
+}

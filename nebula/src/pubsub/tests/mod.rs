@@ -1,0 +1,3 @@
+//! Simulation of events during restarts.
+
+mod restart_simulation;

@@ -1,0 +1,213 @@
+//! Finds keys that are equal for this program, though they are encoded in different ways.
+//!
+//! A key is stored as the program that wrote it encodes it, with the names of its fields. A program of another
+//! release may know a field more, or have them in another order. So for each object, this node remembers which
+//! stored keys it would encode in another way, or cannot read at all. Most objects have none.
+
+use std::any::TypeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
+
+use nebula_codec::Format;
+use nebula_codec::wire::Wire;
+
+use super::encoded::Encoded;
+use crate::codec;
+
+/// How often a key is encoded again, to find out whether that is the same each time.
+const ROUNDS: usize = 32;
+
+/// How a program reads the keys and values of an object.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyReader {
+    pub(super) types: TypeId,
+    /// Whether equal keys are always encoded in the same way.
+    pub(super) has_one_form: bool,
+    /// What this program writes for a stored key. `None` if it cannot read it.
+    pub(super) own_form: fn(key: &Encoded, name: &str) -> Option<Encoded>,
+    /// Whether this program can read a value.
+    pub(super) reads: fn(value: &Encoded, name: &str) -> bool,
+    /// Whether a key is encoded in the same way each time. Otherwise it would not be found.
+    pub(super) is_stable: fn(key: &Encoded) -> bool,
+}
+
+impl KeyReader {
+    /// For keys with values.
+    pub(super) fn for_entries<K: Wire, V: Wire>() -> Self {
+        Self {
+            types: TypeId::of::<(K, V)>(),
+            reads: |value, name| value.decode::<V>(name).is_some(),
+            ..Self::for_keys::<K>()
+        }
+    }
+
+    /// For keys without values.
+    pub(super) fn for_keys<K: Wire>() -> Self {
+        Self {
+            types: TypeId::of::<K>(),
+            has_one_form: has_one_form::<K>(),
+            own_form: |key, name| Encoded::key(&key.decode::<K>(name)?).ok(),
+            reads: |_, _| true,
+            is_stable: |key| {
+                let again = || Encoded::key(&codec::decode::<K>(key, Format::Cbor).ok()?).ok();
+                (0..ROUNDS).all(|_| again().is_none_or(|again| again == *key))
+            },
+        }
+    }
+
+    /// What this program writes for a stored key, if that is something else.
+    pub(super) fn other_form(&self, key: &Encoded, name: &str) -> Option<Encoded> {
+        let own_form = if self.has_one_form { None } else { (self.own_form)(key, name) };
+        own_form.filter(|own| own != key)
+    }
+}
+
+/// Whether values of this type are texts or integers, which are encoded alike by all types that can replace it.
+fn has_one_form<K: 'static>() -> bool {
+    let texts = [TypeId::of::<String>(), TypeId::of::<Box<str>>(), TypeId::of::<char>()];
+    let unsigned =
+        [TypeId::of::<u8>(), TypeId::of::<u16>(), TypeId::of::<u32>(), TypeId::of::<u64>()];
+    let signed =
+        [TypeId::of::<i8>(), TypeId::of::<i16>(), TypeId::of::<i32>(), TypeId::of::<i64>()];
+    let key = TypeId::of::<K>();
+    texts.contains(&key) || unsigned.contains(&key) || signed.contains(&key)
+}
+
+/// The keys of an object, as a program with these types reads them.
+#[derive(Debug, Default)]
+pub(super) struct KeyForms {
+    /// The watcher that tells which keys have changed.
+    pub(super) watcher: Option<u64>,
+    /// What this program writes for stored keys that are encoded in another way.
+    own_forms: BTreeMap<Encoded, Encoded>,
+    /// These stored keys, by that.
+    other_forms: BTreeMap<Encoded, BTreeSet<Encoded>>,
+    /// Stored keys that this program cannot read, or whose values it cannot.
+    hidden: BTreeSet<Encoded>,
+    /// The number of keys that were found to be encoded in the same way each time.
+    pub(super) stable: usize,
+}
+
+impl KeyForms {
+    /// A stored key has changed. `values` are those that it has now.
+    pub(super) fn update(
+        &mut self,
+        key: Encoded,
+        values: &[Encoded],
+        reader: &KeyReader,
+        name: &str,
+    ) {
+        if let Some(own) = self.own_forms.remove(&key)
+            && let Some(others) = self.other_forms.get_mut(&own)
+        {
+            others.remove(&key);
+            if others.is_empty() {
+                self.other_forms.remove(&own);
+            }
+        }
+        self.hidden.remove(&key);
+        if values.is_empty() {
+            return;
+        }
+        let is_read = values.iter().any(|value| (reader.reads)(value, name));
+        match (reader.own_form)(&key, name).filter(|_| is_read) {
+            None => drop(self.hidden.insert(key)),
+            Some(own) if own != key && !cfg!(mutant = "older_key_is_another_one") => {
+                self.other_forms.entry(own.clone()).or_default().insert(key.clone());
+                self.own_forms.insert(key, own);
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Whether each key has one form only.
+    pub(super) fn are_unique(&self) -> bool {
+        self.own_forms.is_empty()
+    }
+
+    /// All keys that may be stored and are equal to this one, which may itself be stored.
+    pub(super) fn equal<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
+        let own = self.own_forms.get(key).unwrap_or(key);
+        once(own).chain(self.other_forms.get(own).into_iter().flatten())
+    }
+
+    /// Those of them that this program can read.
+    pub(super) fn readable<'k>(&'k self, key: &'k Encoded) -> impl Iterator<Item = &'k Encoded> {
+        let equal = self.equal(key);
+        equal.filter(move |key| !self.hidden.contains(*key) || cfg!(mutant = "hidden_key_hides"))
+    }
+
+    /// Whether a stored key can be read, and is the first of those that are equal to it.
+    pub(super) fn is_first(&self, key: &Encoded, is_stored: impl Fn(&Encoded) -> bool) -> bool {
+        self.readable(key).find(|key| is_stored(key)) == Some(key)
+    }
+
+    /// The number of different keys that can be read. `stored` is the number of stored ones.
+    pub(super) fn count(&self, stored: usize, is_stored: impl Fn(&Encoded) -> bool) -> usize {
+        let repeated = self.other_forms.iter().map(|(own, others)| {
+            let is_own_stored = is_stored(own) && !self.hidden.contains(own);
+            others.len() + usize::from(is_own_stored) - 1
+        });
+        stored - self.hidden.len() - repeated.sum::<usize>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+
+    #[derive(Deserialize, Serialize)]
+    struct User {
+        #[serde(default)]
+        tenant: u8,
+        name: String,
+    }
+
+    #[derive(Deserialize, Serialize)]
+    struct WithoutTenant {
+        name: String,
+    }
+
+    #[derive(Deserialize, Serialize)]
+    struct InOtherOrder {
+        name: String,
+        tenant: u8,
+    }
+
+    fn key(user: &impl Wire) -> Encoded {
+        Encoded::key(user).unwrap()
+    }
+
+    #[test]
+    fn readable_key_is_counted_and_listed_though_an_equal_one_cannot_be_read() {
+        let (reader, name) = (KeyReader::for_entries::<User, u8>(), || "ada".to_owned());
+        let forms = [
+            key(&User { tenant: 0, name: name() }),
+            key(&WithoutTenant { name: name() }),
+            key(&InOtherOrder { name: name(), tenant: 0 }),
+        ];
+        let (number, text) =
+            (Encoded::value(&1_u8).unwrap(), Encoded::value(&"one".to_owned()).unwrap());
+        for readable in 0..8_usize {
+            for stored in 0..8_usize {
+                let (mut keys, is_in) =
+                    (KeyForms::default(), |set: usize, at: usize| set >> at & 1 == 1);
+                for (at, form) in forms.iter().enumerate().filter(|(at, _)| is_in(stored, *at)) {
+                    let value = if is_in(readable, at) { &number } else { &text };
+                    keys.update(form.clone(), std::slice::from_ref(value), &reader, "users");
+                }
+                let is_stored = |key: &Encoded| {
+                    forms.iter().enumerate().any(|(at, form)| form == key && is_in(stored, at))
+                };
+                let expected = usize::from(readable & stored != 0);
+                let listed =
+                    forms.iter().filter(|key| is_stored(key) && keys.is_first(key, is_stored));
+                assert_eq!(listed.count(), expected, "{readable:b} of {stored:b}");
+                let stored_forms: BTreeSet<_> = forms.iter().filter(|key| is_stored(key)).collect();
+                assert_eq!(keys.count(stored_forms.len(), is_stored), expected);
+            }
+        }
+    }
+}

@@ -1,0 +1,3 @@
+//! Simulation of presence.
+
+mod simulation;

@@ -1,0 +1,120 @@
+//! Gives the other nodes what must outlive a node that stops.
+//!
+//! This is done twice: first while the node still answers, so that others can fetch as much as they lack, and then
+//! after its application has stopped, for what was written meanwhile.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use macula::directory::NodeStatus;
+use tokio::time::{Instant, sleep};
+
+use super::service::{ReplicatedHub, SERVICE};
+use crate::builtin::{DIRECTORY_TIMEOUT, other_services_stopped, since_epoch};
+use crate::client::reply::NodeRef;
+use crate::node::Node;
+use crate::shared::SharedError;
+use crate::shared::protocol::ExchangeProtocol as _;
+
+/// A node that has started so recently may be about to take part.
+const START_TIME: Duration = Duration::from_secs(1);
+/// How often the other nodes are checked.
+const PERIOD: Duration = Duration::from_millis(5);
+/// It ends when there was no progress for this time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The longest time for each of the two.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Gives the other nodes what they lack, before a node refuses calls because it stops.
+pub(crate) async fn hand_over(node: &Node) {
+    if let Some(hand_over) = node.extensions().get::<HandOver>() {
+        hand_over.0(node).await;
+    }
+}
+
+/// Points to [`hand_over_replica`] once a node has a replica. A direct call would link the code of replicas into every program.
+pub(super) struct HandOver(pub(super) fn(&Node) -> BoxFuture<'_, ()>);
+
+pub(super) async fn hand_over_replica(node: &Node) {
+    if let Some(hub) = node.extensions().get::<ReplicatedHub>() {
+        wait_for_others(&hub, node, false).await;
+    }
+}
+
+/// Ends the exchange because the node stops. The services of the application may use the objects until they have
+/// stopped too.
+pub(super) async fn finish(
+    hub: Arc<ReplicatedHub>,
+    node: Option<Node>,
+) -> crate::error::Result<()> {
+    if let Some(node) = node {
+        other_services_stopped(&node).await;
+        wait_for_others(&hub, &node, true).await;
+    }
+    hub.close(SharedError::NodeStopped);
+    Ok(())
+}
+
+/// Waits until all other nodes have what must outlive this one, as long as there is progress.
+async fn wait_for_others(hub: &ReplicatedHub, node: &Node, only_sends: bool) {
+    if hub.check_open().is_err() {
+        return;
+    }
+    let has_values = hub.with(|state| {
+        state.write_gathered();
+        state.begin_hand_over(only_sends)
+    });
+    if !has_values && !only_sends {
+        return;
+    }
+    let silent = match cfg!(mutant = "shutdown_trusts_the_directory") {
+        true => Vec::new(),
+        false => node.cluster().refresh(DIRECTORY_TIMEOUT).await,
+    };
+    hub.notify_changed();
+    let began = Instant::now();
+    let (mut before, mut last_progress) = (None, began);
+    loop {
+        let mut lacking = lacking(hub, node, has_values);
+        lacking.retain(|peer| !silent.contains(peer));
+        if lacking.is_empty() || hub.check_open().is_err() {
+            return;
+        }
+        let now = Some((lacking.len(), hub.with(|state| state.fetches)));
+        if now != before {
+            (before, last_progress) = (now, Instant::now());
+        }
+        if last_progress.elapsed() > STALL_TIMEOUT || began.elapsed() > TIMEOUT {
+            let nodes: Vec<_> = lacking.iter().map(ToString::to_string).collect();
+            tracing::warn!(
+                target: "nebula::shared::replicated::service",
+                ?nodes,
+                "these nodes have not got all shared state of this one"
+            );
+            return;
+        }
+        sleep(PERIOD).await;
+    }
+}
+
+/// The other nodes that take part, or are about to, and have not got everything.
+fn lacking(hub: &ReplicatedHub, node: &Node, has_values: bool) -> Vec<NodeRef> {
+    let view = node.mesh().view();
+    let others = view.nodes().iter().filter(|other| other.id != node.id());
+    let records = others.filter_map(|other| other.record.as_deref());
+    let lacking = records.filter(|record| {
+        let takes_part = record.services.iter().any(|service| service.name == SERVICE);
+        record.status == NodeStatus::Serving
+            && match takes_part {
+                true => !hub.with(|state| state.has_handed_over(record.node)),
+                false => has_values && is_recent(record.incarnation),
+            }
+    });
+    lacking.map(|record| NodeRef { id: record.node, name: record.name.as_str().into() }).collect()
+}
+
+/// Whether this time, in milliseconds since the Unix epoch, was a moment ago. The clocks of two nodes differ a little.
+fn is_recent(time: u64) -> bool {
+    since_epoch(SystemTime::now()).abs_diff(Duration::from_millis(time)) < START_TIME
+}

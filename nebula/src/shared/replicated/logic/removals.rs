@@ -1,0 +1,96 @@
+//! Which change has replaced or removed the value of which other one.
+//!
+//! A node that has seen a change has also seen all values that it removed. So these pairs are all that must be
+//! sent besides values. Old ones are forgotten. A node that lacks a forgotten one is sent the list of all
+//! values that still exist.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+
+use super::versions::{ChangeId, Seen};
+
+/// The number of removals that are kept if there are so many values: as many, and never fewer than 16,384. Tests
+/// keep few, so that they often need forgotten ones.
+fn max_removals(values: usize) -> usize {
+    if cfg!(test) { 4 } else { values.max(16 << 10) }
+}
+
+/// One change removed the value of another.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(crate) struct Removal {
+    pub(crate) by: ChangeId,
+    pub(crate) of: ChangeId,
+}
+
+/// The two changes of a removal, in either order.
+type Pair = (ChangeId, ChangeId);
+
+/// The removals that are remembered.
+#[derive(Debug, Default)]
+pub(crate) struct RemovalLog {
+    by: BTreeSet<Pair>,
+    of: BTreeSet<Pair>,
+    /// From the oldest to the newest.
+    order: VecDeque<Removal>,
+    /// Of these changes, some removals may be forgotten: both of those they made, and of those that removed
+    /// their values.
+    forgotten: Seen,
+}
+
+impl RemovalLog {
+    /// Remembers a removal. `values` is the number of all values.
+    pub(crate) fn add(&mut self, removal: Removal, values: usize) {
+        let Removal { by, of } = removal;
+        if !self.by.insert((by, of)) {
+            return;
+        }
+        self.of.insert((of, by));
+        self.order.push_back(removal);
+        if self.order.len() > max_removals(values)
+            && let Some(Removal { by, of }) = self.order.pop_front()
+        {
+            self.by.remove(&(by, of));
+            self.of.remove(&(of, by));
+            self.forgotten.add(by.writer, by.number);
+            self.forgotten.add(of.writer, of.number);
+        }
+    }
+
+    /// Of what was seen until now, removals may be unknown.
+    pub(crate) fn forget(&mut self, seen: &Seen) {
+        self.forgotten.add_all(seen);
+    }
+
+    /// The end of a part of this range for which [`of_writer`](Self::of_writer) returns about `count` removals
+    /// of each kind.
+    pub(crate) fn end_of_part(&self, writer: u64, after: u64, until: u64, count: usize) -> u64 {
+        let end = |pairs: &BTreeSet<Pair>| {
+            pairs
+                .range(pairs_of(writer, after, until))
+                .nth(count)
+                .map_or(until, |(one, _)| one.number)
+        };
+        end(&self.by).min(end(&self.of))
+    }
+
+    /// The removals by the changes of a writer in this range, and of their values. `None` if some may be
+    /// forgotten.
+    pub(crate) fn of_writer(&self, writer: u64, after: u64, until: u64) -> Option<Vec<Removal>> {
+        if after < self.forgotten.last(writer) {
+            return None;
+        }
+        let range = pairs_of(writer, after, until);
+        let by = self.by.range(range).map(|&(by, of)| Removal { by, of });
+        let of = self.of.range(range).map(|&(of, by)| Removal { by, of });
+        Some(by.chain(of).collect())
+    }
+}
+
+/// The range of the pairs whose first change is one of this writer, after one number and up to another.
+fn pairs_of(writer: u64, after: u64, until: u64) -> (Bound<Pair>, Bound<Pair>) {
+    let greatest = ChangeId { writer: u64::MAX, number: u64::MAX };
+    let last_of = |number| (ChangeId { writer, number }, greatest);
+    (Bound::Excluded(last_of(after)), Bound::Included(last_of(until.max(after))))
+}

@@ -1,0 +1,138 @@
+//! What the watchers of one object have not been told yet.
+//!
+//! Promise: a watcher is told the state of each key that has changed since it was last told. Changes of a
+//! key that wait are merged. So a slow watcher takes up space for the keys that it was told and for those
+//! that came later and are still there, never for those that came and went in between. For the keys that were
+//! there at its beginning, it has only a position.
+
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+#![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, RangeBounds as _};
+use std::task::Waker;
+
+use super::encoded::Encoded;
+
+/// The watchers of an object.
+#[derive(Debug, Default)]
+pub(super) struct Watchers {
+    all: BTreeMap<u64, Watcher>,
+    next_id: u64,
+}
+
+/// A key whose state has changed since a watcher was last told.
+#[derive(Debug)]
+pub(super) struct PendingChange {
+    pub(super) key: Encoded,
+    /// Whether it had a value then.
+    pub(super) was_there: bool,
+}
+
+#[derive(Debug, Default)]
+struct Watcher {
+    /// Where the keys begin that were there at the beginning and are not told yet. `None` when all are told.
+    untold: Option<Bound<Encoded>>,
+    /// The keys to tell after those, in the order in which they changed first.
+    order: BTreeMap<u64, Encoded>,
+    /// The place of each of them in that order, and whether the watcher was told that it is there.
+    changed: BTreeMap<Encoded, (u64, bool)>,
+    next_place: u64,
+    waker: Option<Waker>,
+}
+
+impl Watchers {
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Adds a watcher that is told the keys that are there, and then `first`. Returns its id.
+    pub(super) fn add(&mut self, first: Option<Encoded>) -> u64 {
+        let mut watcher = Watcher { untold: Some(Bound::Unbounded), ..Watcher::default() };
+        if let Some(first) = first {
+            watcher.mark(&first, false, true);
+        }
+        let id = self.next_id;
+        self.next_id += 1;
+        self.all.insert(id, watcher);
+        id
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        self.all.remove(&id);
+    }
+
+    /// A key has changed. `before` and `after` say whether it has a value. Tasks to wake are added to
+    /// `wakers`.
+    pub(super) fn mark(
+        &mut self,
+        key: &Encoded,
+        before: bool,
+        after: bool,
+        wakers: &mut Vec<Waker>,
+    ) {
+        for watcher in self.all.values_mut() {
+            watcher.mark(key, before, after);
+            wakers.extend(watcher.waker.take());
+        }
+    }
+
+    /// The next key whose state this watcher must be told. If there is none, `waker` is woken as soon as there is.
+    pub(super) fn next<E>(
+        &mut self,
+        id: u64,
+        keys: &BTreeMap<Encoded, E>,
+        waker: &Waker,
+    ) -> Option<PendingChange> {
+        let watcher = self.all.get_mut(&id)?;
+        if let Some(key) = watcher.next_untold(keys) {
+            return Some(PendingChange { key, was_there: false });
+        }
+        let Some((_, key)) = watcher.order.pop_first() else {
+            match &mut watcher.waker {
+                Some(known) => known.clone_from(waker),
+                none => *none = Some(waker.clone()),
+            }
+            return None;
+        };
+        let (_, was_there) = watcher.changed.remove(&key)?;
+        Some(PendingChange { key, was_there })
+    }
+
+    /// Adds all tasks that wait to `wakers`.
+    pub(super) fn wake_all(&mut self, wakers: &mut Vec<Waker>) {
+        wakers.extend(self.all.values_mut().filter_map(|watcher| watcher.waker.take()));
+    }
+}
+
+impl Watcher {
+    /// The next key of those that were there at the beginning. Those that came later are in `changed`.
+    fn next_untold<E>(&mut self, keys: &BTreeMap<Encoded, E>) -> Option<Encoded> {
+        let mut rest = keys.range((self.untold.take()?, Bound::Unbounded));
+        let (key, _) = rest.find(|(key, _)| !self.changed.contains_key(*key))?;
+        self.untold = Some(Bound::Excluded(key.clone()));
+        Some(key.clone())
+    }
+
+    fn is_untold(&self, key: &Encoded) -> bool {
+        self.untold.as_ref().is_some_and(|from| (from.as_ref(), Bound::Unbounded).contains(&key))
+    }
+
+    fn mark(&mut self, key: &Encoded, before: bool, after: bool) {
+        match self.changed.get(key) {
+            // It came and went since the watcher was last told.
+            Some(&(place, false)) if !after => {
+                self.order.remove(&place);
+                self.changed.remove(key);
+            }
+            Some(_) => {}
+            None if !before && !after => {}
+            None if before && self.is_untold(key) => {}
+            None => {
+                self.order.insert(self.next_place, key.clone());
+                self.changed.insert(key.clone(), (self.next_place, before));
+                self.next_place += 1;
+            }
+        }
+    }
+}
