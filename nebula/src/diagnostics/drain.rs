@@ -10,12 +10,15 @@ use macula::IncidentKind;
 use nebula_supervisor::lifecycle::DesiredState;
 use tokio::time::{sleep, timeout};
 
-use super::service::{LOOK_INTERVAL, offered_services};
 use crate::contract::bridges::BRIDGE_METHOD;
+use crate::contract::is_internal_service;
 use crate::lock::FencingToken;
 use crate::node::Node;
 use crate::node::history::DrainedService;
 use crate::service::instance::ServiceHandle;
+
+/// The interval at which a drain checks its guards.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 const DRAINED: &str = "an operator has drained the node";
 const RESUMED: &str = "an operator has resumed the node";
@@ -88,4 +91,12 @@ pub(super) async fn resume(node: &Node) -> Vec<String> {
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// The services of the program that other nodes call, or would if they ran.
+pub(super) fn offered_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
+    node.local_services().into_iter().filter(|service| {
+        let is_global = node.served(service.name()).is_none_or(|it| it.info().is_global());
+        is_global && !is_internal_service(service.name())
+    })
 }

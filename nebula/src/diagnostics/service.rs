@@ -14,8 +14,7 @@ use super::contract::{
     MethodReport, NodeDiagnostics, NodeDiagnosticsClient, NodeReport, PublishedEvents, RefusedPeer,
     ServiceReport, TappedEvent, TimedEvent,
 };
-use super::drain::{drain, resume};
-use crate::contract::is_internal_service;
+use super::drain::{drain, offered_services, resume};
 use crate::keyed::ObjectsReport;
 use crate::keyed::report::ObjectList;
 use crate::node::Node;
@@ -25,8 +24,8 @@ use crate::pubsub::{EventCopy, EventTap, WantedEvents, published_events};
 use crate::service::instance::ServiceHandle;
 use crate::shared::storage_error;
 
-/// The interval at which a stream of events looks for new types and whether the node stops, and a drain for its guards.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a stream of events looks for new types and whether the node stops.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest reason for the state of a service, in bytes.
 const MAX_REASON: usize = 256;
 /// The number of objects that a report lists for each keyed service.
@@ -184,14 +183,6 @@ pub(super) fn report(node: &Node) -> NodeReport {
         services: offered_services(node).map(|service| report_service(node, &service)).collect(),
         ..NodeReport::empty()
     }
-}
-
-/// The services of the program that other nodes call, or would if they ran.
-pub(super) fn offered_services(node: &Node) -> impl Iterator<Item = ServiceHandle> {
-    node.local_services().into_iter().filter(|service| {
-        let is_global = node.served(service.name()).is_none_or(|it| it.info().is_global());
-        is_global && !is_internal_service(service.name())
-    })
 }
 
 fn report_service(node: &Node, service: &ServiceHandle) -> ServiceReport {

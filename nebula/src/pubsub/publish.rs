@@ -17,7 +17,7 @@ use super::error::{NotReceived, PublishError};
 use super::event::Event;
 use super::hub::{EventHub, begin_to_publish};
 use super::logic::frames::EncodedEvent;
-use super::logic::key_bytes::{encode_key, key_bytes};
+use super::logic::key_bytes::{MAX_KEY, encode_key, key_bytes};
 use super::logic::outbox::{NeededEncodings, OutgoingEvent, PublishSummary};
 use super::logic::receipt::DeliveryOutcome;
 use super::subscribers::SharedEvent;
@@ -30,8 +30,6 @@ use crate::node::Node;
 
 /// The maximum length of an encoded event, in bytes.
 pub(super) const MAX_EVENT: usize = 1 << 20;
-/// The maximum length of an encoded key, in bytes.
-pub(super) const MAX_KEY: usize = 1024;
 /// How long `wait`, `at_least` and `acknowledged` wait by default.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest timeout.

@@ -189,8 +189,7 @@ mod tests {
 
     /// The number of keys that the watchers keep.
     fn kept(table: &Table) -> usize {
-        let watchers = table.all.values().flat_map(|object| object.watchers.all.values());
-        watchers.map(|watcher| watcher.order.len().max(watcher.changed.len())).sum()
+        table.all.values().map(|object| object.watchers.kept_keys()).sum()
     }
 
     #[test]

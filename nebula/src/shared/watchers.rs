@@ -103,6 +103,12 @@ impl Watchers {
     pub(super) fn wake_all(&mut self, wakers: &mut Vec<Waker>) {
         wakers.extend(self.all.values_mut().filter_map(|watcher| watcher.waker.take()));
     }
+
+    /// The number of keys that the watchers keep.
+    #[cfg(test)]
+    pub(super) fn kept_keys(&self) -> usize {
+        self.all.values().map(|watcher| watcher.order.len().max(watcher.changed.len())).sum()
+    }
 }
 
 impl Watcher {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use crate::pubsub::publish::MAX_KEY;
+use super::key_bytes::MAX_KEY;
 
 /// The maximum number of keys.
 const MAX_TIMED_KEYS: usize = 16_384;

@@ -10,6 +10,9 @@ use nebula_codec::wire::Wire;
 
 use crate::codec::{self, CodecError};
 
+/// The maximum length of an encoded key, in bytes.
+pub(crate) const MAX_KEY: usize = 1024;
+
 /// How often a key is encoded anew to see whether its parts keep their order. For a set of two, each time shows it
 /// with a chance of a half.
 const ATTEMPTS: usize = 64;
