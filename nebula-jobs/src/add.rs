@@ -1,4 +1,4 @@
-//! Jobs that are not stored yet, and their options.
+//! Builders for background jobs and recurring jobs.
 
 use std::fmt;
 use std::time::{Duration, SystemTime};
@@ -14,29 +14,29 @@ use crate::jobs::Queue;
 use crate::{JobId, metrics};
 
 const DEFAULT_ATTEMPTS: u32 = 20;
-/// More are cut to this.
+/// Upper bound for a job's attempt limit. Larger values are clamped.
 const MAX_ATTEMPTS: u32 = 1_000_000;
-/// The most bytes of an encoded call.
+/// Maximum size of an encoded call, in bytes.
 const MAX_CALL: usize = 1 << 20;
-/// The most bytes of a key, and of the name of a recurring job.
+/// Maximum length of a job key or a recurring job's name, in bytes.
 const MAX_NAME: usize = 256;
-/// Longer delays and periods are cut to this, and so are times since 1970: 1000 years.
+/// Cap on delays, periods and times since the Unix epoch: 1000 years.
 const MAX_TIME: Duration = Duration::from_secs(1000 * 365 * 86_400);
 const MIN_PERIOD: Duration = Duration::from_millis(100);
 
-/// Of the jobs that are due, runners take those with a higher priority first.
+/// The priority of a job. Among due jobs, runners claim higher priorities first.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Priority {
-    /// Before all others.
+    /// Claimed before all other jobs.
     High = 1,
     /// The default.
     #[default]
     Normal = 2,
-    /// Only while no other job is due.
+    /// Claimed only while no other job is due.
     Low = 3,
 }
 
-/// What single and recurring jobs have in common.
+/// The fields shared by one-off and recurring jobs.
 #[derive(Debug)]
 pub(crate) struct JobDraft {
     call: Result<StoredCall, StoreError>,
@@ -90,7 +90,7 @@ fn check_name(what: &str, name: &str) -> Result<(), JobsError> {
     Ok(())
 }
 
-/// A job that is stored when it is awaited: see [`Jobs::add`](crate::Jobs::add).
+/// Builder for a background job. Await it to enqueue the job: see [`Jobs::add`](crate::Jobs::add).
 #[must_use = "a job is not stored until it is awaited"]
 pub struct AddJob<'a> {
     queue: &'a Queue,
@@ -105,41 +105,44 @@ impl<'a> AddJob<'a> {
         Self { queue, draft, after: Duration::ZERO, key: None, within: None }
     }
 
-    /// Lets it wait for this time from when it is stored, by the clock of the database.
+    /// Delays the job by `delay` from the time it is stored, measured by the database clock.
     pub fn after(mut self, delay: Duration) -> Self {
         self.after = delay;
         self
     }
 
-    /// Lets it wait until this time, by the clock of the database. With [`after`](Self::after) too,
-    /// the later one counts.
+    /// Schedules the job for `time`, by the database clock. If [`after`](Self::after) is also set,
+    /// the later time applies.
     pub fn at(mut self, time: SystemTime) -> Self {
         self.draft.at = Some(time);
         self
     }
 
-    /// Stores it in a transaction of the program: it exists only if that commits. The transaction
-    /// must be on the database of the queue, and have the table in its `search_path`.
+    /// Enqueues the job in your own transaction, so that it exists only if the transaction commits.
+    ///
+    /// The transaction must be on the queue's database and have the table in its `search_path`.
     pub fn within(mut self, transaction: impl Into<Transaction<'a>>) -> Self {
         self.within = Some(transaction.into());
         self
     }
 
-    /// Lets it run after the earlier jobs with this key, which has 1 to 256 bytes. A job that waits,
-    /// is held or has failed for good keeps the later ones waiting. Jobs of transactions that
-    /// overlap run in either order, but not at the same time.
+    /// Sets an ordering key of 1 to 256 bytes: the job runs after earlier jobs with the same key.
+    ///
+    /// A job that is waiting, is held or has failed permanently blocks the later ones. Jobs from
+    /// overlapping transactions run in either order, but never concurrently.
     pub fn key(mut self, key: impl Into<String>) -> Self {
         self.key = Some(key.into());
         self
     }
 
-    /// Sets its priority.
+    /// Sets the job's priority.
     pub fn priority(mut self, priority: Priority) -> Self {
         self.draft.priority = priority;
         self
     }
 
-    /// Sets after how many attempts it has failed for good: at least 1, by default 20.
+    /// Sets the number of attempts after which the job fails permanently: at least 1, by default
+    /// 20.
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.draft.attempts = attempts;
         self
@@ -170,7 +173,7 @@ impl<'a> IntoFuture for AddJob<'a> {
     }
 }
 
-/// A recurring job that is stored when it is awaited: see [`Jobs::every`](crate::Jobs::every).
+/// Builder for a recurring job. Await it to store the job: see [`Jobs::every`](crate::Jobs::every).
 #[must_use = "a job is not stored until it is awaited"]
 pub struct AddRecurring<'a> {
     queue: &'a Queue,
@@ -184,21 +187,24 @@ impl<'a> AddRecurring<'a> {
         Self { queue, draft, name, period }
     }
 
-    /// Sets the first time of the rhythm. If it has passed, the job waits for the next one:
-    /// `UNIX_EPOCH` plus three hours with a period of a day is each night at 03:00 UTC.
+    /// Sets the start time of the schedule. If `time` is in the past, the job waits for the next
+    /// scheduled run.
+    ///
+    /// For example, `UNIX_EPOCH` plus three hours with a period of one day runs nightly at 03:00
+    /// UTC.
     pub fn at(mut self, time: SystemTime) -> Self {
         self.draft.at = Some(time);
         self
     }
 
-    /// Sets its priority.
+    /// Sets the job's priority.
     pub fn priority(mut self, priority: Priority) -> Self {
         self.draft.priority = priority;
         self
     }
 
-    /// Sets after how many failed attempts in a row it waits for its next time: at least 1, by
-    /// default 20.
+    /// Sets the number of consecutive failed attempts after which the job waits for its next
+    /// scheduled run: at least 1, by default 20.
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.draft.attempts = attempts;
         self

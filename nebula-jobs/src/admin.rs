@@ -1,4 +1,5 @@
-//! What runners tell operators, and let them change. Tools need no access to the database for it.
+//! Admin API for inspecting and changing jobs through the runners, so that tools need no database
+//! access.
 //!
 //! ```no_run
 //! # async fn example(node: &nebula::Node) -> nebula::Result<()> {
@@ -20,11 +21,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::JobId;
 
-/// A runner serves [`JobAdmin`] under this prefix and the name of its queue.
+/// A runner serves [`JobAdmin`] under this prefix followed by its queue name.
 pub(crate) const SERVICE_PREFIX: &str = "nebula.jobs.";
-/// The key in the metadata of that service whose value tells tables apart.
+/// The metadata key of the admin service whose value identifies the table.
 pub(crate) const IDENTITY_KEY: &str = "table";
-/// The most rows in an answer.
+/// Maximum number of rows in a response.
 pub const MAX_ROWS: u32 = 1000;
 
 /// Served by each runner. The methods are those of `Jobs`, with their errors as text.
@@ -47,23 +48,24 @@ pub trait JobAdmin {
     async fn change(&self, change: Change, ids: Vec<JobId>) -> Result<Vec<JobId>, String>;
 }
 
-/// A queue of which the cluster has runners.
+/// A queue that has runners in the cluster.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct KnownQueue {
-    /// Its name.
+    /// The name of the queue.
     pub name: String,
-    /// The names of the nodes that run its jobs.
+    /// The names of the queue's runner nodes.
     pub runners: Vec<String>,
     tables: usize,
 }
 
 impl KnownQueue {
-    /// Returns a client that asks one of the runners.
+    /// Returns a client that calls one of the runners.
     ///
     /// # Errors
     ///
-    /// The reason as text, if the runners have different tables: an id would mean different jobs.
+    /// Returns an error message if the runners use different tables, because job ids would be
+    /// ambiguous.
     pub fn client(&self, node: &Node) -> Result<JobAdminClient, String> {
         let Self { name, tables, .. } = self;
         if *tables > 1 {
@@ -77,7 +79,7 @@ impl KnownQueue {
     }
 }
 
-/// The queues of which this node knows runners, sorted by name.
+/// Returns the queues with runners known to this node, sorted by name.
 pub fn queues(node: &Node) -> Vec<KnownQueue> {
     let queue = |service: String| {
         let name = service.strip_prefix(SERVICE_PREFIX)?.to_owned();
@@ -92,24 +94,24 @@ pub fn queues(node: &Node) -> Vec<KnownQueue> {
     queues
 }
 
-/// The state of a job. A job that is done is deleted.
+/// The state of a job. Completed jobs are deleted.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum JobState {
-    /// It waits for a runner.
+    /// Waiting for a runner to claim it.
     Due,
-    /// A runner has it, or its handler may still run.
+    /// Claimed by a runner, or its handler may still be running.
     Running,
-    /// It waits for its time.
+    /// Waiting for its scheduled time.
     Scheduled,
-    /// It waits after an attempt that failed, or after no node took its call.
+    /// In backoff after a failed attempt, or after no node accepted its call.
     Retrying,
-    /// It waits for an earlier job with its key.
+    /// Waiting for an earlier job with the same ordering key.
     Blocked,
-    /// It waits until somebody repeats it.
+    /// Paused until an operator resumes it with `Change::Repeat`.
     Held,
-    /// It has failed for good, and waits until somebody repeats or deletes it.
+    /// Failed permanently (a dead letter). The job stays until an operator retries or deletes it.
     Failed,
 }
 
@@ -125,7 +127,7 @@ impl JobState {
         Self::Failed,
     ];
 
-    /// Its name in lower case.
+    /// Returns the state's name in lower case.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Due => "due",
@@ -155,16 +157,16 @@ impl FromStr for JobState {
     }
 }
 
-/// A change that an operator makes.
+/// An operator action on a job.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Change {
-    /// Makes a job due now, and ends a hold. One that has failed for good gets all its attempts
-    /// again. Of a job that runs, it only ends a hold.
+    /// Makes a job due now and releases any hold. A permanently failed job gets all its attempts
+    /// back. For a running job, this only releases the hold.
     Repeat,
-    /// Lets no further attempt begin until the job is repeated. One that runs goes on.
+    /// Prevents further attempts until `Repeat` is applied. An attempt in flight continues.
     Hold,
-    /// Deletes a job, unless it runs.
+    /// Deletes a job, unless it is running.
     Delete,
 }
 
@@ -172,29 +174,29 @@ pub enum Change {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct JobCount {
-    /// Such as `Mail.send`.
+    /// The method, such as `Mail.send`.
     pub method: String,
-    /// Their state.
+    /// The state of the counted jobs.
     pub state: JobState,
-    /// Their number.
+    /// The number of jobs.
     pub jobs: u64,
-    /// For how many milliseconds the first of them has been due; 0 if it is not.
+    /// How long the earliest of these jobs has been due, in milliseconds, or 0 if none is due.
     pub late_ms: u64,
 }
 
-/// Which jobs are listed. By default, the first 100.
+/// Selects the jobs to list. The default selects the first 100.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub struct JobFilter {
-    /// Only those in this state.
+    /// Only jobs in this state.
     pub state: Option<JobState>,
-    /// Only those of this method, such as `Mail.send`.
+    /// Only jobs that call this method, such as `Mail.send`.
     pub method: Option<String>,
-    /// Only those with this key.
+    /// Only jobs with this ordering key.
     pub key: Option<String>,
-    /// Only those with a greater id, for the next page.
+    /// Pagination cursor: only jobs with a greater id.
     pub after: JobId,
-    /// So many at most. More than [`MAX_ROWS`] are cut to that.
+    /// Maximum number of jobs, capped at [`MAX_ROWS`].
     pub limit: u32,
 }
 
@@ -204,66 +206,71 @@ impl Default for JobFilter {
     }
 }
 
-/// A job. Times are milliseconds since 1970, by the clock of the database.
+/// A background job. Times are milliseconds since the Unix epoch, by the database clock.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Job {
-    /// Its id.
+    /// The job id.
     pub id: JobId,
-    /// Such as `Mail.send`.
+    /// The method, such as `Mail.send`.
     pub method: String,
-    /// Its state.
+    /// The current state.
     pub state: JobState,
     /// `high`, `normal` or `low`.
     pub priority: String,
-    /// Its key, if it has one.
+    /// The ordering key, if any.
     pub key: Option<String>,
     /// The name of a recurring job.
     pub name: Option<String>,
     /// The period of a recurring job, in milliseconds.
     pub period_ms: Option<i64>,
-    /// The attempts that have begun.
+    /// The number of attempts started.
     pub attempts: i32,
-    /// After so many it has failed for good.
+    /// The number of attempts after which the job fails permanently.
     pub max_attempts: i32,
-    /// When it was added.
+    /// When the job was enqueued.
     pub added_ms: i64,
-    /// When it is due. For a job that runs, when its lease ends.
+    /// When the job is due. For a running job, when its lease expires.
     pub due_ms: i64,
-    /// The node that took it last.
+    /// The node that last claimed the job.
     pub runner: Option<String>,
-    /// The error of its last attempt.
+    /// The error of the last attempt.
     pub error: Option<String>,
 }
 
-/// All that is told of a job.
+/// A job with its arguments and attempt log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct JobDetails {
-    /// What lists show.
+    /// The summary shown in job lists.
     pub job: Job,
-    /// Its arguments as text for people, cut to 1 KiB.
+    /// The arguments in human-readable form, truncated to 1 KiB.
     pub arguments: String,
-    /// The keys of its headers. Values are not told, since they may be credentials.
+    /// The header names. Values are omitted because they may be credentials.
     pub headers: Vec<String>,
-    /// The id of the trace in which it was added.
+    /// The id of the trace in which the job was enqueued.
     pub trace: Option<String>,
-    /// The ends of its last 20 attempts, the newest first.
+    /// The results of the last 20 attempts, newest first.
     pub log: Vec<LogEntry>,
 }
 
-/// The end of an attempt.
+/// The result of an attempt.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct LogEntry {
-    /// When it was noted, in milliseconds since 1970.
+    /// When the result was recorded, in milliseconds since the Unix epoch.
     pub at_ms: i64,
-    /// The number of the attempt. One that was refused leaves its number to the next.
+    /// The attempt number. After a rejected call, the next attempt reuses the number.
     pub attempt: i32,
     /// The node that made the call.
     pub runner: String,
-    /// `failed`: the method returned an error or panicked. `unknown`: it may have run. `refused`: it
-    /// did not run. `lost`: the runner stored no end. `done`: a recurring job has run.
+    /// The outcome of the attempt:
+    ///
+    /// - `failed`: the method returned an error or panicked.
+    /// - `unknown`: the method may have run.
+    /// - `refused`: the method did not run.
+    /// - `lost`: the runner stored no result.
+    /// - `done`: a recurring job completed a run.
     pub outcome: String,
     /// The error; empty after `done`.
     pub error: String,

@@ -1,7 +1,7 @@
-//! Connections to Postgres that are opened when they are needed, and again after a failure.
+//! Postgres connections that connect lazily and reconnect after a failure.
 //!
-//! Each statement is a transaction of its own and is not prepared under a name, so that it works
-//! through a connection pooler.
+//! Each statement runs in its own transaction, and named prepared statements are not used, so that
+//! connection poolers work.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,20 +21,21 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::error::{JobsError, with_cause};
 use crate::metrics;
 
-/// The time to connect, and for each statement.
+/// Timeout for connecting, and for each statement.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// The time to reach one host, unless the URL has `connect_timeout`.
+/// Connect timeout per host, unless the URL sets `connect_timeout`.
 const HOST_TIME_LIMIT: Duration = Duration::from_secs(3);
-/// The idle time before a TCP keepalive, unless the URL has `keepalives_idle`. Firewalls forget a
-/// connection long before the driver's two hours, and a lease would end while its renewal waits.
+/// Idle time before a TCP keepalive, unless the URL sets `keepalives_idle`. Firewalls drop idle
+/// connections long before the driver's default of two hours, and a lease would expire while its
+/// renewal hangs.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
 /// The parameters of a statement.
 pub(crate) type Params<'a> = [(&'a (dyn ToSql + Sync), Type)];
-/// A client, and the future that does its I/O.
+/// A client, and the future that drives its I/O.
 type Opened = (Client, BoxFuture<'static, ()>);
 
-/// A TLS connector of tokio-postgres, without its type.
+/// A type-erased tokio-postgres TLS connector.
 pub(crate) trait Transport: Send + Sync {
     fn open<'a>(&self, config: &'a Config) -> BoxFuture<'a, Result<Opened, Error>>;
     fn cancel(&self, token: CancelToken) -> BoxFuture<'static, ()>;
@@ -62,11 +63,11 @@ where
     }
 }
 
-/// Where the database is, and how it is reached.
+/// The address and transport of the database.
 pub(crate) struct Database {
     node: Node,
     config: Config,
-    /// Its hosts and ports, for errors.
+    /// The hosts and ports, for error messages.
     place: String,
     transport: Box<dyn Transport>,
 }
@@ -89,7 +90,8 @@ impl Database {
     async fn open(&self) -> Result<Session, Error> {
         let (client, io) = self.transport.open(&self.config).await?;
         let io = AbortOnDropHandle::new(self.node.runtime().spawn(io));
-        // The turns of keys need statements that see what was committed while they waited for a lock.
+        // Per-key ordering requires that a statement sees what was committed while it waited for a
+        // lock.
         let isolation = "select set_config('default_transaction_isolation', 'read committed', false)
                          where current_setting('default_transaction_isolation') <> 'read committed'";
         client.batch_execute(isolation).await?;
@@ -99,8 +101,8 @@ impl Database {
 
 fn config_of(url: &str) -> Result<Config, JobsError> {
     let mut config: Config = url.parse().map_err(|error| {
-        // The driver takes a URL with another scheme for the name of an option, and repeats it with
-        // its password.
+        // The driver parses a URL with another scheme as an option name and echoes it in the error,
+        // password included.
         let text = Some(with_cause(&error)).filter(|text| !text.contains(['/', '@']));
         let text = text.as_deref().unwrap_or("invalid connection string");
         JobsError::Invalid(format!("{text}; write `postgres://user:password@host/database`"))
@@ -117,7 +119,7 @@ fn config_of(url: &str) -> Result<Config, JobsError> {
     Ok(config)
 }
 
-/// Such as `db-1:5432, db-2:5432`.
+/// Formats the hosts and ports, such as `db-1:5432, db-2:5432`.
 fn place_of(url: &str, config: &Config) -> String {
     let name = |host: &Host| match host {
         Host::Tcp(name) if name.contains(':') => format!("[{name}]"),
@@ -129,7 +131,7 @@ fn place_of(url: &str, config: &Config) -> String {
     let places = config.get_hosts().iter().enumerate().map(|(at, host)| {
         format!("{}:{}", name(host), ports.get(at).or(ports.first()).unwrap_or(&5432))
     });
-    // The driver takes the rest of a password with an `@` for the host.
+    // If a password contains `@`, the driver parses the rest of it as the host.
     match config.get_hosts().is_empty() || url.matches('@').count() > 1 {
         true => "its server".to_owned(),
         false => Vec::from_iter(places).join(", "),
@@ -141,7 +143,7 @@ struct Session {
     io: AbortOnDropHandle<()>,
 }
 
-/// One connection. Concurrent statements are sent one behind the other.
+/// A single connection. Concurrent statements are pipelined.
 pub(crate) struct Connection {
     database: Arc<Database>,
     session: Mutex<Option<Arc<Session>>>,
@@ -192,14 +194,14 @@ impl Connection {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => JobsError::of_statement(&error),
             Err(_) => {
-                // A statement that waits for a lock would keep its connection of the server.
+                // A statement blocked on a lock would otherwise keep its server connection.
                 let cancel = self.database.transport.cancel(session.client.cancel_token());
                 self.database.node.runtime().spawn(timeout(TIME_LIMIT, cancel).map(drop).boxed());
                 JobsError::Unconfirmed(silence())
             }
         };
         self.count_error();
-        // After a failover, the former primary only reads.
+        // After a failover, the former primary is read-only.
         let is_usable = matches!(&error, JobsError::Refused { code, .. }
             if code != SqlState::READ_ONLY_SQL_TRANSACTION.code());
         if !is_usable {

@@ -1,4 +1,4 @@
-//! The errors of a queue.
+//! Errors of queue operations.
 
 use std::error::Error as _;
 
@@ -6,42 +6,43 @@ use nebula::ServiceError;
 use nebula::call::StoreError;
 use tokio_postgres::error::Severity;
 
-/// An operation on a queue has failed. Nothing has changed, unless it is
+/// An error from a queue operation. The operation had no effect, unless the error is
 /// [`Unconfirmed`](Self::Unconfirmed).
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JobsError {
-    /// The call or an option is invalid. Repeating it does not help.
+    /// The call or an option is invalid. Retrying does not help.
     #[error("{0}")]
     Invalid(String),
-    /// The database cannot be reached, or has refused the connection. The next operation tries again.
+    /// The database is unreachable or rejected the connection. The next operation reconnects.
     #[error("there is no connection to the database: {0}")]
     Unreachable(String),
-    /// The database has refused the statement, for example because its disk is full.
+    /// The database rejected the statement, for example because its disk is full.
     #[error("the database has refused it: {message}")]
     Refused {
-        /// The SQLSTATE, such as `40001` for a transaction that must be repeated.
+        /// The SQLSTATE, such as `40001` for a transaction that must be retried.
         code: String,
-        /// The message of the database.
+        /// The database's error message.
         message: String,
     },
-    /// The statement was sent, and no answer came. The job may be stored, or the change made.
+    /// The statement was sent, but no response arrived. The job may have been stored, or the change
+    /// applied.
     #[error("the database has not answered, and may have done it: {0}")]
     Unconfirmed(String),
-    /// A later release has changed the table in a way that this one cannot use.
+    /// A newer release has migrated the table to a format that this release cannot use.
     #[error(
         "the table `nebula_jobs` needs format {0}, which this release lacks: update the program"
     )]
     LaterFormat(i32),
-    /// The runner does not start, for example because the node has one for this queue.
+    /// The runner cannot start, for example because the node already has a runner for this queue.
     #[error("the runner does not start: {0}")]
     Runner(String),
 }
 
 impl JobsError {
-    /// The error of a statement that was sent.
+    /// Classifies the error of a statement that was already sent.
     pub(crate) fn of_statement(error: &tokio_postgres::Error) -> Self {
-        // A session that is ended may have committed before.
+        // A terminated session may have committed first.
         match error.as_db_error().filter(|db| db.parsed_severity() == Some(Severity::Error)) {
             Some(db) => {
                 Self::Refused { code: db.code().code().into(), message: db.message().into() }
@@ -51,7 +52,7 @@ impl JobsError {
     }
 }
 
-/// The driver's own text names only the kind of the error.
+/// Formats an error with its cause, because the driver's message names only the error kind.
 pub(crate) fn with_cause(error: &tokio_postgres::Error) -> String {
     match (error.as_db_error(), error.source()) {
         (Some(db), _) => db.message().to_owned(),

@@ -1,4 +1,4 @@
-//! The statement that adds jobs, on a connection of the queue or in a transaction of the program.
+//! The statement that inserts jobs, on the queue's connection or in an application transaction.
 
 use std::fmt;
 
@@ -9,21 +9,21 @@ use crate::error::JobsError;
 
 pub(crate) const INSERT: &str = "select * from nebula_jobs_add($1, $2, $3, $4, $5, $6, $7, $8)";
 
-/// A job that is checked and encoded.
+/// A validated and encoded job.
 pub(crate) struct NewJob {
-    /// Such as `Mail.send`.
+    /// The method, such as `Mail.send`.
     pub(crate) method: String,
     pub(crate) call: Vec<u8>,
     pub(crate) timeout_ms: i64,
     pub(crate) priority: i16,
     pub(crate) max_attempts: i32,
     pub(crate) key: Option<String>,
-    /// Since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub(crate) at_ms: Option<i64>,
     pub(crate) after_ms: i64,
 }
 
-/// The parameters of [`INSERT`]: an array for each column.
+/// The parameters of [`INSERT`]: one array per column.
 #[derive(Default)]
 pub(crate) struct Columns {
     method: Vec<String>,
@@ -62,10 +62,10 @@ impl Columns {
     }
 }
 
-/// The id that Postgres has for a transaction.
+/// A Postgres transaction id.
 pub(crate) type TransactionId = i64;
 
-/// A transaction of the program, for [`AddJob::within`](crate::AddJob::within).
+/// An application's database transaction, for [`AddJob::within`](crate::AddJob::within).
 ///
 /// | library | write |
 /// |---|---|
@@ -123,7 +123,7 @@ impl<'a> From<&'a tokio_postgres::Transaction<'_>> for Transaction<'a> {
     }
 }
 
-/// For a client on which the program has run `begin` itself.
+/// For a client on which the application has run `begin` itself.
 impl<'a> From<&'a tokio_postgres::Client> for Transaction<'a> {
     fn from(client: &'a tokio_postgres::Client) -> Self {
         Self(DriverTransaction::TokioPostgres(client))

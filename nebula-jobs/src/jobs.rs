@@ -1,4 +1,4 @@
-//! The handle of a queue, and its options.
+//! The queue handle and its builder.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::runner::logic::Settings;
 use crate::schema;
 use crate::writer::Writer;
 
-/// The most bytes of the name of a queue, as of that of a database.
+/// Maximum length of a queue name in bytes, the same as for a database name.
 const MAX_QUEUE_NAME: usize = 63;
 const MAX_CONCURRENCY: usize = 4096;
 
-/// A queue of calls in Postgres. Clones are cheap, and share their connections.
+/// A background job queue in Postgres. Clones are cheap and share their connections.
 ///
 /// ```no_run
 /// use nebula::prelude::*;
@@ -52,20 +52,24 @@ pub(crate) struct Queue {
     identity: String,
     pub(crate) settings: Settings,
     pub(crate) database: Arc<Database>,
-    /// For recurring jobs, counts and tools, whose statements must not delay those of the writer.
+    /// Used for recurring jobs, counts and admin tools, whose statements must not delay the writer.
     pub(crate) connection: Connection,
     pub(crate) writer: Writer,
 }
 
 impl Jobs {
-    /// Connects to Postgres 13 or later when it is awaited, and creates or updates the table
-    /// `nebula_jobs`. Any number of nodes may do so at once. `url` is a connection string of
-    /// [tokio-postgres](tokio_postgres::Config). Connections that are lost later are opened again.
+    /// Connects to Postgres 13 or later when awaited, and creates or migrates the table
+    /// `nebula_jobs`.
+    ///
+    /// Any number of nodes may do so concurrently. `url` is a
+    /// [tokio-postgres](tokio_postgres::Config) connection string. Connections that are lost later
+    /// are reopened.
     ///
     /// # Errors
     ///
-    /// The URL or an option is invalid, the database cannot be reached or is not in UTF-8, the user
-    /// may not create the table, or that has [a later format](JobsError::LaterFormat).
+    /// Fails if the URL or an option is invalid, the database is unreachable or not encoded in
+    /// UTF-8, the user may not create the table, or the table has [a newer
+    /// format](JobsError::LaterFormat).
     pub fn connect(node: &Node, url: impl Into<String>) -> JobsBuilder {
         JobsBuilder {
             node: node.clone(),
@@ -76,11 +80,13 @@ impl Jobs {
         }
     }
 
-    /// Stores a call when it is awaited, and returns the id of the job. From then on it runs at
-    /// least once, unless all its attempts fail. [`StoredCall`] says what is kept of the call. If
-    /// the future is dropped, the job may still be stored.
+    /// Enqueues a call as a background job when awaited, and returns the job id.
     ///
-    /// A method that is not `idempotent` does not compile:
+    /// Once stored, the job runs at least once, unless all its attempts fail. [`StoredCall`]
+    /// describes which parts of the call are persisted. If the future is dropped, the job may still
+    /// be stored.
+    ///
+    /// Enqueuing a method that is not `idempotent` does not compile:
     ///
     /// ```compile_fail,E0277
     /// # use nebula::prelude::*;
@@ -97,8 +103,8 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// The call cannot be stored or has more than 1 MiB, or the database fails. After
-    /// [`JobsError::Unconfirmed`] the job may be stored.
+    /// Fails if the call cannot be stored or exceeds 1 MiB, or on a database error. After
+    /// [`JobsError::Unconfirmed`], the job may have been stored.
     pub fn add<'c, M: Idempotent, T>(&self, call: Call<'c, M, T>) -> AddJob<'_>
     where
         StoredCall: TryFrom<Call<'c, M, T>, Error = StoreError>,
@@ -106,12 +112,14 @@ impl Jobs {
         AddJob::new(&self.0, JobDraft::new(call.try_into()))
     }
 
-    /// Stores a call that runs at once and then after each `period`, of at least 100 ms, until the
-    /// job is deleted. The rhythm is in the database, so restarts do not move it. Runs never
-    /// overlap, and one run makes up for all times that were missed.
+    /// Stores a recurring job that runs immediately and then every `period` (at least 100 ms),
+    /// until the job is deleted.
     ///
-    /// There is one job for each `name`, of 1 to 256 bytes. Each node may call this at its start:
-    /// the last call sets the arguments, the period and the options.
+    /// The schedule is stored in the database, so restarts do not shift it. Runs never overlap, and
+    /// missed runs are coalesced into one.
+    ///
+    /// There is one job per `name`, which is 1 to 256 bytes long. Every node may call this at
+    /// startup: the last call determines the arguments, the period and the options.
     ///
     /// # Errors
     ///
@@ -128,21 +136,23 @@ impl Jobs {
         AddRecurring::new(&self.0, JobDraft::new(call.try_into()), name.into(), period)
     }
 
-    /// Makes this node a runner: it makes the calls that are due, on whichever node serves them, and
-    /// answers `nebula jobs`. Any number of nodes may be runners.
+    /// Starts a runner on this node. Any number of nodes may be runners.
     ///
-    /// It runs in the background until the node shuts down or the returned service is stopped. Then
-    /// it takes no more jobs, waits for its calls and stores their ends: within the grace period of
-    /// a shutdown, and at most 30 s.
+    /// A runner calls the methods of due jobs, on whichever node serves them, and handles requests
+    /// from `nebula jobs`.
+    ///
+    /// The runner works in the background until the node shuts down or the returned service is
+    /// stopped. It then stops claiming jobs, waits for its in-flight calls and stores their
+    /// results. This drain is limited by the shutdown grace period, and to at most 30 s.
     ///
     /// # Errors
     ///
-    /// The node has stopped, or is a runner of this queue already.
+    /// Fails if the node has stopped or already has a runner for this queue.
     pub async fn run(&self) -> Result<ServiceHandle, JobsError> {
         Ok(self.0.node.serve(self.runner()).await?)
     }
 
-    // Not in `run`, which is compiled anew in each program that awaits it.
+    // Separate from `run`, which is recompiled in every program that awaits it.
     fn runner(&self) -> Service {
         let Queue { name, identity, .. } = &*self.0;
         Service::new(AdminService(self.clone()))
@@ -151,7 +161,7 @@ impl Jobs {
             .plugin(RunnerPlugin(self.clone()))
     }
 
-    /// The name of the queue in the cluster.
+    /// Returns the name of the queue in the cluster.
     pub fn name(&self) -> &str {
         &self.0.name
     }
@@ -163,7 +173,7 @@ impl fmt::Debug for Jobs {
     }
 }
 
-/// The options of a queue on this node. Await it to connect: see [`Jobs::connect`].
+/// Builder for this node's queue options. Await it to connect: see [`Jobs::connect`].
 #[must_use = "nothing is connected until it is awaited"]
 pub struct JobsBuilder {
     node: Node,
@@ -174,9 +184,9 @@ pub struct JobsBuilder {
 }
 
 impl JobsBuilder {
-    /// Encrypts the connections with a connector for tokio-postgres, such as that of the crate
-    /// `tokio-postgres-rustls`. Write `sslmode=require` in the URL, or a server without TLS is
-    /// accepted too.
+    /// Enables TLS with a tokio-postgres connector, such as the one from `tokio-postgres-rustls`.
+    ///
+    /// Set `sslmode=require` in the URL, or a server without TLS is also accepted.
     pub fn tls<T>(mut self, connector: T) -> Self
     where
         T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
@@ -188,36 +198,41 @@ impl JobsBuilder {
         self
     }
 
-    /// Sets the name of the queue in the cluster, which is that of its database by default. It
-    /// chooses no table: all nodes with the same table need the same name, and those with other
-    /// tables another one. It has 1 to 63 ASCII letters, digits, `_` and `-`.
+    /// Sets the name of the queue in the cluster, by default the database name.
+    ///
+    /// The name does not select a table: nodes that share a table must use the same name, and nodes
+    /// with different tables must use different names. A name consists of 1 to 63 ASCII letters,
+    /// digits, `_` and `-`.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// Sets how many jobs this runner has at most at once: 1 to 4096, by default 256. It begins
-    /// with 32, and takes more only while the database stores their ends within 50 ms.
+    /// Sets the maximum number of jobs that this runner has in flight: 1 to 4096, by default 256.
+    ///
+    /// The runner starts with 32, and claims more only while the database stores results within 50
+    /// ms.
     pub fn concurrency(mut self, jobs: usize) -> Self {
         self.settings.concurrency = jobs;
         self
     }
 
-    /// Sets the pause after the first failed attempt, by default 1 s. It doubles with each further
-    /// one, up to an hour.
+    /// Sets the backoff after the first failed attempt, by default 1 s. The backoff doubles with
+    /// each further failure, up to an hour.
     pub fn first_pause(mut self, pause: Duration) -> Self {
         self.settings.first_pause = pause;
         self
     }
 
-    /// Sets after how long a job has failed for good if no node takes its call, by default a day.
+    /// Sets how long a job is retried while no node accepts its call, by default a day. The job
+    /// then fails permanently.
     pub fn give_up_after(mut self, time: Duration) -> Self {
         self.settings.give_up_after = time;
         self
     }
 
-    /// Sets how often an idle runner asks the database for jobs of which it was not told, by
-    /// default each second.
+    /// Sets how often an idle runner polls the database for jobs that it was not notified of, by
+    /// default every second.
     pub fn poll_interval(mut self, interval: Duration) -> Self {
         self.settings.poll_interval = interval;
         self
@@ -261,7 +276,7 @@ impl IntoFuture for JobsBuilder {
 
 impl fmt::Debug for JobsBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The URL may have a password.
+        // The URL may contain a password.
         f.debug_struct("JobsBuilder").field("settings", &self.settings).finish_non_exhaustive()
     }
 }

@@ -1,15 +1,15 @@
-//! Keeps calls of nebula services in Postgres until they have run.
+//! Background jobs for nebula: a durable queue of service calls in Postgres.
 //!
-//! A job runs at least once, so **a mail may be sent twice**. The page "Background jobs" of the manual,
-//! `nebula::guide::jobs`, has the promises. Begin with `Jobs`.
+//! A job runs at least once, so **an email may be sent twice**. The guide page "Background jobs",
+//! `nebula::guide::jobs`, lists the guarantees. Start with `Jobs`.
 //!
 //! # Cargo features
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `postgres` (default) | `Jobs`; without it there is only [`admin`], for tools that ask the runners |
-//! | `sqlx` | `within` takes transactions of sqlx |
-//! | `metrics` | counts and times for the crate `metrics` |
+//! | `postgres` (default) | `Jobs`; without it there is only [`admin`], for tools that query the runners |
+//! | `sqlx` | support for sqlx transactions in `within` |
+//! | `metrics` | counts and timings, recorded through the `metrics` crate |
 
 #[cfg(feature = "postgres")]
 mod add;
@@ -41,10 +41,10 @@ pub use self::{
     jobs::{Jobs, JobsBuilder},
 };
 
-/// The number of a job in its queue.
+/// The id of a job within its queue.
 pub type JobId = i64;
 
-/// Tests the code in the manual.
+/// Runs the guide's examples as doctests.
 #[cfg(all(doctest, feature = "postgres"))]
 #[doc = include_str!("../../docs/guide/jobs.md")]
 struct Guide;

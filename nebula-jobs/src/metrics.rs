@@ -1,4 +1,5 @@
-//! Figures for the facade of the crate `metrics`. Without that feature, nothing is recorded.
+//! Job metrics, recorded through the `metrics` facade. Without the `metrics` feature, nothing is
+//! recorded.
 
 #![cfg_attr(not(feature = "metrics"), allow(unused_variables))]
 
@@ -20,7 +21,7 @@ pub(crate) fn added(queue: &Queue, call: &StoredCall) {
     metrics::counter!("nebula_jobs_added_total", &labels(queue, Some(call))).increment(1);
 }
 
-/// A runner has taken a job this many seconds after it was due.
+/// Records that a runner claimed a job `late` seconds after it was due.
 pub(crate) fn taken(queue: &Queue, late: f64) {
     #[cfg(feature = "metrics")]
     metrics::histogram!("nebula_jobs_delay_seconds", &labels(queue, None)).record(late);
@@ -45,7 +46,7 @@ pub(crate) fn database_error(node: &str) {
     metrics::counter!("nebula_jobs_database_errors_total", "node" => node.to_owned()).increment(1);
 }
 
-/// Counts the jobs in the table again and again. It never returns.
+/// Periodically counts the jobs in the table. Never returns.
 pub(crate) async fn report_counts(jobs: &Jobs) {
     #[cfg(feature = "metrics")]
     loop {

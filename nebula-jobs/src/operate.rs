@@ -1,4 +1,4 @@
-//! Shows and changes jobs, for operators.
+//! Admin operations that inspect and change jobs.
 
 use nebula::TraceContext;
 use nebula::call::StoredCall;
@@ -54,9 +54,9 @@ fn job_of(row: &Row) -> Job {
     }
 }
 
-/// What `nebula jobs` does. Each method fails if the database does.
+/// The operations behind `nebula jobs`. Each method fails on a database error.
 impl Jobs {
-    /// Counts the jobs by method and state, in at most 1000 rows. It reads the whole table.
+    /// Counts jobs by method and state, returning at most 1000 rows. This scans the whole table.
     pub async fn counts(&self) -> Result<Vec<JobCount>, JobsError> {
         let sql = format!(
             "select method, {STATE} as state, count(*),
@@ -72,7 +72,7 @@ impl Jobs {
         Ok(self.0.connection.query(&sql, &[]).await?.iter().map(count).collect())
     }
 
-    /// Lists jobs in the order of their ids.
+    /// Lists jobs, ordered by id.
     pub async fn list(&self, filter: &JobFilter) -> Result<Vec<Job>, JobsError> {
         let sql = format!(
             "select {} from nebula_jobs
@@ -92,7 +92,7 @@ impl Jobs {
         Ok(self.0.connection.query(&sql, &params).await?.iter().map(job_of).collect())
     }
 
-    /// Returns a job with its arguments and the log of its attempts. `None` if it is done, was
+    /// Returns a job with its arguments and attempt log, or `None` if the job has completed, was
     /// deleted or is not committed yet.
     pub async fn show(&self, id: JobId) -> Result<Option<JobDetails>, JobsError> {
         let sql = format!(
@@ -131,8 +131,8 @@ impl Jobs {
         }))
     }
 
-    /// Changes at most 1000 jobs, and returns the ids of those that it has changed, in order. The
-    /// others do not exist, or run.
+    /// Applies `change` to at most 1000 jobs, and returns the sorted ids of the changed jobs. The
+    /// other jobs do not exist or are running.
     pub async fn change(&self, change: Change, ids: &[JobId]) -> Result<Vec<JobId>, JobsError> {
         if ids.len() > MAX_ROWS as usize {
             return Err(JobsError::Invalid(format!("change at most {MAX_ROWS} jobs at once")));
@@ -160,7 +160,7 @@ impl Jobs {
     }
 }
 
-/// Answers tools.
+/// Serves requests from admin tools.
 pub(crate) struct AdminService(pub(crate) Jobs);
 
 impl JobAdmin for AdminService {

@@ -1,8 +1,9 @@
-//! Creates the table and its functions, and brings them to the format of this release.
+//! Schema migrations: creates the table and its functions, and upgrades them to this release's
+//! format.
 //!
-//! `nebula_jobs_format` has a row for each format that was applied. A format is never edited after
-//! a release: add the next one. Its `needs` is the oldest format whose programs can still use the
-//! table, and stays as it is while it only adds columns with defaults and functions with new names.
+//! `nebula_jobs_format` has one row per applied format. Never edit a released format: add a new
+//! one. A format's `needs` is the oldest format whose programs can still use the table. `needs`
+//! stays the same if the new format only adds columns with defaults and functions with new names.
 
 use crate::connection::Connection;
 use crate::error::JobsError;
@@ -16,17 +17,18 @@ struct Format {
 const FORMATS: [Format; 1] = [Format { version: 1, needs: 1, sql: include_str!("format-1.sql") }];
 const CURRENT: i32 = FORMATS[FORMATS.len() - 1].version;
 
-/// The table that a connection leads to.
+/// The jobs table that a connection resolves to.
 pub(crate) struct Table {
-    /// The name of its database.
+    /// The database name.
     pub(crate) database: String,
-    /// Random, so that tables in databases of the same name can be told apart.
+    /// A random id that distinguishes tables in databases with the same name.
     pub(crate) identity: String,
     version: i32,
     needs: i32,
 }
 
-/// Changes nothing, and needs no right to, if the format is that of this release or a later one.
+/// Migrates the table. If its format is current or newer, this changes nothing and needs no
+/// privilege to do so.
 pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError> {
     check_encoding(connection).await?;
     let table = match read(connection).await? {
@@ -40,8 +42,8 @@ pub(crate) async fn prepare(connection: &Connection) -> Result<Table, JobsError>
     if table.needs > CURRENT { Err(JobsError::LaterFormat(table.needs)) } else { Ok(table) }
 }
 
-/// A key or an error that the database cannot encode would fail the statement that it shares with
-/// other jobs. `SQL_ASCII` takes all bytes.
+/// A job key or error message that the database cannot encode would fail the statement for the
+/// whole batch. `SQL_ASCII` accepts all bytes.
 async fn check_encoding(connection: &Connection) -> Result<(), JobsError> {
     let sql = "select where current_setting('server_encoding') in ('UTF8', 'SQL_ASCII')";
     if connection.query(sql, &[]).await?.is_empty() {
@@ -66,8 +68,8 @@ async fn read(connection: &Connection) -> Result<Option<Table>, JobsError> {
     }))
 }
 
-/// One transaction in one message: nodes that start together take turns, and one that stops
-/// halfway holds no lock.
+/// One transaction in one message, so that nodes that start concurrently are serialized, and a node
+/// that stops halfway holds no lock.
 fn migration() -> String {
     let mut script = "
         select pg_advisory_xact_lock(1852138101, 1);

@@ -1,8 +1,8 @@
-//! Stores new jobs, and tells the runners when they are committed.
+//! Inserts new jobs, and notifies the runners when the jobs are committed.
 //!
-//! Jobs that are added at the same time share a statement. For a job in a transaction of the
-//! program, the database is asked until that has ended. `NOTIFY` would need no asking, but it makes
-//! commits wait for each other, and `LISTEN` does not work through connection poolers.
+//! Jobs that are added concurrently are batched into one statement. For a job in an application
+//! transaction, the writer polls the database until the transaction finishes. `NOTIFY` would avoid
+//! polling, but it serializes commits, and `LISTEN` does not work through connection poolers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,13 +22,14 @@ use crate::connection::Connection;
 use crate::error::JobsError;
 use crate::insert::{Columns, INSERT, NewJob, TransactionId};
 
-/// The most jobs in one statement, and as many may wait for the next one.
+/// Maximum number of jobs per statement, and of jobs queued for the next statement.
 const MAX_BATCH: usize = 256;
-/// No further job joins a statement with this many bytes.
+/// A batch accepts no more jobs once it reaches this size.
 const FULL_BATCH_BYTES: usize = 4 << 20;
-/// The most open transactions that are watched. Runners find the jobs of others when they poll.
+/// Maximum number of open transactions to watch. Runners find the jobs of further transactions by
+/// polling.
 const MAX_WATCHED: usize = 4096;
-/// The first and the longest pause between two questions about open transactions.
+/// Initial and maximum interval for polling open transactions.
 const WATCH_PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
 
 /// A job of this queue may be due earlier than its runners know.
@@ -72,7 +73,7 @@ impl Writer {
         stored.await.unwrap_or_else(|_| Err(JobsError::Unconfirmed(ended())))
     }
 
-    /// Tells the runners of a change that is committed.
+    /// Notifies the runners of a committed change.
     pub(crate) fn announce(&self) {
         self.shared.changed.notify_one();
     }
@@ -102,7 +103,7 @@ impl Shared {
             match self.connection.query(INSERT, &columns.params()).await {
                 Ok(rows) => {
                     self.changed.notify_one();
-                    // Ids are drawn in the order of the arrays.
+                    // Ids are allocated in array order.
                     let ids = BTreeSet::from_iter(rows.iter().map(|row| row.get::<_, JobId>(0)));
                     replies.into_iter().zip(ids).for_each(|(reply, id)| drop(reply.send(Ok(id))));
                 }
@@ -136,7 +137,7 @@ impl Shared {
                    where pg_xact_status(id::text::xid8) is distinct from 'in progress'";
         let ended = match self.connection.query(sql, &[(&asked, Type::INT8_ARRAY)]).await {
             Ok(rows) => rows.iter().map(|row| row.get(0)).collect(),
-            // The poll of the runners finds these jobs.
+            // The runners find these jobs by polling.
             Err(_) => asked,
         };
         let mut open = self.open.lock();

@@ -1,9 +1,10 @@
-//! Changes the voters while everything runs: as a whole, or not at all.
+//! Online Raft membership changes, applied completely or not at all.
 //!
-//! `openraft` changes voters in two steps, and between them needs most of the old ones and most of the new ones. So a
-//! new voter first gets the whole log, while it has no vote. If that takes too long, it is removed again. If the leader
-//! is lost between the steps, the next one [goes back](VoterEngine::correct_voters) to the old voters, and the caller
-//! asks it for the same change.
+//! `openraft` uses joint consensus: between its two steps, it needs a majority of both the old and
+//! the new voters. A new voter therefore first catches up on the whole log as a learner, and is
+//! removed again if that takes too long. If the leader is lost between the steps, the next leader
+//! [rolls back](VoterEngine::correct_voters) to the old voters, and the caller retries the change
+//! on that leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,19 +19,19 @@ use crate::exchange::{
     ChangeRefused, REFUSAL_TIME, VoterChange, knows_new_commands, listed_voters, voter_on,
 };
 
-/// How long the new voters may take to get the log.
+/// Timeout for new voters to catch up on the log.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// A voter that has had the whole log within this time is there.
+/// A voter counts as live if it has had the whole log within this time.
 const MAX_SILENCE: Duration = Duration::from_secs(1);
-/// How long a correction may take. It is tried again later.
+/// Timeout for a membership correction, which is retried later.
 const CORRECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The leader looks this often whether something is to be corrected.
+/// How often the leader checks whether the membership needs correcting.
 const CORRECTION_PERIOD: Duration = Duration::from_secs(1);
 
-/// The names of voters by their ids.
+/// Voter names by id.
 type VoterNames = BTreeMap<u64, String>;
 
-/// Changes the voters. It must run on the one that leads. It can be repeated after a failure.
+/// Changes the Raft membership. Must run on the leader, and is safe to retry after a failure.
 pub(crate) async fn change_voters(
     engine: &Arc<VoterEngine>,
     change: VoterChange,
@@ -38,17 +39,17 @@ pub(crate) async fn change_voters(
     let leader = engine.leader().map_err(|_| ChangeRefused::NotLeading)?;
     let began = Instant::now();
     let (runtime, engine) = (engine.node.runtime(), Arc::clone(engine));
-    // A task, since the change has several steps, and the caller may go in between.
+    // Spawned because the change has several steps, and the caller may be cancelled between them.
     let change = runtime.spawn(async move {
         tokio::select! {
             changed = engine.change(&change) => changed,
-            // `openraft` may never answer then.
+            // `openraft` may never respond after leadership is lost.
             () = engine.lost_leadership(leader) => Err(ChangeRefused::NotLeading),
         }
     });
     let changed = change.await.unwrap_or(Err(ChangeRefused::NotLeading));
     if changed == Err(ChangeRefused::NotLeading) && !cfg!(mutant = "begun_change_is_refused") {
-        // The next leader may find that the voters are changed.
+        // The next leader may find that the change took effect.
         sleep_until(began + REFUSAL_TIME).await;
     }
     changed
@@ -63,7 +64,7 @@ impl VoterEngine {
         self.correct().await?;
         let now = self.voters();
         if !now.contains_key(&self.id) {
-            // It has led the change that took its vote, and leads for a moment more.
+            // This voter led the change that removed it, and briefly remains leader.
             return Err(ChangeRefused::NotLeading);
         }
         let find = |name: &str| voter_on(&self.node, name);
@@ -93,7 +94,7 @@ impl VoterEngine {
             Err(failed(format!("{names} did not get the log within {TIMEOUT:?}")))
         });
         if let Err(refused) = taught {
-            // If this fails, the leader tries it again.
+            // If this fails, the leader retries later.
             let _ = self.correct().await;
             return Err(refused);
         }
@@ -105,7 +106,8 @@ impl VoterEngine {
         Ok(())
     }
 
-    /// Brings the log to new voters, which have no vote yet, and returns when all of them have it at the same time.
+    /// Adds the new voters as learners, and returns when all of them are caught up at the same
+    /// time.
     async fn teach(&self, added: &VoterNames) -> Result<(), ChangeRefused> {
         for (id, name) in added {
             let learner = self.raft.add_learner(*id, name.clone(), false);
@@ -113,7 +115,7 @@ impl VoterEngine {
         }
         let mut metrics = self.raft.metrics();
         while !added.is_empty() {
-            // It changes nothing, and shows who is there now.
+            // A no-op entry shows which learners are live now.
             let entry = self.raft.client_write(Vec::new()).await.map_err(refused)?;
             let have_log = |metrics: &RaftMetrics<u64, String>| {
                 let has_log = |id| {
@@ -129,8 +131,8 @@ impl VoterEngine {
         Ok(())
     }
 
-    /// While this voter leads, undoes changes that have not ended, and corrects the names of voters whose directory has
-    /// moved to another node.
+    /// While this voter is the leader, rolls back unfinished membership changes and updates the
+    /// names of voters whose data directory has moved to another node.
     pub(crate) async fn correct_voters(&self) {
         loop {
             if self.leader().is_ok()
@@ -147,14 +149,15 @@ impl VoterEngine {
         }
     }
 
-    /// Call it while nobody changes the voters.
+    /// Must not be called concurrently with another membership change.
     async fn correct(&self) -> Result<(), ChangeRefused> {
         let membership = self.raft.metrics().borrow().membership_config.membership().clone();
-        // Two groups while a change has not ended, and none before the first start.
+        // There are two configurations during joint consensus, and none before bootstrap.
         let Some(voters) = membership.get_joint_config().first() else { return Ok(()) };
         let is_changing = membership.get_joint_config().len() > 1;
         if !voters.contains(&self.id) {
-            // It leads without a vote for a moment more, or has one only if the change ends.
+            // This voter briefly remains leader without a vote, or has a vote only if the change
+            // completes.
             return match is_changing && self.hand_over(|id| voters.contains(&id)).await {
                 true => Err(ChangeRefused::NotLeading),
                 false => Ok(()),
@@ -203,12 +206,13 @@ fn refused(error: RaftError<u64, ClientWriteError<u64, String>>) -> ChangeRefuse
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
             failed(error.to_string())
         }
-        // It does not lead any more, or has stopped.
+        // This voter is no longer the leader, or has stopped.
         _ => ChangeRefused::NotLeading,
     }
 }
 
-/// Returns the voters after a change. `find` returns the id of the voter that runs on a node now.
+/// Returns the voters after a change. `find` returns the id of the voter currently running on a
+/// node.
 fn new_voters(
     now: &VoterNames,
     change: &VoterChange,
@@ -220,7 +224,7 @@ fn new_voters(
             let new_id = find(new).ok_or_else(|| start(new))?;
             let is_old = |id: u64, name: &str| name == old && id != new_id;
             let names = BTreeSet::from_iter(now.values().map(String::as_str));
-            // An earlier attempt may have been successful.
+            // An earlier attempt may have succeeded.
             if !now.iter().any(|(id, name)| is_old(*id, name)) && !now.contains_key(&new_id) {
                 return Err(format!(
                     "{old} is not among the voters {}",
@@ -235,7 +239,7 @@ fn new_voters(
             let known =
                 |name: &str| now.iter().find(|(_, other)| *other == name).map(|(id, _)| *id);
             let voter = |name: &String| {
-                // A voter that is down stays one.
+                // A voter that is down remains a member.
                 let id = find(name).or_else(|| known(name)).ok_or_else(|| start(name))?;
                 Ok((id, name.clone()))
             };

@@ -1,4 +1,5 @@
-//! The file under a [journal](crate::journal): [`JournalDisk`], and its implementation [`DiskFile`].
+//! Storage for a [journal](crate::journal): the [`JournalDisk`] trait and its implementation
+//! [`DiskFile`].
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -8,37 +9,38 @@ use std::time::{Duration, Instant};
 
 use macula::disk;
 
-/// How long another user of the file may take to close it.
+/// How long to wait for the previous lock holder to close the file.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What a journal needs of a file. Until [`sync`](Self::sync) returns, a crash may lose what was appended.
+/// The file operations that a journal needs. Until [`sync`](Self::sync) returns, a crash may lose
+/// appended data.
 pub(crate) trait JournalDisk: Send + 'static {
     /// Appends bytes.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
-    /// Returns when everything that was appended is on the disk.
+    /// Returns when all appended data is durable.
     fn sync(&mut self) -> io::Result<()>;
 
-    /// Replaces the whole content. After a crash, either the old content is there or the new one. After this returns,
-    /// it is the new one.
+    /// Atomically replaces the whole content: a crash leaves either the old or the new content. The
+    /// new content is durable once this returns.
     fn replace(&mut self, content: &[u8]) -> io::Result<()>;
 }
 
-/// A file that no other process can open meanwhile.
+/// A file that is locked against other processes while it is open.
 #[derive(Debug)]
 pub(crate) struct DiskFile {
     path: PathBuf,
     file: File,
-    /// An empty file that is locked instead of `file`.
+    /// An empty lock file that is locked instead of `file`.
     lock_beside: Option<File>,
 }
 
 impl DiskFile {
-    /// Opens a file, or creates it. Returns its content too.
+    /// Opens or creates a file, and returns it with its content.
     ///
-    /// Windows needs `locks_beside`, since not all of its file systems replace a file that is open. Elsewhere the file
-    /// itself is locked, as earlier releases expect.
+    /// Windows needs `locks_beside` (a separate lock file), because not all of its file systems can
+    /// replace an open file. Elsewhere the file itself is locked, as earlier releases expect.
     pub(crate) fn open(path: &Path, locks_beside: bool) -> io::Result<(Self, Vec<u8>)> {
         let (lock_beside, mut file) = match locks_beside {
             true => {
@@ -65,7 +67,7 @@ impl JournalDisk for DiskFile {
 
     fn replace(&mut self, content: &[u8]) -> io::Result<()> {
         let new_path = self.path.with_extension("new");
-        // An earlier attempt may have left one.
+        // An earlier attempt may have left a temporary file.
         let _ = fs::remove_file(&new_path);
         let mut file = options().create_new(true).open(&new_path)?;
         file.write_all(content)?;
@@ -75,7 +77,7 @@ impl JournalDisk for DiskFile {
             self.file = file;
             disk::rename(&new_path, &self.path)?;
         } else {
-            // Locked before it has the name that others open.
+            // Lock the file before renaming it to the path that other processes open.
             file.try_lock().map_err(io::Error::other)?;
             disk::rename(&new_path, &self.path)?;
             self.file = file;
@@ -84,12 +86,12 @@ impl JournalDisk for DiskFile {
     }
 }
 
-/// Opens and locks a file. The last user may just be closing it.
+/// Opens and locks a file, retrying because the previous holder may be about to close it.
 fn lock(path: &Path) -> io::Result<File> {
     let began = Instant::now();
     loop {
         let file = options().create(true).open(path)?;
-        // Another file may have got the name before this one was locked.
+        // The path may have been replaced by another file before the lock was acquired.
         if file.try_lock().is_ok() && is_at(&file, path)? {
             return Ok(file);
         }
@@ -109,7 +111,7 @@ fn is_at(file: &File, path: &Path) -> io::Result<bool> {
     Ok((open.dev(), open.ino()) == (named.dev(), named.ino()))
 }
 
-/// The file that is locked there is never replaced.
+/// On these platforms, the locked file is never replaced.
 #[cfg(not(unix))]
 fn is_at(_: &File, _: &Path) -> io::Result<bool> {
     Ok(true)

@@ -1,4 +1,4 @@
-//! The agreement of a voter: [`VoterEngine`].
+//! The Raft core of a voter: [`VoterEngine`].
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,15 +22,15 @@ use crate::table::{Command, LeaderId, LockTable, Outcome};
 use crate::waiters::LockWaiters;
 use crate::writer::UnsyncedEntries;
 
-/// The number of requests that wait for the log or for a confirmation.
+/// Maximum number of requests queued for the log or for a leadership confirmation.
 const MAX_WAITING: usize = 1024;
-/// The number of commands that share an entry of the log.
+/// Maximum number of commands batched into one log entry.
 const MAX_COMMANDS: usize = 256;
 
-/// A command that waits for the log, and who wants to know its outcome.
+/// A command queued for the log, and the channel for its outcome.
 type PendingCommand = (Command, oneshot::Sender<Outcome>);
 
-/// The agreement of a voter.
+/// A voter's Raft instance and its state.
 pub(crate) struct VoterEngine {
     pub(crate) id: u64,
     pub(crate) raft: Raft<VoterTypes>,
@@ -44,22 +44,22 @@ pub(crate) struct VoterEngine {
     pub(crate) commands: mpsc::Sender<PendingCommand>,
     /// Held while commands are written to the log.
     pub(crate) writing: tokio::sync::Mutex<()>,
-    /// Held while the voters are being changed.
+    /// Held during a membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// Renewals and reads that wait until a majority has confirmed that this voter leads.
+    /// Renewals and reads that wait for a majority to confirm this voter's leadership.
     reads: mpsc::Sender<oneshot::Sender<()>>,
-    /// What keeps this voter from granting locks, besides missing voters.
+    /// Why this voter cannot grant locks, apart from missing voters.
     pub(crate) obstacle: watch::Sender<Option<String>>,
-    /// Whether it had a log when the obstacle was found.
+    /// Whether the Raft log was initialized when `obstacle` was determined.
     pub(crate) had_begun: AtomicBool,
-    /// Why this voter has stopped voting while its node goes on.
+    /// Why this voter has stopped voting while its node keeps running.
     pub(crate) failure: OnceLock<String>,
-    /// Why other voters have stopped voting, by their ids.
+    /// Why other voters have stopped voting, by voter id.
     pub(crate) failures: watch::Sender<BTreeMap<u64, String>>,
     pub(crate) disk: watch::Sender<DiskUsage>,
     pub(crate) began: Instant,
     pub(crate) times: Mutex<SessionTimes>,
-    /// What another voter has told of the last change of the voters.
+    /// The latest membership change reported by another voter.
     last_change: Mutex<Option<VoterInfo>>,
     /// Cancelled when the voter stops.
     pub(crate) stopped: CancellationToken,
@@ -129,7 +129,7 @@ impl VoterEngine {
         }
     }
 
-    /// Writes a command to the log, and returns its outcome once a majority has it.
+    /// Appends a command to the log, and returns its outcome once it is replicated to a majority.
     pub(crate) async fn apply(&self, command: Command) -> Result<Outcome, NotLeading> {
         self.leader()?;
         let (sender, outcome) = oneshot::channel();
@@ -140,7 +140,8 @@ impl VoterEngine {
         }
     }
 
-    /// Reads the table as it is after a majority has confirmed that this voter still leads.
+    /// Linearizable read: reads the lock table after a majority has confirmed that this voter is
+    /// still the leader.
     pub(crate) async fn read<T>(
         &self,
         read: impl FnOnce(&LockTable) -> T,
@@ -163,24 +164,26 @@ impl VoterEngine {
         Ok(())
     }
 
-    /// Records that this voter has applied everything that was agreed on.
+    /// Records that this voter has applied all committed entries.
     pub(crate) fn note_up_to_date(&self) {
         self.note_agreed(None, Instant::now());
     }
 
-    /// Records that everything up to an entry was agreed on at this time, or everything that this voter has applied.
+    /// Records that the log was committed up to index `agreed` at `now`. `None` stands for the last
+    /// applied entry.
     pub(crate) fn note_agreed(&self, agreed: Option<u64>, now: Instant) {
         self.state.send_if_modified(|state| {
             let applied = state.applied.map_or(0, |last| last.index);
             state.run_times.note_agreed(agreed.unwrap_or(applied), applied, now.into_std());
-            // Nobody waits for this.
+            // No watcher needs this update.
             false
         });
     }
 
-    /// This voter, if it leads and may grant locks.
+    /// Returns this voter's leader id if it is the leader and may grant locks.
     pub(crate) fn leader(&self) -> Result<LeaderId, NotLeading> {
-        // Cloned, because the error reads it again. If it changed in between, each would wait for the other.
+        // Cloned because building the error borrows both again, which would deadlock with an update
+        // in between.
         let (role, obstacle) = (self.role.borrow().clone(), self.obstacle.borrow().clone());
         match role {
             VoterRole::Leads(leader) if obstacle.is_none() => Ok(leader),
@@ -188,21 +191,21 @@ impl VoterEngine {
         }
     }
 
-    /// Whether this voter leads, even if something keeps it from granting locks.
+    /// Whether this voter is the leader, even if an obstacle prevents it from granting locks.
     pub(crate) fn is_leader(&self) -> bool {
         matches!(*self.role.borrow(), VoterRole::Leads(_))
     }
 
-    /// Waits until this voter does not lead any more, or leads in another term.
+    /// Waits until this voter is no longer the leader, or is the leader of another term.
     pub(crate) async fn lost_leadership(&self, leader: LeaderId) {
         // The sender lives as long as this call.
         let _ = self.role.subscribe().wait_for(|role| *role != VoterRole::Leads(leader)).await;
     }
 
-    /// Who leads, or why nobody does.
+    /// Builds the error that names the leader, or explains why there is none.
     pub(crate) fn not_leading(&self) -> NotLeading {
         let leader = match self.role.borrow().clone() {
-            // Without a majority there is no election, and the role stays.
+            // Without a majority there is no election, so the role can be stale.
             VoterRole::Follows(leader) => Some(leader).filter(|_| self.hears_leader()),
             VoterRole::Leads(_) | VoterRole::Searches => None,
         };
@@ -211,20 +214,20 @@ impl VoterEngine {
         NotLeading { leader, reason }
     }
 
-    /// The names of the voters by their ids. Empty before the first start of all of them.
+    /// Voter names by id. Empty until all voters have started for the first time.
     pub(crate) fn voters(&self) -> BTreeMap<u64, String> {
         let membership = self.raft.metrics().borrow().membership_config.clone();
         let is_later = |last: &&VoterInfo| {
             membership.log_id().is_some_and(|own| own.index < last.changed) && self.may_belong(last)
         };
-        // The log ends for a voter that is removed.
+        // A removed voter receives no further log entries.
         match self.last_change.lock().as_ref().filter(is_later) {
             Some(last) => last.voters.clone(),
             None => names(&membership),
         }
     }
 
-    /// Takes the voters from another one if it knows of a later change.
+    /// Adopts another voter's membership if it reflects a later change.
     pub(crate) fn learn_voters(&self, other: &VoterInfo) {
         if self.may_belong(other) && !cfg!(mutant = "removed_voter_knows_nothing") {
             let mut last = self.last_change.lock();
@@ -234,14 +237,17 @@ impl VoterEngine {
         }
     }
 
-    /// Whether another voter may belong to the same group. After a restart, this one does not know when that began.
+    /// Whether `other` may belong to the same Raft group. After a restart, this voter does not know
+    /// when its group began.
     fn may_belong(&self, other: &VoterInfo) -> bool {
         let began = self.state.borrow().table.began();
         began == 0 || began == other.began
     }
 
-    /// Whether all voters know the commands that 0.1.0-beta does not. One that is away knows them if all have known them
-    /// before. Until then, voters that are running and have no vote yet count too, since they may get one.
+    /// Whether all voters support the commands added after 0.1.0-beta.
+    ///
+    /// An absent voter is assumed to support them if all voters have done so before. Until then,
+    /// running voters that are not members yet also count, because they may join.
     pub(crate) fn all_know_new_commands(&self) -> bool {
         let have_known = self.state.borrow().table.has_new_commands();
         let listed = listed_voters(&self.node);
@@ -254,7 +260,7 @@ impl VoterEngine {
         all_know || cfg!(mutant = "old_voter_gets_new_command")
     }
 
-    /// What it knows of itself, but for the names that it was started with.
+    /// Returns this voter's description, without the names that it was started with.
     pub(crate) fn describe(&self) -> VoterInfo {
         let (began, expelled, agreed) = {
             let state = self.state.borrow();
@@ -282,7 +288,8 @@ impl VoterEngine {
         }
     }
 
-    /// Those of these voters that do not vote, by name. Those that have stopped have a reason, and the others are not seen.
+    /// Returns the `voters` that are not voting, by name. A stopped voter has a reason; the others
+    /// are not visible.
     pub(crate) fn absent_voters<'v>(
         &self,
         voters: &'v BTreeMap<u64, String>,
@@ -296,7 +303,7 @@ impl VoterEngine {
         absent.collect()
     }
 
-    /// Names the voters that do not vote.
+    /// Describes which voters are not voting.
     fn missing_voters(&self) -> String {
         let voters = self.voters();
         let (absent, needed) = (self.absent_voters(&voters), voters.len() / 2 + 1);
@@ -315,7 +322,8 @@ impl VoterEngine {
         text
     }
 
-    /// Writes commands to the log. Those that come while an entry is being written share the next one.
+    /// Writes commands to the log. Commands that arrive during a write are batched into the next
+    /// entry.
     async fn write_commands(&self, mut queue: mpsc::Receiver<PendingCommand>) {
         let mut waiting = Vec::new();
         while queue.recv_many(&mut waiting, MAX_COMMANDS).await > 0 {
@@ -327,13 +335,14 @@ impl VoterEngine {
             };
             let written = tokio::select! {
                 written = write => written,
-                // `openraft` may never answer then. The commands may be applied all the same.
+                // `openraft` may never respond after leadership is lost. The commands may still be
+                // applied.
                 () = self.lost_leadership(leader) => continue,
             };
             match written {
                 Ok(written) => {
                     for (sender, outcome) in senders.into_iter().zip(written.data) {
-                        // The caller may have gone.
+                        // The caller may have been cancelled.
                         let _ = sender.send(outcome);
                     }
                 }
@@ -346,7 +355,8 @@ impl VoterEngine {
         }
     }
 
-    /// Confirms that this voter still leads. One round answers all reads that came before it began.
+    /// Confirms leadership for queued reads. One round covers all reads that arrived before it
+    /// started.
     async fn confirm_reads(&self, mut queue: mpsc::Receiver<oneshot::Sender<()>>) {
         let mut waiting = Vec::new();
         while queue.recv_many(&mut waiting, MAX_WAITING).await > 0 {
@@ -359,17 +369,19 @@ impl VoterEngine {
                 () = self.lost_leadership(leader) => false,
             };
             for sender in waiting.drain(..).filter(|_| confirmed) {
-                // The caller may have gone.
+                // The caller may have been cancelled.
                 let _ = sender.send(());
             }
         }
     }
 
-    /// Asks the others whether this voter still leads, and waits until everything is applied that was agreed on.
+    /// Confirms leadership with the other voters, and waits until all committed entries are
+    /// applied.
     async fn confirm(&self) -> bool {
         match self.raft.ensure_linearizable().await {
             Ok(last) => {
-                // `openraft` has waited for an entry with this number, whoever wrote it.
+                // `openraft` has only waited for an entry with this index, whichever leader wrote
+                // it.
                 let mut state = self.state.subscribe();
                 state.wait_for(|state| state.applied >= last).await.is_ok()
             }
@@ -385,7 +397,7 @@ impl VoterEngine {
     }
 }
 
-/// The names of these voters by their ids.
+/// Returns the names of the voters in `membership`, by id.
 fn names(membership: &StoredMembership<u64, String>) -> BTreeMap<u64, String> {
     let membership = membership.membership();
     let name = |id| membership.get_node(&id).cloned().unwrap_or_default();

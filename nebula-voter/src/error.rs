@@ -1,10 +1,10 @@
-//! The errors of starting and changing voters: [`VoterError`].
+//! Errors from starting a voter or changing the membership: [`VoterError`].
 
 use std::path::PathBuf;
 
 use nebula::{Error, ServiceError};
 
-/// A voter was not started, or the voters were not changed.
+/// An error from starting a Raft voter or changing the set of voters.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum VoterError {
@@ -19,31 +19,31 @@ pub enum VoterError {
         /// The voters.
         voters: Vec<String>,
     },
-    /// A voter is named twice.
+    /// A voter is listed twice.
     #[error("{0} is named twice among the voters")]
     NamedTwice(String),
     /// There are too many voters.
     #[error("{0} voters are too many: each change needs most of them, so write 3, 5 or 7")]
     TooMany(usize),
-    /// The directory cannot be used, or another process uses it.
+    /// The data directory is unusable, or in use by another process.
     #[error("{} cannot be used for a voter: {reason}", .dir.display())]
     Storage {
         /// The directory.
         dir: PathBuf,
-        /// What is wrong.
+        /// The cause.
         reason: String,
     },
-    /// The voter does not start on this node, for example because there is one already.
+    /// The voter cannot start on this node, for example because the node already has one.
     #[error("the voter does not start: {0}")]
     Service(String),
-    /// The voters could not grant locks in time.
+    /// The voters were not ready to grant locks within the timeout.
     #[error("the voters cannot decide yet: {0}")]
     NotReady(String),
-    /// The voters were not changed.
+    /// The membership was not changed.
     #[error("the voters were not changed: {0}")]
     NotChanged(String),
-    /// Nobody has said in time whether the voters were changed. Repeat the change, or look at
-    /// [`RunningVoter::voters`](crate::RunningVoter::voters) when they grant locks again.
+    /// The membership change was not confirmed in time and may have taken effect. Retry it, or
+    /// check [`RunningVoter::voters`](crate::RunningVoter::voters) once locks are available again.
     #[error("the voters may have been changed, and none has confirmed it: {0}")]
     Unconfirmed(String),
 }

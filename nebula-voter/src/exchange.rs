@@ -1,4 +1,4 @@
-//! How voters talk to each other: the service [`VoterExchange`], and the network of `openraft` on top of it.
+//! RPC between voters: the [`VoterExchange`] service, and the `openraft` network built on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,11 +24,11 @@ use crate::store::VoterTypes;
 use crate::table::LockTable;
 use crate::writer::UnsyncedEntries;
 
-/// The name of the service, which the directory lists for each voter.
+/// The service name under which each voter is listed in the service directory.
 pub(crate) const SERVICE: &str = "nebula.votes";
-/// A voter that refuses a change of the voters in less time has not begun it.
+/// A voter that rejects a membership change in less than this time has not started the change.
 pub(crate) const REFUSAL_TIME: Duration = Duration::from_millis(500);
-/// The pause before a voter that cannot be reached is asked again.
+/// Retry delay for an unreachable voter.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Served by each voter, for the others.
@@ -62,21 +62,21 @@ pub(crate) trait VoterExchange {
     async fn recover(&self, kept: BTreeSet<u64>) -> Result<(), ChangeRefused>;
 }
 
-/// What a voter knows of itself.
+/// A voter's description of itself.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct VoterInfo {
     pub(crate) id: u64,
-    /// The names that it was started with.
+    /// The voter names that this voter was started with.
     pub(crate) among: Vec<String>,
-    /// The names of the voters by their ids. Empty if it has never been one.
+    /// Voter names by id. Empty if this voter has never been a member.
     pub(crate) voters: BTreeMap<u64, String>,
-    /// The number above which the tokens of these voters have begun, or 0 if it does not know yet.
+    /// The base above which this group's fencing tokens started, or 0 if not known yet.
     pub(crate) began: u64,
-    /// The number of the log entry since which these are the voters, or 0 if that is not agreed on yet. Voters of older
-    /// releases say neither this nor what follows.
+    /// Index of the log entry that established this membership, or 0 if it is not committed yet.
+    /// Voters of older releases omit this field and the following ones.
     #[serde(default)]
     pub(crate) changed: u64,
-    /// The ids of the voters that were given up in a [recovery](crate::recovery).
+    /// The ids of the voters expelled in a [recovery](crate::recovery).
     #[serde(default)]
     pub(crate) expelled: Vec<u64>,
     #[serde(default)]
@@ -84,43 +84,43 @@ pub(crate) struct VoterInfo {
 }
 
 impl VoterInfo {
-    /// The term and the number of the last entry of its log.
+    /// The term and index of the voter's last log entry.
     pub(crate) fn last_entry(&self) -> Option<(u64, u64)> {
         Some(self.health.as_ref()?.last_entry)
     }
 }
 
-/// The role, problem, log and disk of a voter.
+/// The role, problem, log position and disk usage of a voter.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct VoterHealth {
     pub(crate) leads: bool,
-    /// Whether it has heard another voter lead a moment ago.
+    /// Whether this voter has recently heard from another voter that is the leader.
     pub(crate) follows: bool,
     pub(crate) has_stopped: bool,
-    /// Why it has stopped, or what keeps it from granting locks.
+    /// Why this voter has stopped or cannot grant locks.
     pub(crate) problem: Option<String>,
-    /// The term and the number of the last entry of its log.
+    /// The term and index of the last log entry.
     pub(crate) last_entry: (u64, u64),
     pub(crate) disk: DiskUsage,
 }
 
-/// The size of a voter's file and the room beside it, in bytes.
+/// The size of a voter's file and the free space on its disk, in bytes.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct DiskUsage {
     pub(crate) file_bytes: Option<u64>,
     pub(crate) free_bytes: Option<u64>,
 }
 
-/// Other voters than now, by the names of their nodes.
+/// A membership change, in terms of node names.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum VoterChange {
-    /// One votes in the place of another. Both names are the same if a voter has lost its file.
+    /// Replaces one voter with another. The names are equal if a voter has lost its file.
     Replace { old: String, new: String },
-    /// These vote from now on.
+    /// Sets the complete list of voters.
     Set(Vec<String>),
 }
 
-/// Why the voters were not changed.
+/// Why a membership change was rejected.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 pub(crate) enum ChangeRefused {
     #[error("another voter leads")]
@@ -129,7 +129,7 @@ pub(crate) enum ChangeRefused {
     Failed(String),
 }
 
-/// A request of `openraft`.
+/// An `openraft` request.
 #[derive(Deserialize, Serialize)]
 enum RaftRequest {
     Append(AppendEntriesRequest<VoterTypes>),
@@ -137,7 +137,7 @@ enum RaftRequest {
     Snapshot(Vote<u64>, SnapshotMeta<u64, String>, LockTable),
 }
 
-/// The answer to a [`RaftRequest`] of the same name.
+/// The response to the [`RaftRequest`] variant of the same name.
 #[derive(Deserialize, Serialize)]
 enum RaftAnswer {
     Append(AppendEntriesResponse<u64>),
@@ -145,7 +145,8 @@ enum RaftAnswer {
     Snapshot(Vote<u64>),
 }
 
-/// Tells a voter that its leader has stepped down, and who shall follow: see [`leadership_transfer`](crate::leadership_transfer).
+/// Encodes the message announcing that the leader has stepped down and naming its successor: see
+/// [`leadership_transfer`](crate::leadership_transfer).
 pub(crate) fn farewell(successor: Vote<u64>) -> Option<Bytes> {
     let message = RaftRequest::Snapshot(successor, SnapshotMeta::default(), LockTable::default());
     Some(postcard::to_stdvec(&message).ok()?.into())
@@ -156,7 +157,8 @@ fn is_successor(raft: &Raft<VoterTypes>, vote: &Vote<u64>) -> bool {
     !vote.is_committed() && vote.leader_id().voted_for() == Some(raft.metrics().borrow().id)
 }
 
-/// Passes a message of another voter to `openraft`. `None` if it cannot be read, or this voter has stopped.
+/// Passes another voter's message to `openraft`. Returns `None` if the message cannot be decoded or
+/// this voter has stopped.
 pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Bytes> {
     let VoterEngine { raft, contact, .. } = engine;
     let request = postcard::from_bytes(message).ok()?;
@@ -170,7 +172,7 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
     }
     let answer = match request {
         RaftRequest::Append(request) => {
-            // A leader knows all that was agreed on once an entry of its own term is.
+            // A leader's commit index is complete only once an entry of its own term is committed.
             let (term, now) = (request.vote.leader_id.term, Instant::now());
             let agreed = request.leader_commit.filter(|last| last.leader_id.term == term);
             let answer = raft.append_entries(request).await.ok()?;
@@ -184,7 +186,8 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
             RaftAnswer::Append(answer)
         }
         RaftRequest::Vote(request) => {
-            // Before the vote is on disk, so that this voter does not stand for election itself.
+            // Renew before the vote is persisted, so that this voter does not start an election
+            // itself.
             if request.last_log_id >= raft.data_metrics().borrow().last_log {
                 contact.renew();
             }
@@ -209,7 +212,7 @@ pub(crate) async fn receive(engine: &VoterEngine, message: &[u8]) -> Option<Byte
     Some(postcard::to_stdvec(&answer).ok()?.into())
 }
 
-/// Another voter has not answered a message.
+/// An RPC to another voter got no valid response.
 #[derive(Debug, thiserror::Error)]
 enum ExchangeError {
     #[error("the voter {0} is not there")]
@@ -218,12 +221,12 @@ enum ExchangeError {
     WrongAnswer,
 }
 
-/// Makes the connections of `openraft`.
+/// Creates connections for `openraft`.
 #[derive(Clone)]
 pub(crate) struct VoterNetwork {
     node: Node,
     client: VoterExchangeClient,
-    /// The nodes where voters have last answered, by the ids of the voters.
+    /// The node on which each voter last responded, by voter id.
     places: Arc<Mutex<BTreeMap<u64, NodeId>>>,
     unsynced: Arc<UnsyncedEntries>,
 }
@@ -243,7 +246,7 @@ impl RaftNetworkFactory<VoterTypes> for VoterNetwork {
     }
 }
 
-/// Another voter.
+/// A connection to another voter.
 pub(crate) struct VoterPeer {
     network: VoterNetwork,
     id: u64,
@@ -278,7 +281,7 @@ impl VoterPeer {
     }
 }
 
-/// The answer to another request than the one that was sent.
+/// The error for a response that does not match the request.
 fn wrong_answer<E: std::error::Error>() -> RaftRpcError<E> {
     NetworkError::new(&ExchangeError::WrongAnswer).into()
 }
@@ -331,10 +334,10 @@ impl RaftNetwork<VoterTypes> for VoterPeer {
     }
 }
 
-/// The metadata of a voter's service with its id, in hexadecimal digits.
+/// Service metadata key for the voter id, in hexadecimal.
 const ID_METADATA: &str = "voter";
 
-/// The metadata of a voter that knows the commands which 0.1.0-beta does not.
+/// Service metadata key present if the voter supports the commands added after 0.1.0-beta.
 const COMMANDS_METADATA: &str = "commands";
 
 /// The metadata that announces a voter.
@@ -342,13 +345,13 @@ pub(crate) fn metadata(id: u64) -> [(&'static str, String); 2] {
     [(ID_METADATA, format!("{id:x}")), (COMMANDS_METADATA, "2".to_owned())]
 }
 
-/// Whether a voter knows the commands that 0.1.0-beta does not.
+/// Whether a voter supports the commands added after 0.1.0-beta.
 pub(crate) fn knows_new_commands(voter: &ServiceInstance) -> bool {
     voter.metadata.contains_key(COMMANDS_METADATA)
 }
 
-/// The voters that are listed, by their ids. If a voter has just been restarted, its old node may be listed too. The
-/// newer one counts.
+/// Returns the voters in the service directory, by id. Just after a restart, a voter's old node may
+/// still be listed; the newer node wins.
 pub(crate) fn listed_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
     let mut voters = BTreeMap::<_, ServiceInstance>::new();
     for one in node.cluster().instances(SERVICE) {
@@ -361,7 +364,8 @@ pub(crate) fn listed_voters(node: &Node) -> BTreeMap<u64, ServiceInstance> {
     voters
 }
 
-/// The voter on the node of this name, with its id: the newest one, if several nodes have the name.
+/// Returns the id of the voter on the node called `name`. If several nodes have that name, the
+/// newest wins.
 pub(crate) fn voter_on(node: &Node, name: &str) -> Option<u64> {
     let voters = listed_voters(node).into_iter().filter(|(_, one)| *one.node_name == *name);
     voters.max_by_key(|(_, one)| one.started).map(|(id, _)| id)

@@ -1,7 +1,8 @@
-//! The first start of the voters: one of them begins the log, once it sees all of them.
+//! Raft bootstrap: one voter initializes the log once it sees all the voters.
 //!
-//! So a typing error in a name, or two processes with one name, lead to a clear message, and not to two groups of voters
-//! that each decide by themselves. If there are two all the same, the later one finds that out here, and stops.
+//! A mistyped name, or two processes with the same name, therefore cause a clear error instead of a
+//! split brain with two independent Raft groups. If two groups form anyway, the younger group
+//! detects that here and stops.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,16 +15,16 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::engine::VoterEngine;
 use crate::exchange::{SERVICE, VoterExchangeClient, VoterInfo};
 
-/// The others are looked for this often before the first start, and after it.
+/// How often to poll the other voters: before bootstrap, and (`WATCH_PERIOD`) after it.
 const START_PERIOD: Duration = Duration::from_millis(200);
 const WATCH_PERIOD: Duration = Duration::from_secs(5);
-/// A voter does not wait longer until its node has joined a cluster, since it may be the first one there.
+/// Maximum wait for the node to join a cluster, because it may be the cluster's first node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// What keeps the voters from their start is logged after this time.
+/// Delay before logging what blocks the bootstrap.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 
-/// Begins the log, or waits until another voter has done it. After that, it looks for voters that do not belong to
-/// these.
+/// Initializes the log, or waits until another voter has done so. Then watches for voters of
+/// another Raft group.
 pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Vec<String>) {
     let client = VoterExchangeClient::new(&node);
     let began = Instant::now();
@@ -31,7 +32,7 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
     let mut listed = node.cluster().watch(|cluster| {
         cluster.instances(SERVICE).iter().map(|voter| voter.node).collect::<Vec<_>>()
     });
-    // The others are not known before that, if there are any.
+    // Other voters, if any, are unknown until the node has joined.
     let _ = timeout(JOIN_TIMEOUT, joined(&node)).await;
     while !engine.stopped.is_cancelled() && engine.failure.get().is_none() {
         let Ok(has_begun) = engine.raft.is_initialized().await else { return };
@@ -93,20 +94,20 @@ pub(crate) async fn watch_others(engine: Arc<VoterEngine>, node: Node, among: Ve
         }
         tokio::select! {
             () = sleep(if has_begun { WATCH_PERIOD } else { START_PERIOD }) => {}
-            // A voter that appears may be of another group.
+            // A newly listed voter may belong to another group.
             Some(_) = listed.changed(), if has_begun => {}
         }
     }
 }
 
-/// Waits until the node has joined its cluster and knows who is there.
+/// Waits until the node has joined its cluster and has a complete membership view.
 async fn joined(node: &Node) {
     let (mut joining, mut views) = (node.mesh().joining(), node.mesh().watch_view());
     let _ = joining.wait_for(|joining| joining.joined).await;
     while !node.mesh().view().is_complete() && views.changed().await.is_ok() {}
 }
 
-/// The voters on the nodes of each name. `None` for those that do not answer.
+/// The voters found under each node name. `None` stands for an unresponsive voter.
 type FoundVoters = BTreeMap<String, Vec<Option<VoterInfo>>>;
 
 async fn describe_others(
@@ -122,11 +123,12 @@ async fn describe_others(
     found
 }
 
-/// Voters that began earlier, and without these. Both would grant the same locks, so the later ones stop.
+/// Detects an older Raft group that excludes this voter. Both groups would grant the same locks, so
+/// the younger group stops.
 fn older_group(own: &VoterInfo, others: &FoundVoters) -> Option<String> {
     let infos = others.values().flatten().flatten();
     let older = infos
-        // After a recovery, those that go on get the earlier beginning with the log.
+        // After a recovery, the surviving voters receive the earlier `began` with the log.
         .filter(|info| {
             own.began > info.began && info.began > 0 && !info.voters.contains_key(&own.id)
         })
@@ -138,13 +140,13 @@ fn older_group(own: &VoterInfo, others: &FoundVoters) -> Option<String> {
     ))
 }
 
-/// The names of the voters that one knows.
+/// Formats the voter names in `info`.
 fn names(info: &VoterInfo) -> String {
     let names: BTreeSet<_> = info.voters.values().map(String::as_str).collect();
     Vec::from_iter(names).join(", ")
 }
 
-/// Returns the voters by their ids if this one has to begin the log, or else what it waits for.
+/// Returns the voters by id if this voter must initialize the log, or else what it is waiting for.
 fn next_step(
     name: &str,
     own: &VoterInfo,

@@ -1,11 +1,15 @@
-//! Numbered entries and named values in a file. Each change is on disk before it is confirmed, for the price of one
-//! append and one sync. When the file has doubled, it is written anew without what is not needed any more.
+//! Write-ahead log of a voter: indexed entries and named values in one file.
 //!
-//! Format 1: the bytes `nebvote1`, then records. Each has a [`MARK`], the length of its content (`u32`, little endian),
-//! the first 12 bytes of the BLAKE3 hash of the content, and the content: a list of [`Change`]s in postcard.
+//! Each write is durable before it is acknowledged, at the cost of one append and one fsync. The
+//! file is compacted when it has doubled in size.
 //!
-//! A crash may cut off the last record, which was never confirmed. Anything else that cannot be read is an error: a
-//! voter that forgets a vote could give it twice. Damage of the very last record cannot be told from a crash.
+//! Format 1: the magic bytes `nebvote1`, then records. A record consists of a [`MARK`], the payload
+//! length (`u32`, little endian), the first 12 bytes of the payload's BLAKE3 hash, and the payload:
+//! a postcard-encoded list of [`Change`]s.
+//!
+//! A crash may leave a torn last record, which was never acknowledged. Any other corruption is an
+//! error, because a voter that loses a vote could cast it twice. Corruption of the very last record
+//! is indistinguishable from a torn write.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,22 +19,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{DiskFile, JournalDisk};
 
-/// The first bytes of the file.
+/// The magic bytes at the start of the file.
 const FORMAT: &[u8] = b"nebvote1";
-/// The beginning of each record. No text has these bytes, since they are not UTF-8.
+/// Marks the start of each record. These bytes are invalid UTF-8, so no string contains them.
 const MARK: &[u8] = &[0xf5, 0x8e, 0xc1, 0xfa];
-/// A file that is shorter is not written anew.
+/// Smaller files are not compacted.
 const MIN_REWRITE_BYTES: usize = 1 << 20;
 const HASH_BYTES: usize = 12;
 
 /// A change of the content.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Change {
-    /// Sets the entry with this number.
+    /// Sets the entry at this index.
     Entry(u64, Vec<u8>),
-    /// Removes the entries from this number on.
+    /// Removes the entries from this index on.
     Truncate(u64),
-    /// Removes the entries up to this number, and that one.
+    /// Removes the entries up to and including this index.
     Purge(u64),
     /// Sets a named value.
     Value(String, Vec<u8>),
@@ -39,9 +43,9 @@ pub(crate) enum Change {
 /// The entries and values of a [`Journal`].
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct JournalContent {
-    /// The entries by their numbers.
+    /// The entries by index.
     pub(crate) entries: BTreeMap<u64, Vec<u8>>,
-    /// The values by their names.
+    /// The values by name.
     pub(crate) values: BTreeMap<String, Vec<u8>>,
 }
 
@@ -56,7 +60,7 @@ impl JournalContent {
     }
 }
 
-/// An open journal. Other processes cannot open the file meanwhile.
+/// An open journal. Its file is locked against other processes.
 #[derive(Debug)]
 pub(crate) struct Journal<D = DiskFile> {
     disk: D,
@@ -66,11 +70,11 @@ pub(crate) struct Journal<D = DiskFile> {
 }
 
 impl Journal {
-    /// Opens a journal, or creates it.
+    /// Opens or creates a journal.
     ///
     /// # Errors
     ///
-    /// The file cannot be used, is damaged, or another process uses it.
+    /// Fails if the file is unusable, corrupt, or in use by another process.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let (disk, bytes) = DiskFile::open(path, cfg!(windows))?;
         Self::read(disk, &bytes)
@@ -80,7 +84,7 @@ impl Journal {
 impl<D: JournalDisk> Journal<D> {
     /// Opens a journal with this content.
     pub(crate) fn read(mut disk: D, bytes: &[u8]) -> io::Result<Self> {
-        // A crash may have cut off the first write too.
+        // The first write may be torn too.
         let records = match bytes.strip_prefix(FORMAT) {
             Some(records) => records,
             None if FORMAT.starts_with(bytes) => &[],
@@ -100,8 +104,8 @@ impl<D: JournalDisk> Journal<D> {
         }
         let records = &records[..records.len() - rest.len()];
         let length = FORMAT.len() + records.len();
-        // Without what was cut off, and with the first bytes of a new file. Also if nothing has changed: a process that
-        // was killed may have written what no disk has, and nobody may count on that.
+        // Drop a torn tail, and write the magic bytes of a new file. Rewrite even if nothing
+        // changed: a killed process may have left unsynced data, which must not be relied on.
         if length != bytes.len() || !cfg!(mutant = "unsynced_journal_counts") {
             disk.replace(&[FORMAT, records].concat())?;
         }
@@ -109,16 +113,17 @@ impl<D: JournalDisk> Journal<D> {
         Ok(Self { disk, length, rewrite_at, content })
     }
 
-    /// The present entries and values.
+    /// The current entries and values.
     pub(crate) fn content(&self) -> &JournalContent {
         &self.content
     }
 
-    /// Writes changes, and returns when they are on disk.
+    /// Writes changes, and returns when they are durable.
     ///
     /// # Errors
     ///
-    /// Some of them may be on disk. Nothing may be written any more: open the journal again to know.
+    /// After an error, some of the changes may be on disk. Do not write again: reopen the journal
+    /// to learn its state.
     pub(crate) fn write(&mut self, changes: Vec<Change>) -> io::Result<()> {
         let record = to_record(&changes)?;
         changes.into_iter().for_each(|change| self.content.apply(change));
@@ -130,7 +135,7 @@ impl<D: JournalDisk> Journal<D> {
         self.disk.sync()
     }
 
-    /// Writes the whole content anew.
+    /// Compacts the file by rewriting its live content.
     fn rewrite(&mut self) -> io::Result<()> {
         let JournalContent { entries, values } = self.content.clone();
         let values = values.into_iter().map(|(name, value)| Change::Value(name, value));
@@ -151,7 +156,8 @@ fn to_record(changes: &[Change]) -> io::Result<Vec<u8>> {
     Ok([MARK, &length.to_le_bytes(), &hash.as_bytes()[..HASH_BYTES], &content].concat())
 }
 
-/// The changes of the first record, and what follows it. `None` if there is no complete one.
+/// Returns the changes in the first record and the remaining bytes, or `None` if there is no
+/// complete record.
 fn read_record(bytes: &[u8]) -> Option<(Vec<Change>, &[u8])> {
     let (length, rest) = bytes.strip_prefix(MARK)?.split_first_chunk::<4>()?;
     let (hash, rest) = rest.split_first_chunk::<HASH_BYTES>()?;
@@ -230,7 +236,8 @@ mod tests {
         let mut journal = Journal::read(disk.clone(), &[]).unwrap();
         for number in 0..50 {
             journal.write(changes(number)).unwrap();
-            // The process is killed before it has synced the next record, and the machine loses its power later.
+            // The process is killed before it syncs the next record, and the machine loses power
+            // later.
             let record = to_record(&changes(number + 1)).unwrap();
             disk.clone().append(&record[..record.len() - number as usize % 3]).unwrap();
             journal = Journal::read(disk.clone(), &disk.after_crash(usize::MAX)).unwrap();

@@ -1,10 +1,12 @@
-//! How a leader lets another voter lead at once, because it stops or shall not vote any more.
+//! Leadership transfer, for a leader that is stopping or being removed from the voters.
 //!
-//! `openraft` 0.9 has no way to do this: for a second after the last message of its leader, a voter refuses everybody
-//! else. So the leader tells all voters that its successor stands for election in the next term. This ends what binds
-//! them to the leader, and gives nobody a right: the successor leads only after it has been elected in the ordinary way,
-//! with a log that has all that was agreed on. The message is a snapshot without content, which voters of all releases
-//! understand. One of 0.1.0-beta does not stand for election at once, so it is not chosen as the successor.
+//! `openraft` 0.9 does not support this: for one second after the leader's last message, a voter
+//! rejects all other candidates. The leader therefore notifies all voters that its successor is a
+//! candidate in the next term. This releases them from the leader lease but grants no authority:
+//! the successor must still win a normal election, with a log that contains all committed entries.
+//!
+//! The message is an empty snapshot, which voters of all releases understand. A 0.1.0-beta voter
+//! does not start an election immediately, so it is never chosen as the successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,18 +20,20 @@ use tokio::time::timeout;
 use crate::engine::VoterEngine;
 use crate::exchange::{self, VoterExchangeClient, knows_new_commands, listed_voters};
 
-/// How long each step may take: the end of what is being written, and the answers of the others.
+/// Timeout for each step: finishing in-flight writes, and waiting for the other voters' responses.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl VoterEngine {
-    /// Lets another voter lead for which `may_lead` is true, if this one leads. Returns whether one was asked.
+    /// If this voter is the leader, transfers leadership to a voter for which `may_lead` is true.
+    /// Returns whether a successor was asked to take over.
     pub(crate) async fn hand_over(&self, may_lead: impl Fn(u64) -> bool) -> bool {
         if cfg!(mutant = "leader_leaves_without_successor") {
             return false;
         }
         let listed = listed_voters(&self.node);
         let is_suitable = |id| listed.get(&id).is_some_and(knows_new_commands) && may_lead(id);
-        // The one with most of the log, and the number of its last entry. Nobody follows while this voter does not lead.
+        // Finds the most up-to-date follower and its last log index. There are no followers unless
+        // this voter is the leader.
         let find_successor = |metrics: &RaftMetrics<u64, String>| {
             let is_voter = |id| metrics.membership_config.voter_ids().any(|voter| voter == id);
             let followers = metrics.replication.iter().flatten();
@@ -38,7 +42,8 @@ impl VoterEngine {
                 .map(|(id, matched)| (matched.map(|entry| entry.index), *id))
                 .max()
         };
-        // The others refuse a successor that lacks an entry, so nothing is written meanwhile.
+        // The other voters reject a successor that lacks an entry, so block writes during the
+        // transfer.
         let _writing = timeout(TIMEOUT, self.writing.lock()).await;
         let mut metrics = self.raft.metrics();
         let has_whole_log = |metrics: &RaftMetrics<u64, String>| {
@@ -55,13 +60,14 @@ impl VoterEngine {
             return false;
         };
         let client = VoterExchangeClient::new(&self.node);
-        // A task, since this voter is told too, and the caller may give up when it has lost the lead.
+        // Spawned because this voter is notified too, and the caller may be cancelled when it loses
+        // leadership.
         let telling = tell_voters(client, farewell, listed, voters, successor);
         self.node.runtime().spawn(telling).await.unwrap_or(false)
     }
 }
 
-/// Tells all voters who the successor is, and returns whether the successor was told.
+/// Announces the successor to all voters, and returns whether the successor was notified.
 async fn tell_voters(
     client: VoterExchangeClient,
     farewell: Bytes,
@@ -82,7 +88,7 @@ async fn tell_voters(
             others.spawn(tell(*id, voter.node));
         }
     }
-    // The successor is told when enough others know it to elect it.
+    // Notify the successor only after enough other voters have been notified to elect it.
     let mut missing = voters.len() / 2;
     while missing > 0
         && let Some(told) = others.join_next().await

@@ -1,8 +1,9 @@
-//! Voters for the locks, leaders and singletons of a [`nebula`] cluster.
+//! Raft voters for the locks, leader election and singletons of a [`nebula`] cluster.
 //!
-//! Nodes take locks by [`Node::lock`](nebula::Node::lock), which needs nothing but `nebula`. Somebody must decide who
-//! has a lock, also when nodes fail or cannot reach each other: these are the voters. They are nodes of the same
-//! cluster that start a [`Voter`] and keep a small file.
+//! Nodes acquire locks with [`Node::lock`](nebula::Node::lock), which needs only the `nebula`
+//! crate. The voters use Raft to decide who holds each lock, even when nodes fail or are
+//! partitioned. A voter is a node of the same cluster that starts a [`Voter`] and keeps a small
+//! file.
 //!
 //! ```
 //! use nebula::prelude::*;
@@ -21,7 +22,8 @@
 //! }
 //! ```
 //!
-//! The page `nebula::guide::locks` in the documentation of [`nebula`] says what is promised and what is not.
+//! The guide page `nebula::guide::locks` in the [`nebula`] documentation describes what is and is
+//! not guaranteed.
 
 mod change;
 mod disk;
@@ -55,7 +57,7 @@ pub use status::{VoterState, VoterStatus};
 pub use voter::Voter;
 pub use voters::{RunningVoter, Voters};
 
-/// Tests the code in the guide.
+/// Runs the guide's examples as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guide/locks.md")]
 struct Guide;

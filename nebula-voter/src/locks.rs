@@ -1,4 +1,4 @@
-//! The service that nodes ask for locks.
+//! The lock service, which nodes call to acquire locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +16,21 @@ use crate::runs::KeptRun;
 use crate::table::{Command, LockTable, Outcome};
 use crate::waiters::AwaitedChange;
 
-/// The longest name of a node, in bytes.
+/// Maximum length of a node name, in bytes.
 const MAX_NODE_NAME_BYTES: usize = 255;
-/// The most free locks that a node is told at once. They are chosen at random, so that nodes try different ones.
+/// Maximum number of free locks per response. They are sampled at random, so that nodes try
+/// different locks.
 const MAX_FREE_LOCKS: usize = 64;
-/// The pause of a call that waits for free locks, after another lock was given back.
+/// Delay before a call that waits for free locks checks again, after an unrelated lock was
+/// released.
 const FREE_LOCKS_PAUSE: Duration = Duration::from_millis(100);
 
-/// The service of a voter.
+/// The lock service of a voter.
 pub(crate) struct LockService(pub(crate) Arc<VoterEngine>);
 
 impl LockService {
-    /// Waits for a change, at most for [`MAX_WAIT`]. `is_there` looks whether it has happened already.
+    /// Waits up to [`MAX_WAIT`] for a change. `is_there` checks whether the change has already
+    /// happened.
     async fn wait_for(
         &self,
         change: AwaitedChange,
@@ -41,7 +44,7 @@ impl LockService {
         }
         tokio::select! {
             _ = timeout(MAX_WAIT, next) => Ok(()),
-            // Another voter knows of changes earlier.
+            // Another voter now learns of changes sooner.
             () = engine.lost_leadership(leader) => Err(engine.not_leading()),
         }
     }
@@ -75,7 +78,7 @@ impl LockVoters for LockService {
         loop {
             self.0.leader()?;
             let state = |table: &LockTable| table.claim_state(claim, &name);
-            // A request that has waited before is there already.
+            // A claim that has waited before is already in the table.
             let mut outcome = state(&self.0.state.borrow().table);
             if outcome == Outcome::NoSession {
                 let command = Command::Acquire { claim, name: name.clone(), wait };
@@ -91,7 +94,7 @@ impl LockVoters for LockService {
                 (Outcome::Held(token), _) => ClaimState::Held(token),
                 (Outcome::Waiting, Some(holder)) => ClaimState::Waiting(holder),
                 (Outcome::Taken, Some(holder)) => ClaimState::Taken(holder),
-                // It was given back a moment ago.
+                // The lock was just released.
                 (Outcome::Waiting | Outcome::Taken, None) => continue,
                 (Outcome::Full, _) => ClaimState::Full,
                 (Outcome::NoSession | Outcome::Done, _) => ClaimState::NoSession,

@@ -1,4 +1,4 @@
-//! Tells operators how a voter is: by incidents of its node, and by metrics.
+//! Reports a voter's health through node incidents and metrics.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use crate::engine::VoterEngine;
 use crate::exchange::DiskUsage;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Voters that start at about the same time wait for each other for this long, and nothing is wrong.
+/// Startup grace period, during which it is normal for voters that start together to wait for each
+/// other.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Runs until the node stops, also after the voter has stopped voting.
+/// Runs until the node stops, even after the voter has stopped voting.
 pub(crate) async fn monitor(engine: Arc<VoterEngine>, file: Option<PathBuf>) {
     let measure = async {
         let Some(file) = file else { return };
@@ -62,7 +63,7 @@ fn disk_usage(file: &Path) -> DiskUsage {
     DiskUsage { file_bytes: file.metadata().ok().map(|file| file.len()), free_bytes }
 }
 
-/// The names are listed in the guide: `docs/guide/observability.md`.
+/// The metric names are listed in the guide: `docs/guide/observability.md`.
 #[cfg(feature = "metrics")]
 fn set_gauges(engine: &VoterEngine) {
     let (health, voters) = (engine.health(), engine.voters());

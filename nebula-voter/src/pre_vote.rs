@@ -1,9 +1,9 @@
-//! When a voter stands for election: only when a majority hears no leader and would elect it.
+//! Raft pre-vote: a voter starts an election only if a majority hears from no leader and would
+//! elect it.
 //!
-//! `openraft` lets a voter stand for election as soon as it has heard no leader for a while. One that was restarted, or
-//! could not reach the others, would depose a leader that everybody else follows. One whose log is shorter than that of
-//! the others would only keep them from electing each other. So each voter asks the others first, which other
-//! implementations call a pre-vote.
+//! By itself, `openraft` starts an election as soon as the election timeout expires. A restarted or
+//! partitioned voter would then depose a leader that all other voters follow, and a voter with a
+//! shorter log would only disrupt their elections. Each voter therefore polls the others first.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,20 +16,21 @@ use tokio::time::{Instant, sleep};
 use crate::engine::VoterEngine;
 use crate::exchange::{VoterExchangeClient, knows_new_commands, listed_voters};
 
-/// A follower that has heard nothing of the leader for this time has none. `openraft` refuses other candidates for just
-/// as long.
+/// A follower considers the leader lost after this long without contact. `openraft` rejects other
+/// candidates for the same duration.
 const MAX_LEADER_SILENCE: Duration = Duration::from_secs(1);
-/// A voter without a leader asks the others this often.
+/// Interval between the pre-vote rounds of a voter without a leader.
 const PERIOD: Duration = Duration::from_millis(100);
-/// An election takes no longer than this, unless two voters stand at the same time. It has to be repeated then.
+/// Maximum duration of an election, unless two candidates compete. The election must then be
+/// retried.
 const ELECTION_TIME: Duration = Duration::from_millis(500);
 
-/// When this voter has last heard the leader, or somebody whom it has elected.
+/// When this voter last heard from the leader, or from a candidate that it voted for.
 #[derive(Default)]
 pub(crate) struct LastLeaderContact(Mutex<Option<Instant>>);
 
 impl LastLeaderContact {
-    /// The leader has sent something, or is being elected.
+    /// Records a message from the leader, or from a candidate being elected.
     pub(crate) fn renew(&self) {
         *self.0.lock() = Some(Instant::now());
     }
@@ -41,24 +42,24 @@ impl LastLeaderContact {
 }
 
 impl VoterEngine {
-    /// Whether this voter leads, or has heard the leader a moment ago.
+    /// Whether this voter is the leader, or has recently heard from the leader.
     pub(crate) fn hears_leader(&self) -> bool {
         self.contact.is_recent() || self.is_leader()
     }
 
-    /// Whether this voter would elect another one whose log ends with this entry.
+    /// Whether this voter would vote for a candidate whose log ends with `last_entry`.
     pub(crate) fn would_elect(&self, last_entry: Option<LogId<u64>>) -> bool {
         let own = self.raft.data_metrics().borrow().last_log;
         let may_vote = self.failure.get().is_none() && !self.hears_leader();
         may_vote && (own <= last_entry || cfg!(mutant = "shorter_log_stands"))
     }
 
-    /// Stands for election while this voter hears no leader, and a majority would elect it.
+    /// Starts an election whenever this voter hears from no leader and wins the pre-vote.
     pub(crate) async fn stand_for_election(&self) {
         loop {
             sleep(PERIOD).await;
             let would_win = !self.hears_leader() && self.majority_would_elect().await;
-            // It may have elected another one meanwhile.
+            // This voter may have voted for another candidate in the meantime.
             if would_win && !self.hears_leader() {
                 // An error means that `openraft` has stopped.
                 let _ = self.raft.trigger().elect().await;
@@ -89,7 +90,7 @@ impl VoterEngine {
             }
         }
         let mut electing = BTreeSet::from([self.id]);
-        // While the voters are being changed, there are two groups of them.
+        // During a membership change, joint consensus has two sets of voters.
         let groups = membership.membership().get_joint_config();
         loop {
             if groups.iter().all(|voters| is_majority(&electing, voters)) {

@@ -1,5 +1,6 @@
-//! Lets the node of a voter be ready only when the voter votes again: a voter that is restarted while another one is still
-//! away would end all locks.
+//! Readiness gate: a voter's node becomes ready only when the voter is voting again.
+//!
+//! Restarting a voter while another is still down would cause all locks to be lost.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +35,8 @@ pub(crate) async fn announce(engine: &Arc<VoterEngine>, node: &Node) -> Result<(
 
 struct VotesAgain {
     engine: Arc<VoterEngine>,
-    /// A node stays ready when the leader is lost later: all nodes of voters would be away at the same time.
+    /// Keeps the node ready if the leader is lost later. Otherwise, all voter nodes would become
+    /// unready at the same time.
     has_voted: AtomicBool,
 }
 
@@ -48,14 +50,15 @@ impl Plugin for VotesAgain {
         }
         let voters = engine.voters();
         if !voters.contains_key(&engine.id) {
-            // It waits for the others or for `set_voters`, which may wait for this node.
+            // This voter is waiting for the other voters or for `set_voters`, which may be waiting
+            // for this node.
             return Ok(());
         }
         if engine.node.mesh().view().is_complete() {
             let listed = listed_voters(&engine.node);
             let reached = voters.keys().filter(|id| listed.contains_key(id)).count();
             if reached <= voters.len() / 2 {
-                // The next ones may be started only when this node is ready.
+                // The next voters may not be started until this node is ready.
                 return Ok(());
             }
         }

@@ -1,8 +1,9 @@
-//! How the voters that are left go on when most of the others are lost for good.
+//! Disaster recovery: lets the surviving voters continue after a majority is permanently lost.
 //!
-//! One of them installs a snapshot that names only these as voters, in a later term and far ahead of all logs. It is
-//! elected by them, and sends them the snapshot. The table in it lists the others as expelled: their messages are refused,
-//! and they stop granting locks when they hear of it.
+//! One survivor installs a snapshot that lists only the survivors as voters, with a later term and
+//! an index far ahead of all logs. The survivors elect that voter, which sends them the snapshot.
+//! The snapshot's lock table marks the other voters as expelled: their messages are rejected, and
+//! they stop granting locks when they learn of the expulsion.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,21 +17,21 @@ use tokio::time::{Instant, sleep};
 use crate::engine::{VoterEngine, time_of_day};
 use crate::exchange::ChangeRefused;
 
-/// The number of entries that are left out. No other log is so far ahead.
+/// Number of log indexes to skip. No other log is that far ahead.
 const GAP: u64 = 1 << 24;
-/// The id of the leader that the snapshot seems to come from. No voter has it.
+/// Placeholder id of the leader that the snapshot appears to come from. No voter has this id.
 const NOBODY: u64 = 0;
-/// The interval at which it is checked that no voter leads.
+/// Interval for checking that there is no leader.
 const PERIOD: Duration = Duration::from_millis(100);
 
 impl VoterEngine {
-    /// Makes these the only voters. This one must be among them.
+    /// Makes `kept` the only voters. This voter must be among them.
     pub(crate) async fn recover(&self, kept: &BTreeSet<u64>) -> Result<(), ChangeRefused> {
         let refuse = |reason: &str| Err(ChangeRefused::Failed(reason.to_owned()));
         let Ok(_changing) = self.changing.try_lock() else {
             return refuse("another change of the voters has not ended");
         };
-        // After this time, nobody counts on a lock that these voters know of.
+        // After this time, no holder relies on a lock that these voters know of.
         let until = Instant::now() + EXPIRES_AFTER;
         while Instant::now() < until {
             if self.hears_leader() {

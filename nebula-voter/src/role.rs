@@ -1,4 +1,5 @@
-//! Which voter leads, and what one does while it leads: it lets tokens rise, and ends sessions that are silent.
+//! Tracks a voter's Raft role, and runs the leader's duties: raising fencing tokens and expiring
+//! unresponsive sessions.
 
 use std::time::Duration;
 
@@ -11,18 +12,18 @@ use crate::engine::{VoterEngine, time_of_day};
 use crate::table::{Command, LeaderId};
 use crate::writer::DISK_FULL;
 
-/// After this time, a leader writes the first command that 0.1.0-beta does not know. Voters of that release cannot be
-/// added afterwards, and one may be starting beside the first voter.
+/// Delay before a leader writes the first command that 0.1.0-beta does not support. Voters of that
+/// release cannot be added afterwards, and such a voter may be starting alongside the first voter.
 pub(crate) const NEW_COMMANDS_AFTER: Duration = Duration::from_secs(60);
 
-/// The leader looks for silent sessions this often.
+/// How often the leader checks for unresponsive sessions.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
-/// A leader that has heard nothing of a majority for this time does not answer any more.
+/// A leader stops serving requests after this long without contact with a majority.
 const MAX_SILENCE: Duration = Duration::from_millis(1500);
-/// How long the first entry of a leader may take.
+/// Timeout for a new leader's first entry.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether this voter leads.
+/// The Raft role of this voter.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum VoterRole {
     Leads(LeaderId),
@@ -32,12 +33,13 @@ pub(crate) enum VoterRole {
 }
 
 impl VoterEngine {
-    /// Follows who leads. The leader ends silent sessions.
+    /// Tracks leadership changes. While this voter is the leader, also expires unresponsive
+    /// sessions.
     pub(crate) async fn follow_role(&self) {
         let mut changes = self.raft.server_metrics();
         let mut began = Instant::now();
         loop {
-            // Without heartbeats, the others choose a leader whose disk works.
+            // Without heartbeats, the other voters elect a leader whose disk works.
             self.raft.runtime_config().heartbeat(!self.unsynced.is_slow());
             let mut role = self.current_role();
             if let VoterRole::Leads(leader) = role {
@@ -80,7 +82,7 @@ impl VoterEngine {
             let has_stopped = matches!(timeout(CHECK_PERIOD, changes.changed()).await, Ok(Err(_)));
             let state = self.raft.metrics().borrow().running_state.clone();
             if has_stopped || state.is_err() {
-                // For example, its disk is full. Nobody knows then what it has promised.
+                // For example, the disk is full. The voter's persisted Raft state is then unknown.
                 let error = state.err().map_or_else(String::new, |error| error.to_string());
                 let name = self.node.name();
                 tracing::error!(
@@ -89,23 +91,25 @@ impl VoterEngine {
                 );
                 let reason = if error.contains(DISK_FULL) { DISK_FULL } else { &error };
                 self.obstacle.send_replace(Some(format!("{name} has stopped voting: {reason}")));
-                // Only this task sets it, and ends now.
+                // Only this task sets `failure`, and it exits now.
                 let _ = self.failure.set(reason.to_owned());
                 return;
             }
         }
     }
 
-    /// Writes an entry before anything else. After a restart, `openraft` may go on leading without knowing which entries
-    /// were agreed on; once this one is applied, all before it are.
+    /// Commits an initial entry before serving. After a restart, `openraft` may resume leadership
+    /// without knowing the commit index; once this entry is applied, all earlier entries are too.
     async fn begin_to_lead(&self) -> bool {
         let now = time_of_day();
-        // Greater than the tokens of voters that have lost their files, or parts of them.
+        // Greater than the fencing tokens issued by voters that have lost all or part of their
+        // files.
         let token = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
         if !self.write_first(Command::Begin { token }).await {
             return false;
         }
-        // Only now the table has all that was agreed on. At the first start, `Begin` has set the token.
+        // Only now does the table reflect all committed entries. At bootstrap, `Begin` has set the
+        // token.
         let is_first_start = self.state.borrow().table.began() == token;
         is_first_start
             || !self.all_know_new_commands()
@@ -152,7 +156,7 @@ impl VoterEngine {
         };
         for session in expired {
             let command = Command::Expire { session, by: leader };
-            // If the queue is full, the next check tries again.
+            // If the queue is full, the next check retries.
             let _ = self.commands.try_send((command, oneshot::channel().0));
         }
     }

@@ -1,4 +1,4 @@
-//! The last runs of jobs, which are kept with their locks: [`KeptRun`] and [`RunTimes`].
+//! The last run of each periodic job, stored with the job's lock: [`KeptRun`] and [`RunTimes`].
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -9,66 +9,70 @@ use std::time::{Duration, Instant};
 use nebula::lock::contract::{JobRun, MAX_COUNT};
 use serde::{Deserialize, Serialize};
 
-/// A voter that has had everything within this time is up to date. The age of a run may be wrong by as much.
+/// A voter counts as up to date if it was caught up within this time. The age of a run may be off
+/// by the same amount.
 const MAX_LAG: Duration = Duration::from_secs(5);
 
-/// The last run of a job, as all voters have it.
+/// The last run of a periodic job, as replicated to all voters.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct KeptRun {
-    /// The run, with its age when the leader wrote this.
+    /// The run, with its age at the time the leader wrote the entry.
     pub(crate) run: JobRun,
-    /// The time of day when the leader wrote this, in milliseconds since 1970.
+    /// Wall-clock time at which the leader wrote the entry, in milliseconds since the Unix epoch.
     pub(crate) written: u64,
     /// The id of the leader.
     pub(crate) by: u64,
 }
 
 impl KeptRun {
-    /// The run with its present age. `since` is how long ago this `voter` has applied the entry, or zero if it does not
-    /// know, and `was_new` whether the entry had been written just before.
+    /// Returns the run with its current age. `since` is the time since `voter` applied the entry,
+    /// or zero if unknown. `was_new` is whether the entry was applied just after it was written.
     fn at(&self, time_of_day: u64, voter: u64, since: Duration, was_new: bool) -> JobRun {
         let since = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         let passed = match was_new && self.by != voter && !cfg!(mutant = "clock_of_another_voter") {
             // The clocks of two voters may differ.
             true => since,
-            // It got the entry late, or its timers stood still while its machine slept.
+            // This voter received the entry late, or its timers were paused while the machine was
+            // suspended.
             false => since.max(time_of_day.saturating_sub(self.written)),
         };
         JobRun { ago: self.run.ago.saturating_add(passed), ..self.run }
     }
 }
 
-/// When a voter has applied the last runs of jobs. It is not agreed on, and begins anew with each start.
+/// When a voter applied the last run of each periodic job. This state is not replicated, and resets
+/// on restart.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunTimes {
     times: BTreeMap<String, RunTime>,
-    /// The last entry of the log that was agreed on at this time, if it is not applied yet.
+    /// A commit index that is not applied yet, and the time at which it was current.
     told: Option<(u64, Instant)>,
-    /// The same if it is applied.
+    /// Like `told`, for a commit index that is applied.
     up_to_date: Option<(u64, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct RunTime {
-    /// The number of its entry in the log.
+    /// The index of the run's log entry.
     entry: u64,
     applied: Instant,
-    /// Whether the run had been written just before. Otherwise, this voter may have been away then.
+    /// Whether the run was applied just after it was written. Otherwise, this voter may have been
+    /// offline at the time.
     was_new: bool,
 }
 
 impl RunTimes {
-    /// Notes that a run of this job is applied now.
+    /// Records that a run of job `name` is applied now.
     pub(crate) fn applied(&mut self, name: &str, entry: u64, now: Instant) {
         if self.times.len() >= MAX_COUNT && !self.times.contains_key(name) {
-            // The time of day must do for the others.
+            // The other jobs fall back to the wall clock.
             self.times.clear();
         }
         self.times.insert(name.to_owned(), RunTime { entry, applied: now, was_new: true });
     }
 
-    /// Records that everything up to the entry `agreed` is agreed on now. This voter has applied everything up to
-    /// `applied`: under load, it is always a little behind.
+    /// Records that the commit index is now `agreed`. This voter has applied the log up to
+    /// `applied`, which always lags slightly under load.
     pub(crate) fn note_agreed(&mut self, agreed: u64, applied: u64, now: Instant) {
         if let Some((entry, time)) = self.told.take_if(|(entry, _)| *entry <= applied) {
             self.note_up_to_date(entry, time);
@@ -79,8 +83,8 @@ impl RunTimes {
         }
     }
 
-    /// If this voter was away before, it may have got late what it has applied since then. The time of day in an entry
-    /// does not tell this, since the clocks of voters may differ.
+    /// If this voter was offline, the entries that it has applied since may have arrived late. An
+    /// entry's wall-clock time cannot reveal that, because the voters' clocks may differ.
     fn note_up_to_date(&mut self, entry: u64, now: Instant) {
         let last = self.up_to_date.replace((entry, now));
         let was_there =
@@ -93,7 +97,7 @@ impl RunTimes {
         late.for_each(|run| run.was_new = false);
     }
 
-    /// A run of this job with its present age, as this `voter` knows it.
+    /// Returns a run of job `name` with its current age, as seen by `voter`.
     pub(crate) fn present(
         &self,
         name: &str,
@@ -114,12 +118,12 @@ mod tests {
     use super::*;
 
     enum Step {
-        /// The voter is told that everything up to this entry is agreed on.
+        /// The voter learns that the log is committed up to this index.
         Told(u64),
         Applies(u64),
     }
 
-    /// Whether the run in the entry 5 was new, after these steps at their times in seconds.
+    /// Whether the run in entry 5 counts as new after these steps, each with its time in seconds.
     #[expect(clippy::disallowed_methods, reason = "any moment would do")]
     fn was_new(steps: impl IntoIterator<Item = (u64, Step)>) -> bool {
         let (start, mut times, mut applied) = (Instant::now(), RunTimes::default(), 4);
@@ -142,12 +146,12 @@ mod tests {
     fn run_is_new_only_if_the_voter_was_up_to_date() {
         use Step::{Applies, Told};
         assert!(was_new([(10, Told(4)), (12, Applies(5)), (13, Told(5)), (14, Told(5))]));
-        // It reads its log after a restart, and then gets the rest.
+        // The voter replays its log after a restart, and then catches up.
         assert!(!was_new([(9, Applies(5)), (10, Told(5)), (11, Told(5))]));
         assert!(!was_new([(9, Told(5)), (10, Applies(5)), (11, Told(5))]));
-        // The run is written as soon as it has the rest.
+        // The run is written as soon as the voter has caught up.
         assert!(was_new([(9, Told(4)), (10, Applies(5)), (11, Told(5))]));
-        // It was away when the run was written, or before that, or later.
+        // The voter was offline when the run was written, or before, or after.
         assert!(!was_new([(10, Told(4)), (69_999, Applies(5)), (70_000, Told(5))]));
         assert!(!was_new([
             (10, Told(4)),
@@ -162,7 +166,7 @@ mod tests {
             (70_003, Told(5))
         ]));
         assert!(was_new([(10, Told(4)), (11, Applies(5)), (12, Told(5)), (70_000, Told(5))]));
-        // Something is written all the time, so that it is always a little behind.
+        // Writes are continuous, so the voter always lags slightly.
         let load = (5..50).flat_map(|entry| [(entry, Told(entry)), (entry, Applies(entry))]);
         assert!(was_new([(4, Told(4))].into_iter().chain(load)));
     }
@@ -174,15 +178,15 @@ mod tests {
         let minute = Duration::from_secs(60);
         for (by, ahead, since, was_new, ago) in [
             (2, 0, minute, true, 60_100),
-            // The clock of the voter that wrote it is behind or ahead.
+            // The writer's clock is behind or ahead.
             (2, -2, minute, true, 60_100),
             (2, 2, minute, true, 60_100),
-            // This voter was away when it was written.
+            // This voter was offline when the run was written.
             (2, -20, minute, false, 20 * HOUR + 100),
             (2, 2, minute, false, 60_100),
             (2, -2, Duration::ZERO, false, 2 * HOUR + 100),
             (2, 2, Duration::ZERO, false, 100),
-            // It wrote this itself, and its machine has slept.
+            // This voter wrote the run itself, and its machine was suspended.
             (1, -2, minute, true, 2 * HOUR + 100),
             (1, 0, minute, true, 60_100),
         ] {

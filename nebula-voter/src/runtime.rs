@@ -1,7 +1,7 @@
-//! The runtime of `openraft`: that of Tokio, without its log.
+//! The async runtime for `openraft`: Tokio, with logging disabled.
 //!
-//! `openraft` logs an error for each message to a voter that is down, several times a second. A voter logs what matters
-//! by itself.
+//! `openraft` logs an error for each message to a voter that is down, several times a second. The
+//! voter logs the important events itself.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
-/// Tokio, where tasks do not log.
+/// A Tokio runtime whose tasks do not log.
 #[derive(Debug, Default, Eq, PartialEq)]
 pub(crate) struct QuietRuntime;
 

@@ -1,4 +1,4 @@
-//! When the voter that leads has last heard of each session: [`SessionTimes`].
+//! The leader's record of the last renewal of each lock session: [`SessionTimes`].
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -10,7 +10,7 @@ use nebula::lock::contract::SessionId;
 
 use crate::table::LeaderId;
 
-/// When a leader has last heard of each session, by its own clock.
+/// When the leader last heard from each session, by its local clock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SessionTimes {
     leader: Option<LeaderId>,
@@ -18,21 +18,23 @@ pub(crate) struct SessionTimes {
 }
 
 impl SessionTimes {
-    /// This voter leads. Times from another term are forgotten, since another leader may have heard of the sessions
-    /// in between. Call it before anything else.
+    /// Records that this voter is the leader. Call this before any other method.
+    ///
+    /// Times from another term are discarded, because another leader may have received renewals in
+    /// between.
     pub(crate) fn begin(&mut self, leader: LeaderId) {
         if self.leader != Some(leader) {
             *self = Self { leader: Some(leader), heard: BTreeMap::new() };
         }
     }
 
-    /// A renewal has arrived.
+    /// Records a renewal.
     pub(crate) fn heard(&mut self, session: SessionId, now: Duration) {
         self.heard.insert(session, now);
     }
 
-    /// Those of the open sessions, which are in order, of which this leader has heard nothing for `limit`. A session that it sees for the
-    /// first time counts as heard now.
+    /// Returns the sessions in `open`, which must be sorted, that this leader has not heard from
+    /// for `limit`. A session seen for the first time counts as renewed now.
     pub(crate) fn expired(
         &mut self,
         open: &[SessionId],

@@ -1,4 +1,4 @@
-//! The state of each voter, from what all of them say of themselves.
+//! Derives the status of each voter from the reports of all voters.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -7,56 +7,59 @@ use std::fmt;
 
 use crate::exchange::VoterInfo;
 
-/// A voter, or a node that would be one: see [`Voters::status`](crate::Voters::status).
+/// The status of a voter or prospective voter: see [`Voters::status`](crate::Voters::status).
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct VoterStatus {
-    /// The name of its node.
+    /// The name of the voter's node.
     pub name: String,
-    /// Its role, or why it does not vote.
+    /// The voter's role, or why it is not voting.
     pub state: VoterState,
-    /// How many entries of the log it has fewer than the voter with the most. Like the following fields, it is `None` if
-    /// the voter does not answer or has 0.1.0-beta.
+    /// Replication lag: the number of entries by which this voter trails the longest log.
+    ///
+    /// This field and the following ones are `None` if the voter does not respond or runs
+    /// 0.1.0-beta.
     pub behind: Option<u64>,
-    /// The size of its file, in bytes. `None` for a voter in memory.
+    /// The size of the voter's file, in bytes. `None` for an in-memory voter.
     pub file_bytes: Option<u64>,
-    /// The room on the disk of that file, in bytes. Known on Unix only.
+    /// Free space on that file's disk, in bytes. Available only on Unix.
     pub free_bytes: Option<u64>,
-    /// Why it has stopped or grants no locks, for people.
+    /// A human-readable reason why the voter has stopped or grants no locks.
     pub problem: Option<String>,
 }
 
-/// The role of a voter, or why it does not vote. `Display` is one to three words.
+/// The Raft role of a voter, or why it is not voting. `Display` prints one to three words.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum VoterState {
-    /// It grants the locks.
+    /// The leader, which grants the locks.
     Leads,
-    /// It follows the one that leads.
+    /// A follower of the current leader.
     Follows,
-    /// It votes, and hears no leader.
+    /// Voting, but not in contact with a leader.
     NoLeader,
-    /// It votes. It has 0.1.0-beta, which does not say more.
+    /// Voting, with an unknown role: the voter runs 0.1.0-beta, which reports no details.
     Votes,
-    /// No node runs it.
+    /// No node is running the voter.
     Missing,
-    /// Its node does not answer.
+    /// The voter's node is unresponsive.
     Silent,
-    /// It has stopped voting, for example because its disk is full.
+    /// The voter has stopped voting, for example because its disk is full.
     Stopped,
-    /// Its node runs a voter with a new directory, which has to [replace](crate::Voters::replace) it.
+    /// The node runs a voter with a new data directory, which must
+    /// [replace](crate::Voters::replace) the old voter.
     LostDirectory,
-    /// It runs and is not among the voters: not yet, or no longer.
+    /// Running, but not yet or no longer a member of the Raft group.
     NoVote,
 }
 
 impl VoterState {
-    /// Whether it counts among the voters, of which most are needed.
+    /// Whether the voter is a member of the Raft group, of which a majority is needed.
     pub fn has_vote(self) -> bool {
         self != Self::NoVote
     }
 
-    /// Whether it uses its vote.
+    /// Whether the voter is currently voting.
     pub fn votes(self) -> bool {
         matches!(self, Self::Leads | Self::Follows | Self::NoLeader | Self::Votes)
     }
@@ -78,16 +81,17 @@ impl fmt::Display for VoterState {
     }
 }
 
-/// A voter that the directory lists.
+/// A voter listed in the service directory.
 #[derive(Clone, Debug)]
 pub(crate) struct ListedVoter {
     pub(crate) id: u64,
     pub(crate) name: String,
-    /// `None` if it has not answered.
+    /// `None` if the voter did not respond.
     pub(crate) info: Option<VoterInfo>,
 }
 
-/// The voter that knows best who votes: of the oldest group, and then with the latest change.
+/// Returns the most authoritative view of the membership: from the oldest group, and within it the
+/// latest change.
 pub(crate) fn best_informed(listed: &[ListedVoter]) -> Option<&VoterInfo> {
     let infos = listed.iter().filter_map(|voter| voter.info.as_ref());
     let is_expelled = |id| infos.clone().any(|info| info.expelled.contains(&id));
@@ -97,7 +101,7 @@ pub(crate) fn best_informed(listed: &[ListedVoter]) -> Option<&VoterInfo> {
         .max_by_key(|info| (info.began != 0, Reverse(info.began), info.changed, info.last_entry()))
 }
 
-/// The state of all voters, by name.
+/// Returns the status of all voters, sorted by name.
 pub(crate) fn summarize(listed: &[ListedVoter]) -> Vec<VoterStatus> {
     let voters = best_informed(listed).map(|info| info.voters.clone()).unwrap_or_default();
     let members = listed.iter().filter(|voter| voters.contains_key(&voter.id));

@@ -1,7 +1,7 @@
-//! Log, vote and table of a voter, as `openraft` needs them.
+//! `openraft` storage for a voter: the Raft log, the vote and the lock table.
 //!
-//! All of it is in memory, since it is small, and is [written](crate::writer) to the journal in order. After a failed
-//! write the voter stops: nobody knows then what is on the disk.
+//! The state is small, so all of it is kept in memory and [written](crate::writer) to the journal
+//! in order. A failed write stops the voter, because the on-disk state is then unknown.
 
 #![expect(clippy::result_large_err, reason = "the traits of `openraft` have this error")]
 
@@ -31,9 +31,11 @@ use crate::waiters::LockWaiters;
 use crate::writer::{JournalWriter, UnsyncedEntries};
 
 openraft::declare_raft_types!(
-    /// The types of the agreement. The id of a voter is made together with its file, so a voter that has lost its
-    /// file is another one. Its node is the name of a nebula node. An entry has many commands, because `openraft` 0.9
-    /// waits for the disk once for each entry.
+    /// The `openraft` type configuration.
+    ///
+    /// A voter's id is generated together with its file, so a voter that loses its file becomes a
+    /// different voter. `Node` is the name of a nebula node. An entry batches many commands,
+    /// because `openraft` 0.9 waits for the disk once per entry.
     pub(crate) VoterTypes: D = Vec<Command>, R = Vec<Outcome>, NodeId = u64, Node = String, SnapshotData = LockTable,
     AsyncRuntime = QuietRuntime
 );
@@ -42,16 +44,16 @@ openraft::declare_raft_types!(
 pub(crate) type StoreError = StorageError<u64>;
 type VoterMembership = StoredMembership<u64, String>;
 
-/// What voters have agreed on so far.
+/// The state of the Raft state machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AgreedState {
-    /// The last log entry that is applied.
+    /// The last applied log entry.
     pub(crate) applied: Option<LogId<u64>>,
     /// The voters.
     pub(crate) membership: VoterMembership,
     /// The locks.
     pub(crate) table: LockTable,
-    /// When this voter has applied the last runs of jobs.
+    /// When this voter applied the last runs of periodic jobs.
     pub(crate) run_times: RunTimes,
 }
 
@@ -71,10 +73,10 @@ struct InMemoryLog {
     vote: Option<Vote<u64>>,
 }
 
-/// The table of a voter, and its last snapshot.
+/// The Raft state machine of a voter: the lock table and its latest snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct TableStore {
-    /// Changes with each entry that is applied.
+    /// Updated with each applied entry.
     pub(crate) state: Arc<watch::Sender<AgreedState>>,
     pub(crate) waiters: Arc<LockWaiters>,
     snapshot: Arc<Mutex<Option<Snapshot<VoterTypes>>>>,
@@ -98,11 +100,12 @@ fn named(name: &str, value: &impl Serialize) -> Result<Change, StoreError> {
     Ok(Change::Value(name.to_owned(), encode(value)?))
 }
 
-/// Reads the stores of a voter from its journal. A new one gets `new_id`. Returns the id of the voter too.
+/// Loads a voter's stores from its journal, and returns them with the voter id. A new voter gets
+/// `new_id`.
 ///
 /// # Errors
 ///
-/// The journal cannot be read or written.
+/// Fails if the journal cannot be read or written.
 pub(crate) fn read<D: JournalDisk>(
     mut journal: Journal<D>,
     new_id: u64,
@@ -116,7 +119,8 @@ pub(crate) fn read<D: JournalDisk>(
     let id = value("id").map_or(Ok(new_id), |id| decode(id))?;
     let mut vote: Option<Vote<u64>> = value("vote").map(|vote| decode(vote)).transpose()?;
     if let Some(vote) = vote.as_mut().filter(|vote| vote.leader_id().voted_for() == Some(id)) {
-        // `openraft` would lead again in the same term, which [`UnsyncedEntries`] rule out. Now it stands for election.
+        // `openraft` would resume leadership in the same term, which [`UnsyncedEntries`] forbids.
+        // Force a new election instead.
         vote.committed = cfg!(mutant = "restarted_leader_leads") && vote.committed;
     }
     let purged = value("purged").map(|purged| decode(purged)).transpose()?;
@@ -136,7 +140,7 @@ pub(crate) fn read<D: JournalDisk>(
     Ok((id, log, table))
 }
 
-/// The stores of a voter that keeps nothing after its process has ended.
+/// Creates the stores of a voter that persists nothing.
 pub(crate) fn in_memory(id: u64) -> (VoterLogStore, TableStore) {
     stores(id, InMemoryLog::default(), AgreedState::default(), None, JournalWriter::in_memory())
 }
@@ -159,7 +163,7 @@ fn stores(
     (log, TableStore { state, waiters: Arc::default(), snapshot, unsynced, disk })
 }
 
-/// Reads the log of a voter. Unlike the store, it does not keep the file open.
+/// A read-only view of a voter's log. Unlike the store, it does not keep the file open.
 #[derive(Debug)]
 pub(crate) struct LogView(Arc<Mutex<InMemoryLog>>);
 
@@ -170,7 +174,7 @@ impl VoterLogStore {
 }
 
 impl LogView {
-    /// The table as it would be if the whole log were agreed on.
+    /// Returns the lock table as it would be if the whole log were committed.
     pub(crate) fn whole_table(&self, state: &AgreedState) -> LockTable {
         let (mut table, next) =
             (state.table.clone(), state.applied.map_or(0, |last| last.index + 1));
@@ -185,7 +189,7 @@ impl LogView {
     }
 }
 
-/// Who has written an entry.
+/// Returns the leader that wrote an entry.
 fn leader_of(entry: &LogId<u64>) -> LeaderId {
     LeaderId { term: entry.leader_id.term, voter: entry.leader_id.node_id }
 }
@@ -195,7 +199,7 @@ impl InMemoryLog {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
 
-    /// Whether this voter leads, as far as its log knows.
+    /// Whether this voter is the leader, according to its stored vote.
     fn leads(&self, id: u64) -> bool {
         self.vote.is_some_and(|vote| vote.committed && vote.leader_id().voted_for() == Some(id))
     }
@@ -249,10 +253,10 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
             flushed.log_io_completed(Ok(()));
             return Ok(());
         };
-        // Other voters count after a change of the voters, and all of them must know it for certain.
+        // A membership change alters which voters count, so every voter must have it durably.
         let changes_voters =
             entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Membership(_)));
-        // Locked until the order of the writes is fixed.
+        // Hold the lock until the write order is fixed.
         let mut memory = self.memory.lock();
         let previous = memory.last();
         memory.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
@@ -284,11 +288,12 @@ impl RaftLogStorage<VoterTypes> for VoterLogStore {
 }
 
 impl TableStore {
-    /// Stores a snapshot, unless there is a newer one: `openraft` builds one while it installs another.
+    /// Stores a snapshot unless a newer one exists, because `openraft` can build one snapshot while
+    /// installing another.
     async fn store(&self, snapshot: Snapshot<VoterTypes>) -> Result<(), StoreError> {
         let stored = named("snapshot", &(&snapshot.meta, &*snapshot.snapshot))?;
         let written = {
-            // Locked until the order of the writes is fixed.
+            // Hold the lock until the write order is fixed.
             let mut last = self.snapshot.lock();
             let is_older =
                 last.as_ref().is_some_and(|last| last.meta.last_log_id > snapshot.meta.last_log_id);
@@ -459,7 +464,7 @@ mod tests {
         }
     }
 
-    /// Each later version must open this file, which was written by the first one.
+    /// Every later version must be able to open this file, which the first version wrote.
     #[test]
     fn voter_opens_the_file_of_the_first_version() {
         let dir = tempfile::tempdir().unwrap();
@@ -469,7 +474,7 @@ mod tests {
         let (id, mut log, mut table) = open(&path, 8).unwrap();
         assert_eq!(id, 11);
         let vote = runtime.block_on(log.read_vote()).unwrap();
-        // It was the leader, and has to be elected again.
+        // The voter was the leader, and must be re-elected.
         assert_eq!(vote, Some(Vote::new(3, 11)));
         let state = table.state.borrow().clone();
         let names: Vec<_> = state.membership.nodes().map(|(_, name)| name.as_str()).collect();
@@ -490,7 +495,7 @@ mod tests {
         let (id, mut log, table) = open(&path, 7).unwrap();
         runtime.block_on(log.save_vote(&Vote::new(3, 7))).unwrap();
         drop((log, table));
-        // The thread that writes closes the file soon, and `open` waits for that.
+        // The writer thread closes the file shortly, and `open` waits for that.
         let (again, mut log, _) = open(&path, 8).unwrap();
         assert_eq!((id, again), (7, 7));
         assert_eq!(runtime.block_on(log.read_vote()).unwrap(), Some(Vote::new(3, 7)));

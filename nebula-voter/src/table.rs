@@ -1,4 +1,5 @@
-//! What the voters agree on. It has no clock: the same commands lead to the same table on each voter.
+//! The lock table, which is the replicated state machine. It reads no clock, so the same commands
+//! produce the same table on every voter.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -12,75 +13,80 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::runs::KeptRun;
 
-/// The maximum number of nodes that are named among those that wait for a lock.
+/// Maximum number of waiting nodes listed by name for a lock.
 const MAX_NAMED: usize = 16;
 
-/// A leader of the voters. The term alone would not do, since `openraft` 0.9 may elect two leaders in one.
+/// Identifies a Raft leader. The term alone is not enough, because `openraft` 0.9 may elect two
+/// leaders in one term.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct LeaderId {
-    /// The term in which it leads.
+    /// The leader's term.
     pub(crate) term: u64,
     /// The id of the voter.
     pub(crate) voter: u64,
 }
 
-/// A change of the table. Each can be repeated without another effect.
+/// An idempotent change to the lock table.
 ///
-/// What a command does never changes, since voters of different releases must come to the same table. A new command is
-/// added at the end, and written only if
-/// [all voters know it](crate::engine::VoterEngine::all_know_new_commands).
+/// A command's semantics must never change, because voters of different releases must compute the
+/// same table. Add new commands at the end, and write them only if [all voters support
+/// them](crate::engine::VoterEngine::all_know_new_commands).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Command {
-    /// Each leader begins with this. The first one of all lets tokens begin above this number.
+    /// The first command of every leader. The group's very first `Begin` makes fencing tokens start
+    /// above `token`.
     Begin {
-        /// The number.
+        /// The base for fencing tokens.
         token: u64,
     },
     /// Opens a session.
     Open {
         /// The session.
         session: SessionId,
-        /// The name of its node.
+        /// The name of the session's node.
         node: String,
     },
-    /// Takes a lock.
+    /// Acquires a lock.
     Acquire {
-        /// Who wants it.
+        /// The claim that requests the lock.
         claim: Claim,
         /// The name of the lock.
         name: String,
-        /// Whether the claim waits for its turn if another one holds the lock.
+        /// Whether the claim queues if another claim holds the lock.
         wait: bool,
     },
-    /// Gives a lock back, or stops waiting for it.
+    /// Releases a lock, or stops waiting for it.
     Release {
-        /// Who held it or waited.
+        /// The claim that held or waited for the lock.
         claim: Claim,
         /// The name of the lock.
         name: String,
     },
-    /// Ends a session at the request of its node.
+    /// Closes a session at the request of its node.
     Close {
         /// The session.
         session: SessionId,
     },
-    /// Ends a session of which a leader has heard nothing for too long. It has no effect in the log entry of any
-    /// other leader or term, because that one may have heard of the session.
+    /// Expires a session that a leader has not heard from for too long. Has no effect in a log
+    /// entry of another leader or term, because that leader may have received a renewal.
     Expire {
         /// The session.
         session: SessionId,
-        /// Who has measured the time.
+        /// The leader that measured the timeout.
         by: LeaderId,
     },
-    /// Lets later tokens be greater than this number. A leader writes the time, which is greater than all earlier
-    /// tokens, also those that are missing in a damaged or restored file. The first release does not know it.
+    /// Makes later fencing tokens greater than `above`. Not supported by the first release.
+    ///
+    /// The leader writes the current time, which exceeds all earlier tokens, including any missing
+    /// from a corrupt or restored file.
     RaiseToken {
-        /// The number.
+        /// The lower bound for later tokens.
         above: u64,
     },
-    /// Keeps the last run of a job, if the claim holds its lock. The first release does not know it.
+    /// Records the last run of a periodic job, if the claim holds the job's lock. Not supported by
+    /// the first release.
     KeepRun {
-        /// Who has the lock.
+        /// The claim that holds the lock.
         claim: Claim,
         /// The name of the job and its lock.
         name: String,
@@ -92,70 +98,71 @@ pub(crate) enum Command {
 /// The result of a [`Command`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Outcome {
-    /// It has been done.
+    /// The command succeeded.
     Done,
-    /// The claim holds the lock, with this token.
+    /// The claim holds the lock, with this fencing token.
     Held(u64),
-    /// The claim waits for its turn.
+    /// The claim is queued for the lock.
     Waiting,
     /// Another claim holds the lock.
     Taken,
     /// The session is not open.
     NoSession,
-    /// There is no room.
+    /// A capacity limit has been reached.
     Full,
 }
 
-/// A lock that has another holder than before, or none.
+/// A lock whose holder has changed, or that has become free.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct ChangedLock {
-    /// Its name.
+    /// The name of the lock.
     pub(crate) name: String,
-    /// Who holds it now.
+    /// The current holder.
     pub(crate) holder: Option<Claim>,
 }
 
-/// A lock that somebody holds.
+/// A lock that is currently held.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct HeldLock {
-    /// Who holds it.
+    /// The holder.
     pub(crate) holder: Claim,
-    /// Greater than the tokens of all locks that were granted before.
+    /// The fencing token, greater than the tokens of all earlier grants.
     pub(crate) token: u64,
-    /// Who waits for it, in order.
+    /// The waiting claims, in FIFO order.
     pub(crate) waiting: VecDeque<Claim>,
 }
 
-/// A session that is open.
+/// An open session.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 struct OpenSession {
-    /// The name of its node.
+    /// The name of the session's node.
     node: String,
-    /// The locks that it holds or waits for, each with its ticket.
+    /// The locks that the session holds or waits for, each with its ticket.
     claims: BTreeSet<(String, u64)>,
 }
 
 /// All sessions and locks.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct LockTable {
-    /// The number above which tokens have begun. It tells groups of voters apart.
+    /// The base above which fencing tokens started. Also identifies the Raft group.
     began: u64,
-    /// The last token.
+    /// The latest fencing token.
     token: u64,
     sessions: BTreeMap<SessionId, OpenSession>,
     locks: BTreeMap<String, HeldLock>,
-    /// Whether there was a command that 0.1.0-beta does not know.
+    /// Whether a command added after 0.1.0-beta has been applied.
     #[serde(deserialize_with = "missing_in_old_tables")]
     has_new_commands: bool,
-    /// The last runs of jobs.
+    /// The last runs of periodic jobs.
     #[serde(deserialize_with = "missing_in_old_tables")]
     runs: BTreeMap<String, KeptRun>,
-    /// The ids of the voters that were given up in a [recovery](crate::recovery).
+    /// The ids of the voters expelled in a [recovery](crate::recovery).
     #[serde(deserialize_with = "missing_in_old_tables")]
     expelled: Vec<u64>,
 }
 
-/// Reads a field that older releases do not write. Only the last fields can be such ones. Older releases ignore them.
+/// Deserializes a field that older releases do not write and ignore when reading. Such fields must
+/// come last.
 fn missing_in_old_tables<'de, T, D>(bytes: D) -> Result<T, D::Error>
 where
     T: Default + Deserialize<'de>,
@@ -165,7 +172,8 @@ where
 }
 
 impl LockTable {
-    /// Applies a command from a log entry of this leader. Adds the locks that have another holder to `changed`.
+    /// Applies a command from a log entry of leader `from`. Appends the locks whose holder changed
+    /// to `changed`.
     pub(crate) fn apply(
         &mut self,
         from: LeaderId,
@@ -204,29 +212,29 @@ impl LockTable {
         Outcome::Done
     }
 
-    /// Goes on without these voters. They may know of locks and tokens that this table lacks, so all locks are free, and
-    /// later tokens are greater than `now`.
+    /// Expels `voters`. They may know of locks and tokens that this table lacks, so all locks are
+    /// released and later fencing tokens are greater than `now`.
     pub(crate) fn expel(&mut self, voters: impl Iterator<Item = u64>, now: u64) {
         self.expelled.extend(voters);
         self.sessions.clear();
         self.locks.clear();
         self.token = self.token.max(now);
-        // Voters of all releases stop when they meet a group that began earlier.
+        // Voters of all releases stop when they encounter an older group.
         self.began = self.began.saturating_sub(1);
     }
 
-    /// The ids of the voters that were given up.
+    /// The ids of the expelled voters.
     pub(crate) fn expelled(&self) -> &[u64] {
         &self.expelled
     }
 
-    /// The number of locks that are held, and of claims that wait.
+    /// The numbers of held locks and of waiting claims.
     #[allow(dead_code, reason = "only the feature `metrics` uses it")]
     pub(crate) fn counts(&self) -> (usize, usize) {
         (self.locks.len(), self.locks.values().map(|lock| lock.waiting.len()).sum())
     }
 
-    /// The last run of a job.
+    /// The last run of a periodic job.
     pub(crate) fn last_run(&self, name: &str) -> Option<KeptRun> {
         self.runs.get(name).copied()
     }
@@ -251,22 +259,22 @@ impl LockTable {
         self.sessions.contains_key(&session)
     }
 
-    /// The open sessions, in order.
+    /// The open sessions, sorted.
     pub(crate) fn sessions(&self) -> impl Iterator<Item = SessionId> {
         self.sessions.keys().copied()
     }
 
-    /// The number above which tokens have begun, or 0 before that. No other group of voters has the same one.
+    /// The base above which fencing tokens started, or 0 if not set yet. Unique to this Raft group.
     pub(crate) fn began(&self) -> u64 {
         self.began
     }
 
-    /// Whether all voters have known the commands that 0.1.0-beta does not.
+    /// Whether all voters have, at some point, supported the commands added after 0.1.0-beta.
     pub(crate) fn has_new_commands(&self) -> bool {
         self.has_new_commands
     }
 
-    /// A lock, if somebody holds it.
+    /// Returns a lock if it is held.
     pub(crate) fn lock(&self, name: &str) -> Option<&HeldLock> {
         self.locks.get(name)
     }
@@ -278,7 +286,7 @@ impl LockTable {
         Some(LockHolder { node, token: lock.token })
     }
 
-    /// All locks that somebody holds, by name.
+    /// All held locks, sorted by name.
     pub(crate) fn held(&self) -> impl Iterator<Item = HeldLockInfo> {
         self.locks.iter().filter_map(|(name, lock)| {
             let (holder, waiting) = (self.holder(name)?, lock.waiting.len() as u64);
@@ -288,7 +296,8 @@ impl LockTable {
         })
     }
 
-    /// Whether a claim that waited holds its lock now. `NoSession` if it does not even wait any more.
+    /// Whether a waiting claim now holds its lock. Returns `NoSession` if the claim is no longer
+    /// even waiting.
     pub(crate) fn claim_state(&self, claim: Claim, name: &str) -> Outcome {
         match self.lock(name) {
             Some(lock) if lock.holder == claim => Outcome::Held(lock.token),
@@ -297,8 +306,9 @@ impl LockTable {
         }
     }
 
-    /// The locks that a session holds or waits for, with its tickets. Its node releases those that it does not want
-    /// any more: a request may have arrived after the release that was to end it.
+    /// The locks that a session holds or waits for, with their tickets. The session's node releases
+    /// any that it no longer wants, because a request may arrive after the release that was meant
+    /// to cancel it.
     pub(crate) fn claims(&self, session: SessionId) -> Vec<(String, u64)> {
         let session = self.sessions.get(&session);
         session.map(|session| session.claims.iter().cloned().collect()).unwrap_or_default()
@@ -346,7 +356,8 @@ impl LockTable {
         Outcome::Held(self.token)
     }
 
-    /// Takes a claim off a lock. If it was the holder, the next one has the lock, with a new token.
+    /// Removes a claim from a lock. If the claim was the holder, the next waiter gets the lock with
+    /// a new fencing token.
     fn withdraw(&mut self, name: &str, claim: Claim, changed: &mut Vec<ChangedLock>) {
         if let Some(session) = self.sessions.get_mut(&claim.session) {
             session.claims.remove(&(name.to_owned(), claim.ticket));
@@ -455,7 +466,7 @@ mod tests {
         }
     }
 
-    /// The table as 0.1.0-beta has it.
+    /// The table layout of 0.1.0-beta.
     #[derive(Debug, Deserialize, PartialEq, Serialize)]
     struct FirstTable {
         began: u64,

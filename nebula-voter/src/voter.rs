@@ -26,12 +26,13 @@ use crate::store::{self, TableStore, VoterLogStore};
 use crate::voters::{RunningVoter, check_names};
 use crate::writer::JournalWriter;
 
-/// The name of the file in the directory of a voter.
+/// The name of the journal file in a voter's data directory.
 const FILE: &str = "votes";
 
-/// A node that votes on who has a lock, before it starts.
+/// Builder for a Raft voter: a node that takes part in granting locks.
 ///
-/// A cluster has one voter, or three, five or seven. Locks work while most of them reach each other.
+/// A cluster has one, three, five or seven voters. Locks are available while a majority of them can
+/// reach each other.
 ///
 /// ```no_run
 /// use nebula_voter::Voter;
@@ -51,7 +52,7 @@ pub struct Voter {
     config: Config,
 }
 
-/// Where a voter keeps its votes.
+/// Where a voter stores its Raft state.
 #[derive(Clone, Debug)]
 pub(crate) enum VoterStorage {
     Memory,
@@ -59,20 +60,22 @@ pub(crate) enum VoterStorage {
     #[cfg(test)]
     Simulated {
         disk: crate::tests::forgetful_disk::ForgetfulDisk,
-        /// Whether it announces itself as 0.1.0-beta does.
+        /// Whether the voter announces itself as 0.1.0-beta does.
         is_old: bool,
     },
 }
 
 impl Voter {
-    /// A voter that stores its votes in this directory, which is created if it does not exist. It must survive
-    /// restarts, and no other node may use it.
+    /// Creates a voter that stores its Raft state in `dir`.
+    ///
+    /// The directory is created if it does not exist. It must survive restarts, and no other node
+    /// may use it.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self::with_storage(VoterStorage::Directory(dir.into()))
     }
 
-    /// A voter that stores nothing, for tests and for trying things out. After a restart it is another voter, which
-    /// the others refuse.
+    /// Creates a voter that persists nothing, for tests and experiments. After a restart it has a
+    /// new identity, which the other voters reject.
     pub fn in_memory() -> Self {
         Self::with_storage(VoterStorage::Memory)
     }
@@ -81,21 +84,26 @@ impl Voter {
         Self { storage, among: None, config: config() }
     }
 
-    /// Names the nodes that vote, this one included. All of them must be started with the same names. Without it,
-    /// this node votes alone. An empty list has the same effect, and logs a warning.
+    /// Sets the names of the voter nodes, including this node. All voters must be started with the
+    /// same names.
     ///
-    /// The names matter at the first start only. Later, [`Voters`](crate::Voters) changes the voters. A new voter for
-    /// that is started with the names that the voters will have.
+    /// By default, this node is the only voter. An empty list has the same effect, and logs a
+    /// warning.
+    ///
+    /// The names matter only at the first start. Use [`Voters`](crate::Voters) to change the
+    /// membership later, and start each new voter with the names that the voters will have after
+    /// the change.
     pub fn among(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.among = Some(nodes.into_iter().map(Into::into).collect());
         self
     }
 
-    /// Starts the voter. It does not wait for the others: see [`RunningVoter::ready`]. It runs until the node stops.
+    /// Starts the voter, which runs until the node stops. Does not wait for the other voters: see
+    /// [`RunningVoter::ready`].
     ///
     /// # Errors
     ///
-    /// [`VoterError`]: the names are wrong, or the directory cannot be used.
+    /// Returns a [`VoterError`] if the names are invalid or the directory is unusable.
     pub async fn start_on(self, node: &Node) -> Result<RunningVoter, VoterError> {
         self.start_boxed(node).await
     }
@@ -169,7 +177,7 @@ impl Voter {
     }
 }
 
-/// Opens the file of a voter in its own thread, since disks may be slow.
+/// Opens a voter's file on a separate thread, because disks may be slow.
 async fn open(dir: PathBuf, new_id: u64) -> Result<(u64, VoterLogStore, TableStore), VoterError> {
     let create = move |dir: &Path| {
         fs::create_dir_all(dir).map_err(|error| error.to_string())?;
@@ -188,7 +196,7 @@ fn config() -> Config {
         heartbeat_interval: 250,
         election_timeout_min: 500,
         election_timeout_max: 1000,
-        // `stand_for_election` does it, after it has asked the others.
+        // `stand_for_election` triggers elections, after a pre-vote.
         enable_elect: false,
         install_snapshot_timeout: 10_000,
         // Up to 1200 entries are in memory, each with up to 256 commands.
@@ -198,14 +206,14 @@ fn config() -> Config {
     }
 }
 
-/// Stops the voter if its node has crashed, which calls no hooks.
+/// Stops the voter if its node crashes, because a crash runs no hooks.
 async fn stop_after(service: ServiceHandle, engine: Arc<VoterEngine>) {
     // An error means that the service is gone.
     let _ = service.watch().wait_for(|status| status.has_ended()).await;
     engine.stopped.cancel();
 }
 
-/// Stops the voter when its node begins to stop. If it leads, another one takes its place at once.
+/// Stops the voter when its node starts to shut down. A leader transfers leadership immediately.
 struct StopVoting(Arc<VoterEngine>);
 
 #[plugin]
@@ -280,7 +288,7 @@ mod tests {
         let first = voters.iter().position(RunningVoter::leads).unwrap();
         let others: Vec<_> = (0..3).filter(|other| *other != first).collect();
         cluster.partition(&[&nodes[first]], &[&nodes[others[0]], &nodes[others[1]]]);
-        // The others never see this entry of its log, and soon have none with that number.
+        // The other voters never see this log entry, and soon have no entry at that index.
         let missed = nodes[first].lock("missed").timeout(SECOND).await;
         assert!(missed.is_err(), "{missed:?}");
         for _ in 0..50 {

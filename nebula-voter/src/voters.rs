@@ -1,4 +1,5 @@
-//! Looks at the voters and changes them: from any node ([`Voters`]), or from one of them ([`RunningVoter`]).
+//! Voter status and membership changes, from any node ([`Voters`]) or from a voter
+//! ([`RunningVoter`]).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -17,18 +18,19 @@ use crate::exchange::{
 };
 use crate::status::{ListedVoter, VoterState, VoterStatus, best_informed, summarize};
 
-/// The largest number of voters.
+/// Maximum number of voters.
 const MAX_VOTERS: usize = 7;
-/// The pause before the voters are asked again.
+/// Delay before retrying a request to the voters.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a voter may take to say how it is.
+/// Timeout for a voter's status response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a change of the voters looks for the voter that leads, and how long it may take with all its attempts.
+/// Timeouts of a membership change: for finding the leader, and (`CHANGE_TIMEOUT`) for all attempts
+/// together.
 const FIND_LEADER: Duration = Duration::from_secs(10);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The voters of a cluster, as an operator sees them. The node need not be a voter, and may be hidden. The command
-/// `nebula voters` uses this.
+/// Admin handle for the Raft voters of a cluster, as used by the `nebula voters` command. The node
+/// need not be a voter, and may be hidden.
 ///
 /// ```no_run
 /// use nebula_voter::{VoterState, Voters};
@@ -49,35 +51,41 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// The voters of the cluster of this node.
+    /// Returns a handle for the voters of `node`'s cluster.
     pub fn of(node: &Node) -> Self {
         Self { node: node.clone() }
     }
 
-    /// Asks all voters how they are, for at most 4 s. Returns them by name, with those that are missing, and with those
-    /// that run without a vote. It is empty if no voter runs.
+    /// Queries the status of all voters, waiting at most 4 s.
+    ///
+    /// The result is sorted by name, and includes missing voters and voters that run without a
+    /// vote. It is empty if no voter is running.
     pub async fn status(&self) -> Vec<VoterStatus> {
         summarize(&self.ask_all().await)
     }
 
-    /// Lets the node `new` vote in the place of `old`, while everything runs. Start a [`Voter`](crate::Voter) on the
-    /// new node first. If a voter has lost its directory, both names are the same.
+    /// Replaces the voter `old` with the node `new`, while the cluster keeps running.
+    ///
+    /// Start a [`Voter`](crate::Voter) on the new node first. If a voter has lost its data
+    /// directory, pass its name as both `old` and `new`.
     ///
     /// # Errors
     ///
-    /// [`VoterError::NotChanged`], with the reason, or [`VoterError::Unconfirmed`] if nobody has said in time whether
-    /// the voters were changed.
+    /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
+    /// outcome was not confirmed in time.
     pub async fn replace(&self, old: &str, new: &str) -> Result<(), VoterError> {
         let change = VoterChange::Replace { old: old.to_owned(), new: new.to_owned() };
         self.change(change).await.map(drop)
     }
 
-    /// Lets exactly these nodes vote from now on, while everything runs: for more voters than before, or fewer. Start a
-    /// [`Voter`](crate::Voter) on the new nodes first.
+    /// Sets the voters to exactly `nodes`, while the cluster keeps running.
+    ///
+    /// Use this to add or remove voters. Start a [`Voter`](crate::Voter) on the new nodes first.
     ///
     /// # Errors
     ///
-    /// As for [`replace`](Self::replace). Or the names are as wrong as in [`Voter::among`](crate::Voter::among).
+    /// As for [`replace`](Self::replace). Also fails if the names are invalid, as for
+    /// [`Voter::among`](crate::Voter::among).
     pub async fn set(
         &self,
         nodes: impl IntoIterator<Item = impl Into<String>>,
@@ -86,17 +94,21 @@ impl Voters {
         self.change(VoterChange::Set(names)).await.map(drop)
     }
 
-    /// Lets the voters that still vote go on alone, when most of the others are **lost for good**. Returns their names.
-    /// It takes about six seconds.
+    /// Lets the surviving voters continue alone after a majority is **permanently lost**, and
+    /// returns their names. Takes about six seconds.
     ///
-    /// All locks are free afterwards, and tokens rise if the clock of that machine is right. A job may repeat its last
-    /// run. The others can only come back with empty directories. If they are not lost but cut off, and still a majority,
-    /// **both groups grant the same locks** until they meet, and tokens do not tell which holder is the later one.
+    /// Afterwards, all locks are free, and fencing tokens keep increasing if the recovering
+    /// machine's clock is correct. A periodic job may repeat its last run. The lost voters can
+    /// rejoin only with empty data directories.
+    ///
+    /// If those voters are merely partitioned and still form a majority, **both groups grant the
+    /// same locks** until they reconnect, and fencing tokens do not show which holder is the later
+    /// one.
     ///
     /// # Errors
     ///
-    /// [`VoterError::NotChanged`] if a voter leads, or none is left that has a later release than 0.1.0-beta.
-    /// [`VoterError::Unconfirmed`] if the answer is lost.
+    /// Returns [`VoterError::NotChanged`] if there is a leader, or if no surviving voter runs a
+    /// release newer than 0.1.0-beta. Returns [`VoterError::Unconfirmed`] if the response is lost.
     pub async fn recover(&self) -> Result<Vec<String>, VoterError> {
         let listed = self.ask_all().await;
         let mut status = summarize(&listed).into_iter();
@@ -147,7 +159,7 @@ impl Voters {
         answers.join_all().await
     }
 
-    /// Returns what the voter that leads knows afterwards, if it says it.
+    /// Returns the leader's view after the change, if the leader reports it.
     pub(crate) async fn change(
         &self,
         change: VoterChange,
@@ -157,7 +169,7 @@ impl Voters {
         let (mut without_leader, mut reason) = (Instant::now(), "no voter leads".to_owned());
         let mut may_have_run = false;
         while without_leader.elapsed() < FIND_LEADER && Instant::now() < until {
-            // One of them leads. The others do nothing.
+            // Only the leader acts on the request.
             for voter in self.node.cluster().instances(SERVICE) {
                 let asked = Instant::now();
                 let left = until.saturating_duration_since(asked);
@@ -173,7 +185,8 @@ impl Voters {
                     }
                     Err(error) => {
                         if error.executed() != Executed::No {
-                            // It may have led until now, and the others need a while to choose another one.
+                            // That voter may have been the leader until now, and an election takes
+                            // a while.
                             (without_leader, may_have_run) = (Instant::now(), true);
                         }
                         reason = error.to_string();
@@ -189,32 +202,34 @@ impl Voters {
     }
 }
 
-/// The pause before the state of the voters is looked at again.
+/// Interval for polling the state of the voters.
 const READY_PERIOD: Duration = Duration::from_millis(100);
 
-/// A voter that runs on a node of this process. Dropping this does not stop it: it runs until its node stops.
+/// Handle to a voter on a node of this process. Dropping the handle does not stop the voter, which
+/// runs until its node stops.
 #[derive(Clone)]
 pub struct RunningVoter {
     pub(crate) engine: Arc<VoterEngine>,
 }
 
 impl RunningVoter {
-    /// The names of the voters, in order. Empty before the first start of all of them.
+    /// Returns the sorted names of the voters. Empty until all voters have started for the first
+    /// time.
     pub fn voters(&self) -> Vec<String> {
         let names: BTreeSet<_> = self.engine.voters().into_values().collect();
         names.into_iter().collect()
     }
 
-    /// Whether this voter leads: it grants the locks now.
+    /// Returns whether this voter is the leader and currently grants locks.
     pub fn leads(&self) -> bool {
         self.engine.leader().is_ok()
     }
 
-    /// Waits until the voters grant locks, and this one is among them.
+    /// Waits until the voters can grant locks and this voter is one of them.
     ///
     /// # Errors
     ///
-    /// They do not at the end of the timeout. The error says what is missing.
+    /// Fails if `timeout` expires first. The error says what is missing.
     pub async fn ready(&self, timeout: Duration) -> Result<(), VoterError> {
         let began = Instant::now();
         loop {
@@ -223,7 +238,7 @@ impl RunningVoter {
                 Some(reason) => reason,
                 None => {
                     let left = timeout.saturating_sub(began.elapsed());
-                    // Any name will do: whoever leads has to confirm that it still does.
+                    // Any name works, because the lookup makes the leader confirm its leadership.
                     match tokio::time::timeout(
                         left,
                         self.engine.node.cluster().leader("nebula.voters"),
@@ -243,8 +258,10 @@ impl RunningVoter {
         }
     }
 
-    /// Lets the node `new` vote in the place of `old`, while everything runs. Start a [`Voter`](crate::Voter) on the
-    /// new node first. If a voter has lost its directory, both names are the same.
+    /// Replaces the voter `old` with the node `new`, while the cluster keeps running.
+    ///
+    /// Start a [`Voter`](crate::Voter) on the new node first. If a voter has lost its data
+    /// directory, pass its name as both `old` and `new`.
     ///
     /// ```no_run
     /// # async fn example(voter: nebula_voter::RunningVoter) -> nebula::Result<()> {
@@ -255,14 +272,15 @@ impl RunningVoter {
     ///
     /// # Errors
     ///
-    /// [`VoterError::NotChanged`], with the reason, or [`VoterError::Unconfirmed`] if nobody has said in time whether
-    /// the voters were changed.
+    /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
+    /// outcome was not confirmed in time.
     pub async fn replace(&self, old: &str, new: &str) -> Result<(), VoterError> {
         self.change(VoterChange::Replace { old: old.to_owned(), new: new.to_owned() }).await
     }
 
-    /// Lets exactly these nodes vote from now on, while everything runs: for more voters than before, or fewer. Start a
-    /// [`Voter`](crate::Voter) on the new nodes first.
+    /// Sets the voters to exactly `nodes`, while the cluster keeps running.
+    ///
+    /// Use this to add or remove voters. Start a [`Voter`](crate::Voter) on the new nodes first.
     ///
     /// ```no_run
     /// # async fn example(voter: nebula_voter::RunningVoter) -> nebula::Result<()> {
@@ -273,8 +291,9 @@ impl RunningVoter {
     ///
     /// # Errors
     ///
-    /// [`VoterError::NotChanged`], with the reason, or [`VoterError::Unconfirmed`] if nobody has said in time whether
-    /// the voters were changed. Or the names are as wrong as in [`Voter::among`](crate::Voter::among).
+    /// Returns [`VoterError::NotChanged`] with the reason, or [`VoterError::Unconfirmed`] if the
+    /// outcome was not confirmed in time. Also fails if the names are invalid, as for
+    /// [`Voter::among`](crate::Voter::among).
     pub async fn set_voters(
         &self,
         nodes: impl IntoIterator<Item = impl Into<String>>,
@@ -284,7 +303,7 @@ impl RunningVoter {
     }
 
     async fn change(&self, change: VoterChange) -> Result<(), VoterError> {
-        // This voter may be removed now.
+        // The change may remove this voter.
         if let Some(info) = Voters::of(&self.engine.node).change(change).await? {
             self.engine.learn_voters(&info);
         }
@@ -302,7 +321,7 @@ impl fmt::Debug for RunningVoter {
     }
 }
 
-/// Returns the names of voters in order.
+/// Validates the voter names, and returns them sorted.
 pub(crate) fn check_names(mut names: Vec<String>) -> Result<Vec<String>, VoterError> {
     names.sort();
     if let Some([name, _]) = names.array_windows().find(|[a, b]| a == b) {
@@ -334,7 +353,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const NAMES: [&str; 4] = ["db-1", "db-2", "db-3", "db-4"];
 
-    /// All voters are lost a moment after one of them has begun the change.
+    /// All voters are lost just after one of them has started the change.
     #[test]
     fn change_that_was_begun_is_not_said_to_be_refused() {
         for (seed, step) in [(1, 0), (2, 1), (3, 2)] {
@@ -353,7 +372,8 @@ mod tests {
                 let leader = voters.iter().find(|voter| voter.leads()).unwrap();
                 let caller = voters[3].clone();
                 let change = tokio::spawn(async move { caller.set_voters(NAMES).await });
-                // With the log for the new voter, with both groups of voters, and with the new one.
+                // The steps: the new voter is a learner, joint consensus, and the new
+                // configuration.
                 let groups = |voter: &RunningVoter| {
                     let membership = voter.engine.raft.metrics().borrow().membership_config.clone();
                     let groups = membership.membership().get_joint_config();

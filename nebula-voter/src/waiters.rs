@@ -1,4 +1,4 @@
-//! The calls that wait until a lock has another holder: [`LockWaiters`].
+//! Calls that wait for a lock to change holder: [`LockWaiters`].
 
 use std::collections::BTreeMap;
 
@@ -11,27 +11,29 @@ use crate::table::ChangedLock;
 /// What a call waits for.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum AwaitedChange {
-    /// The claim holds its lock.
+    /// The claim is granted its lock.
     Grant(Claim),
-    /// The lock of this name has another holder.
+    /// The named lock changes holder.
     Change(String),
-    /// Some lock is given back, and nobody waits for it.
+    /// Any lock is released and has no waiters.
     AnyFree,
 }
 
-/// The calls that wait at this voter. Only those are woken that a change is for: a lock may have a thousand of them.
+/// The calls waiting on this voter. A change wakes only the calls that it affects, because a lock
+/// may have a thousand waiters.
 #[derive(Debug, Default)]
 pub(crate) struct LockWaiters(Mutex<BTreeMap<AwaitedChange, Vec<oneshot::Sender<()>>>>);
 
 impl LockWaiters {
-    /// Returns what is ready after the next such change. Look at the table after calling this, and before awaiting.
+    /// Returns a receiver that resolves on the next such change. Check the table after calling this
+    /// and before awaiting.
     pub(crate) fn next(&self, change: AwaitedChange) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
         self.0.lock().entry(change).or_default().push(sender);
         receiver
     }
 
-    /// Wakes those who wait for these changes.
+    /// Wakes the calls that wait for these changes.
     pub(crate) fn notify(&self, changed: Vec<ChangedLock>) {
         let mut calls = self.0.lock();
         for ChangedLock { name, holder } in changed {
@@ -41,12 +43,12 @@ impl LockWaiters {
         }
     }
 
-    /// Wakes everybody, since the whole table has changed.
+    /// Wakes all calls, because the whole table has changed.
     pub(crate) fn notify_all(&self) {
         self.0.lock().clear();
     }
 
-    /// Forgets the calls that do not wait any more.
+    /// Removes the calls that are no longer waiting.
     pub(crate) fn remove_closed(&self) {
         self.0.lock().retain(|_, calls| {
             calls.retain(|call| !call.is_closed());

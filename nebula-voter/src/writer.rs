@@ -1,5 +1,5 @@
-//! What writes the changes of a voter to its [journal](crate::journal): [`JournalWriter`]. And which entries of the log
-//! count as written before they are: [`UnsyncedEntries`].
+//! Group commit to a voter's [journal](crate::journal) ([`JournalWriter`]), and tracking of log
+//! entries that are reported as written before they are durable ([`UnsyncedEntries`]).
 
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
@@ -14,33 +14,34 @@ use tokio::time::Instant;
 use crate::disk::JournalDisk;
 use crate::journal::{Change, Journal};
 
-/// A leader whose disk has not written an entry after this time sends no heartbeats. If the disk answers soon, nothing
-/// comes of it.
+/// A leader suspends heartbeats if an entry is still unsynced after this time. This has no effect
+/// if the disk responds soon.
 const SLOW_WRITE_TIME: Duration = Duration::from_millis(250);
-/// A disk that has not written an entry after this time hangs.
+/// The disk counts as hung if an entry is still unsynced after this time.
 const MAX_WRITE_TIME: Duration = Duration::from_secs(1);
-/// What the error of a write begins with if there is no room.
+/// Prefix of the write error when the disk is full.
 pub(crate) const DISK_FULL: &str = "its disk is full";
-/// The number of writes that share a sync.
+/// Maximum number of writes per fsync.
 const MAX_WRITES: usize = 256;
 
-/// Called when changes are on disk, or cannot be written.
+/// Called when changes are durable, or when the write has failed.
 type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Changes that wait for the disk.
+/// Changes queued for the disk.
 type PendingWrite = (Vec<Change>, WriteCallback);
 
-/// Writes changes in order, with one sync for all that wait. Without a journal, changes count as written at once.
+/// Writes changes in order, with one fsync for all queued writes. Without a journal, writes
+/// complete immediately.
 #[derive(Clone)]
 pub(crate) struct JournalWriter(Option<mpsc::UnboundedSender<PendingWrite>>);
 
 impl JournalWriter {
-    /// Nothing is stored.
+    /// Creates a writer that persists nothing.
     pub(crate) fn in_memory() -> Self {
         Self(None)
     }
 
-    /// Starts a thread that writes, and ends when no writer is left.
+    /// Starts a writer thread, which exits when the last `JournalWriter` is dropped.
     pub(crate) fn start(journal: Journal<impl JournalDisk>) -> Self {
         let (writer, mut queue) = Self::with_queue(journal);
         if !is_time_virtual() {
@@ -53,14 +54,14 @@ impl JournalWriter {
         }
         tokio::spawn(async move {
             while let Some(first) = queue.writes.recv().await {
-                // A thread of its own would not stop the clock.
+                // A dedicated thread would not keep the virtual clock from advancing.
                 let write = spawn_blocking(move || {
                     queue.write(first);
                     queue
                 });
                 match write.await {
                     Ok(written) => queue = written,
-                    // The runtime has ended.
+                    // The runtime has shut down.
                     Err(_) => return,
                 }
             }
@@ -68,7 +69,7 @@ impl JournalWriter {
         writer
     }
 
-    /// A writer, and what has to be called so that its changes are written.
+    /// Returns a writer, and the queue that the caller must drive to perform its writes.
     pub(crate) fn with_queue<D: JournalDisk>(journal: Journal<D>) -> (Self, JournalWriteQueue<D>) {
         let (sender, writes) = mpsc::unbounded_channel();
         (Self(Some(sender)), JournalWriteQueue { writes, journal, failed: None })
@@ -81,7 +82,7 @@ impl JournalWriter {
         }
     }
 
-    /// Writes changes after all that this was called for before, and returns when they are on disk.
+    /// Writes changes in call order. The future resolves when they are durable.
     pub(crate) fn written(
         &self,
         changes: Vec<Change>,
@@ -105,16 +106,16 @@ impl Debug for JournalWriter {
     }
 }
 
-/// The changes that wait, and their journal.
+/// The queued writes and their journal.
 pub(crate) struct JournalWriteQueue<D> {
     pub(crate) writes: mpsc::UnboundedReceiver<PendingWrite>,
     journal: Journal<D>,
-    /// Nothing is written after a write that has failed: nobody knows then what is on the disk.
+    /// Nothing is written after a failed write, because the on-disk state is then unknown.
     failed: Option<String>,
 }
 
 impl<D: JournalDisk> JournalWriteQueue<D> {
-    /// Writes this, and what waits behind it.
+    /// Writes `first` together with the writes queued behind it.
     pub(crate) fn write(&mut self, first: PendingWrite) {
         let (mut changes, first) = first;
         let mut callbacks = vec![first];
@@ -138,22 +139,24 @@ impl<D: JournalDisk> JournalWriteQueue<D> {
     }
 }
 
-/// The entries of a voter that leads, between the moment when it sends them to the others and the one when they are on
-/// its own disk.
+/// Log entries that a leader is already replicating, but that are not yet durable on its local
+/// disk.
 ///
-/// `openraft` sends entries only after they count as written, so that a lock would wait for two disks in turn. The
-/// entries of a leader therefore count as written at once. In exchange, nobody may learn that such an entry is agreed
-/// on before it is on this disk as well: neither the table of this voter ([`wait_for`](Self::wait_for)) nor the other
-/// voters ([`limit`](Self::limit)). If the process crashes, it forgets the entry, and must not lead again in the same
-/// term, where it would give the number of the entry to another one.
+/// `openraft` replicates entries only after they are reported as written, so a lock would wait for
+/// two disk writes in sequence. A leader therefore reports its entries as written immediately.
+///
+/// In exchange, such an entry must not be seen as committed until it is also durable locally,
+/// either by this voter's lock table ([`wait_for`](Self::wait_for)) or by the other voters
+/// ([`limit`](Self::limit)). If the process crashes, it loses the entry, and must not resume
+/// leadership in the same term, where it would reuse the index for a different entry.
 #[derive(Debug, Default)]
 pub(crate) struct UnsyncedEntries(watch::Sender<UnsyncedBatches>);
 
 #[derive(Debug, Default)]
 struct UnsyncedBatches {
-    /// In the order of the log.
+    /// In log order.
     batches: VecDeque<UnsyncedBatch>,
-    /// Why none of these reaches the disk any more.
+    /// The error that prevents these batches from ever reaching the disk.
     failed: Option<String>,
 }
 
@@ -161,18 +164,18 @@ struct UnsyncedBatches {
 struct UnsyncedBatch {
     first: u64,
     since: Instant,
-    /// The entry before the first one, which is on disk unless an earlier batch has it.
+    /// The entry before `first`, which is durable unless it belongs to an earlier batch.
     previous: Option<LogId<u64>>,
 }
 
 impl UnsyncedEntries {
-    /// The entries from this number on are being written.
+    /// Records that the entries from index `first` on are being written.
     pub(crate) fn begin(&self, first: u64, previous: Option<LogId<u64>>) {
         let batch = UnsyncedBatch { first, since: Instant::now(), previous };
         self.0.send_modify(|unsynced| unsynced.batches.push_back(batch));
     }
 
-    /// The oldest batch is on disk, or cannot be written.
+    /// Records that the oldest batch is durable, or that its write failed.
     pub(crate) fn end(&self, written: io::Result<()>) {
         self.0.send_modify(|unsynced| match written {
             Ok(()) => drop(unsynced.batches.pop_front()),
@@ -180,12 +183,12 @@ impl UnsyncedEntries {
         });
     }
 
-    /// Whether the disk hangs. Then another voter should lead.
+    /// Whether the disk hangs, in which case another voter should become the leader.
     pub(crate) fn has_stopped(&self) -> bool {
         self.oldest_age() > MAX_WRITE_TIME
     }
 
-    /// Whether the disk is so slow that it may hang.
+    /// Whether the disk is so slow that it may be hung.
     pub(crate) fn is_slow(&self) -> bool {
         self.oldest_age() > SLOW_WRITE_TIME
     }
@@ -195,7 +198,7 @@ impl UnsyncedEntries {
         unsynced.batches.front().map_or(Duration::ZERO, |batch| batch.since.elapsed())
     }
 
-    /// Waits until the entry with this number is on disk.
+    /// Waits until the entry at this index is durable.
     pub(crate) async fn wait_for(&self, entry: u64) -> io::Result<()> {
         let is_written = |unsynced: &UnsyncedBatches| {
             unsynced.batches.front().is_none_or(|batch| entry < batch.first)
@@ -210,7 +213,8 @@ impl UnsyncedEntries {
         }
     }
 
-    /// The last entry that others may know to be agreed on, if `openraft` says that this one is.
+    /// Caps `agreed`, the commit index of `openraft`, at the last entry that other voters may see
+    /// as committed.
     pub(crate) fn limit(&self, agreed: Option<LogId<u64>>) -> Option<LogId<u64>> {
         match self.0.borrow().batches.front() {
             Some(batch)
@@ -230,7 +234,7 @@ mod tests {
 
     use super::*;
 
-    /// A disk that takes its time by the clock of the machine.
+    /// A disk whose latency is in real time.
     struct SlowDisk;
 
     impl JournalDisk for SlowDisk {

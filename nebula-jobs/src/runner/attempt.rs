@@ -1,4 +1,4 @@
-//! Makes the call of one job, for as long as its lease holds.
+//! One attempt of a job: runs the call for as long as the lease is valid.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -16,10 +16,10 @@ use super::logic::{History, Outcome, safe_time, storable, time_for_call};
 use crate::jobs::Queue;
 use crate::{JobId, metrics};
 
-/// The shortest time between two renewals of a lease.
+/// Minimum interval between renewals of a lease.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// A job that this runner has taken.
+/// A job that this runner has claimed.
 pub(super) struct Attempt {
     id: JobId,
     token: i64,
@@ -28,9 +28,9 @@ pub(super) struct Attempt {
     history: History,
     has_key: bool,
     is_recurring: bool,
-    /// How many seconds it had been due.
+    /// How long the job had been due, in seconds.
     late: f64,
-    /// When the lease was asked for, which is before it began in the database.
+    /// When the lease was requested, which is before it started in the database.
     asked: Instant,
 }
 
@@ -52,19 +52,19 @@ impl Attempt {
         }
     }
 
-    /// Always returns an end, which frees the place of the job in the window.
+    /// Always returns an `End`, which frees the job's slot in the window.
     pub(super) async fn run(
         mut self,
         queue: &Queue,
         renewals: &mpsc::UnboundedSender<Renewal>,
     ) -> End {
         let call = codec::decode::<StoredCall>(&std::mem::take(&mut self.call), Format::Cbor);
-        // The program's interceptors and its recorder of metrics run in this task.
+        // The application's interceptors and metrics recorder run in this task.
         let made = AssertUnwindSafe(async {
             metrics::taken(queue, self.late);
             match &call {
                 Ok(call) => self.make(call, queue, renewals).await,
-                // A runner of a later release may read it.
+                // A runner of a newer release may be able to decode the call.
                 Err(error) => (Outcome::Refused, format!("the call cannot be read: {error}")),
             }
         });
@@ -75,7 +75,7 @@ impl Attempt {
         let (is_finished, error) = (outcome == Outcome::Done && !is_recurring, storable(&error));
         let end =
             End { id, token, has_key, is_finished, outcome, error, pause, at: Instant::now() };
-        // The hook of the process has reported a panic.
+        // The process's panic hook has already reported any panic.
         let _ = catch_unwind(AssertUnwindSafe(|| report(queue, call.as_ref().ok(), &end)));
         end
     }
@@ -93,7 +93,8 @@ impl Attempt {
             return (Outcome::Refused, "the lease was nearly over when the job arrived".to_owned());
         };
         tokio::select! {
-            // A handler does not go on after its process has stood still.
+            // Check the lease first, so that a handler does not resume after the process was
+            // frozen.
             biased;
             () = self.keep_lease(renewals) => {
                 (Outcome::Unknown, "the call was cancelled, since its lease was not renewed".into())
@@ -105,7 +106,8 @@ impl Attempt {
         }
     }
 
-    /// Renews the lease, for a handler that extends its deadline. Returns when the call must end.
+    /// Renews the lease, for handlers that extend their deadline. Returns when the call must be
+    /// cancelled.
     async fn keep_lease(&self, renewals: &mpsc::UnboundedSender<Renewal>) {
         let Self { id, token, timeout, asked, .. } = *self;
         let (mut until, mut next) = (asked + safe_time(timeout), asked + timeout / 2);
@@ -118,7 +120,7 @@ impl Attempt {
             match timeout_at(until, renewed).await {
                 Ok(Ok(true)) => (until, next) = (asked + safe_time(timeout), asked + timeout / 2),
                 Ok(Ok(false)) | Err(_) => return,
-                // The database has failed.
+                // Database error.
                 Ok(Err(_)) => {}
             }
         }

@@ -1,8 +1,9 @@
-//! Stores the ends of attempts.
+//! Stores the results of attempts.
 //!
-//! A job completes twice if its runner is killed between the end of its call and the sending of the
-//! statement: Postgres finishes one that it has received. So no end waits for others to join it, the
-//! statement does not wait for the disk, and a runner has two connections for them.
+//! A job completes twice if its runner is killed after the call finishes but before the statement
+//! is sent (Postgres finishes any statement it has received). To keep that gap short, a result
+//! never waits for a batch to fill, the statement commits asynchronously, and each runner has two
+//! connections for results.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::error::JobsError;
 use crate::{JobId, metrics};
 
 const MAX_BATCH: usize = 256;
-/// Ends that the database refuses for this time are given up, and their jobs run again.
+/// Results that the database keeps rejecting for this long are dropped, and their jobs run again.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) struct End {
@@ -34,7 +35,7 @@ pub(super) struct End {
 }
 
 impl Runner {
-    /// Returns when all senders are gone. The window limits the ends that wait.
+    /// Returns when all senders are dropped. The window bounds the number of queued results.
     pub(super) async fn store_ends(&self, ends: &Mutex<mpsc::UnboundedReceiver<End>>) {
         let (connection, mut batch) = (self.queue.database.connection(), Vec::new());
         while ends.lock().await.recv_many(&mut batch, MAX_BATCH).await > 0 {
@@ -72,7 +73,7 @@ impl Runner {
         }
     }
 
-    /// Tries until the database takes the ends. Returns how many had a valid token.
+    /// Retries until the database accepts the results. Returns how many had a valid token.
     async fn store(&self, connection: &Connection, ends: &[End]) -> Result<usize, JobsError> {
         let mut stored = send(connection, ends).await;
         if stored.is_ok() {

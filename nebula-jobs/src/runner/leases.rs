@@ -1,4 +1,4 @@
-//! Renews the leases of calls that take long, many in one statement.
+//! Batched lease renewal for long-running calls.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,11 +22,11 @@ pub(super) struct Renewal {
     pub(super) id: JobId,
     pub(super) token: i64,
     pub(super) timeout: Duration,
-    /// Whether the runner still has the job. It is dropped if the database fails.
+    /// Reports whether the runner still holds the lease. Dropped on a database error.
     pub(super) reply: oneshot::Sender<bool>,
 }
 
-/// Returns when all senders are gone. Each attempt has at most one renewal that it waits for.
+/// Returns when all senders are dropped. Each attempt waits for at most one renewal at a time.
 pub(super) async fn renew(connection: Connection, mut renewals: mpsc::UnboundedReceiver<Renewal>) {
     let mut batch = Vec::new();
     while renewals.recv_many(&mut batch, usize::MAX).await > 0 {

@@ -1,4 +1,4 @@
-//! Decides how many jobs a runner takes, how long a call may run, and what follows its end.
+//! Runner policy: the concurrency window, call timeouts and retry backoff.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use nebula::{CallError, Executed};
 
-/// A lease is this much longer than the timeout of its call. One half is for the statement that
-/// takes it, and the other for the way of the call to its handler.
+/// How much longer a lease lasts than the timeout of its call. Half covers the claim statement, and
+/// half the call's transit to its handler.
 pub(crate) const LEASE_MARGIN: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
-/// The longest pause while no node takes a call.
+/// Maximum backoff while no node accepts a call.
 const MAX_REFUSED_PAUSE: Duration = Duration::from_secs(60);
-/// The most bytes of an error in the log of a job.
+/// Maximum size of an error in a job's log, in bytes.
 const MAX_ERROR: usize = 1024;
-/// The jobs that a runner may always have, unless its concurrency is lower.
+/// Initial and minimum window size, unless the runner's concurrency is lower.
 const FIRST_WINDOW: usize = 32;
-/// A runner takes more jobs while their ends are stored within this time.
+/// The window grows while results are stored within this time.
 const QUICK_END: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug)]
@@ -38,12 +38,13 @@ impl Default for Settings {
     }
 }
 
-/// How long a call may go on, from when its lease was asked for.
+/// How long a call may run, measured from the lease request.
 pub(crate) fn safe_time(timeout: Duration) -> Duration {
     timeout + LEASE_MARGIN / 2
 }
 
-/// The timeout of a call whose lease was asked for `elapsed` ago. `None` if too little is left.
+/// Returns the timeout of a call whose lease was requested `elapsed` ago, or `None` if too little
+/// time remains.
 pub(crate) fn time_for_call(timeout: Duration, elapsed: Duration) -> Option<Duration> {
     Some(safe_time(timeout).saturating_sub(elapsed).min(timeout))
         .filter(|left| *left >= timeout / 2)
@@ -52,11 +53,11 @@ pub(crate) fn time_for_call(timeout: Duration, elapsed: Duration) -> Option<Dura
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Outcome {
     Done,
-    /// The handler has ended with an error or a panic.
+    /// The handler returned an error or panicked.
     Failed,
-    /// The handler may still run, so the job keeps its lease.
+    /// The handler may still be running, so the job keeps its lease.
     Unknown,
-    /// The handler has not begun, so it is no attempt.
+    /// The handler did not start, so this does not count as an attempt.
     Refused,
 }
 
@@ -69,7 +70,7 @@ impl Outcome {
         }
     }
 
-    /// Its name in the database and in metrics.
+    /// The outcome's name in the database and in metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -80,24 +81,24 @@ impl Outcome {
     }
 }
 
-/// What has happened to a job so far.
+/// The retry history of a job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct History {
-    /// The attempts that have begun, with the present one.
+    /// Attempts started, including the current one.
     pub(crate) attempts: u32,
     pub(crate) max_attempts: u32,
-    /// For how long all its calls have been refused.
+    /// How long all of the job's calls have been rejected.
     pub(crate) refused_for: Duration,
 }
 
 impl History {
-    /// Whether the last attempt was lost with its runner, which the call may have crashed.
+    /// Whether the final attempt was lost with its runner, which the call may have crashed.
     pub(crate) fn is_spent(&self) -> bool {
         self.attempts > self.max_attempts
     }
 
-    /// The pause until the next attempt, if there is one. `random`, from 0 to 1, takes up to a
-    /// quarter off it, so that jobs which failed together do not return together.
+    /// Returns the backoff before the next attempt, if there is one. `random`, from 0 to 1,
+    /// subtracts up to 25% as jitter, so that jobs that failed together are not retried together.
     pub(crate) fn pause(
         &self,
         outcome: Outcome,
@@ -119,18 +120,19 @@ impl History {
     }
 }
 
-/// The error as Postgres can store it.
+/// Truncates and sanitizes an error message so that Postgres can store it.
 pub(crate) fn storable(error: &str) -> String {
     error[..error.floor_char_boundary(MAX_ERROR)].replace('\0', " ")
 }
 
-/// Limits the jobs that are taken and whose ends are not stored. A crash repeats at most these.
+/// Adaptive limit on claimed jobs whose results are not stored yet. A crash reruns at most these
+/// jobs.
 #[derive(Debug)]
 pub(crate) struct Window {
     used: usize,
     size: usize,
     most: usize,
-    /// The statements with ends that wait for the database to return.
+    /// Number of result statements waiting for the database to recover.
     stuck: usize,
 }
 
@@ -139,8 +141,9 @@ impl Window {
         Self { used: 0, size: FIRST_WINDOW.min(most), most, stuck: 0 }
     }
 
-    /// How many jobs to take next. At most half of the window, so that the database finds the next
-    /// jobs while these run. None while ends are stuck, since their jobs would be taken again.
+    /// How many jobs to claim next. At most half the window, so that the database finds the next
+    /// jobs while these run. Zero while results are stuck, because their jobs would be claimed
+    /// again.
     pub(crate) fn room(&self) -> usize {
         let free = self.size.saturating_sub(self.used);
         if self.stuck > 0 { 0 } else { free.min(self.size.div_ceil(2)) }
@@ -150,7 +153,7 @@ impl Window {
         self.used += jobs;
     }
 
-    /// The ends of these jobs were stored or given up, the oldest of them after `waited`.
+    /// Records that the results of `jobs` jobs were stored or dropped, the oldest after `waited`.
     pub(crate) fn ended(&mut self, jobs: usize, waited: Duration) {
         self.used -= jobs;
         let size = if waited <= QUICK_END { self.size + jobs } else { self.size / 2 };

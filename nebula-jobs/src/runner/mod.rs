@@ -1,7 +1,7 @@
-//! Takes the jobs that are due, and makes their calls.
+//! The runner: claims due jobs and makes their calls.
 //!
-//! Taking a job gives it a lease that outlasts the timeout of its call, and a random token. Each
-//! later statement names the token, so a runner that has lost a job changes nothing.
+//! Claiming a job assigns it a random token and a lease that outlasts the timeout of its call.
+//! Every later statement checks the token, so a runner that has lost a job cannot modify it.
 
 mod attempt;
 mod ends;
@@ -34,14 +34,14 @@ use crate::jobs::{Jobs, Queue};
 use crate::metrics;
 use crate::writer::JobsChanged;
 
-/// The time that a stopping runner has for its calls.
+/// Grace period for the in-flight calls of a stopping runner.
 const GRACE: Duration = Duration::from_secs(30);
-/// The pause after the database has failed.
+/// Retry delay after a database error.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The pause if a job is due and was not taken, mostly because another runner is taking it.
+/// Retry delay when a due job could not be claimed, usually because another runner is claiming it.
 const CONTENDED_PAUSE: Duration = Duration::from_millis(10);
 
-/// Runs jobs while its service runs.
+/// Runs jobs for the lifetime of its service.
 pub(crate) struct RunnerPlugin(pub(crate) Jobs);
 
 #[plugin]
@@ -86,7 +86,7 @@ async fn run(jobs: Jobs, stop: CancellationToken) {
 }
 
 impl Runner {
-    /// Takes jobs until the runner stops, and then waits for their calls.
+    /// Claims jobs until the runner stops, then waits for the in-flight calls.
     async fn take(&self, ended: mpsc::UnboundedSender<End>, renew: mpsc::UnboundedSender<Renewal>) {
         let Queue { node, name, database, .. } = &*self.queue;
         let (connection, mut running, mut is_failing) =
@@ -141,7 +141,7 @@ impl Runner {
         room: usize,
         mut start: impl FnMut(Attempt),
     ) -> Result<Option<Duration>, JobsError> {
-        // The token of each job is this number xor its id.
+        // Each job's token is this seed XOR the job id.
         let seed: i64 = if cfg!(mutant = "token_used_again") { 0 } else { rand::random() };
         let params: [(&(dyn ToSql + Sync), Type); 4] = [
             (&(room as i32), Type::INT4),
@@ -150,7 +150,7 @@ impl Runner {
             (&millis(LEASE_MARGIN), Type::INT8),
         ];
         let asked = Instant::now();
-        // Two transactions in one round trip, so that the lock of the turns is not held while the
+        // Two transactions in one round trip, so that the key-ordering lock is not held while the
         // jobs are sent to a runner that may not read them.
         let (turns, rows) = tokio::join!(
             biased;
@@ -176,7 +176,7 @@ impl Runner {
         Ok(Some(pause.unwrap_or(Duration::MAX).min(self.queue.settings.poll_interval)))
     }
 
-    /// Wakes the runner when a node has added jobs. It never returns.
+    /// Wakes the runner when a node has enqueued jobs. Never returns.
     async fn listen(&self) {
         let Queue { node, name, .. } = &*self.queue;
         match node.subscribe::<JobsChanged>().key(name.as_str()).await {

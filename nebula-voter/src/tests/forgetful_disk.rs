@@ -1,4 +1,4 @@
-//! A file that forgets what was not synced.
+//! A simulated file that loses unsynced data in a crash.
 
 use std::io;
 use std::sync::atomic::AtomicBool;
@@ -6,18 +6,18 @@ use std::sync::{Arc, Mutex};
 
 use crate::disk::JournalDisk;
 
-/// The content on the disk, and what was appended after the last sync.
+/// The durable content, and the bytes appended since the last sync.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ForgetfulDisk(Arc<Mutex<(Vec<u8>, Vec<u8>)>>, Arc<AtomicBool>);
 
 impl ForgetfulDisk {
-    /// The content after a crash, when so many bytes of what was not synced have reached the disk.
+    /// The content after a crash in which `unsynced` bytes of the unsynced data reached the disk.
     pub(crate) fn after_crash(&self, unsynced: usize) -> Vec<u8> {
         let (synced, pending) = &*self.0.lock().unwrap();
         [synced, &pending[..unsynced.min(pending.len())]].concat()
     }
 
-    /// The disk as the next process finds it after a crash. This one goes on with its own.
+    /// The disk as the next process finds it after a crash. The current process keeps its own copy.
     pub(crate) fn restarted(&self) -> Self {
         Self::with(&self.after_crash(0))
     }
@@ -27,7 +27,7 @@ impl ForgetfulDisk {
         Self(Arc::new(Mutex::new((content.to_vec(), Vec::new()))), Arc::default())
     }
 
-    /// Whether the disk answers at present. Whoever writes to it has to look.
+    /// Whether the disk currently hangs. Writers must check this flag themselves.
     pub(crate) fn hangs(&self) -> &AtomicBool {
         &self.1
     }

@@ -1,4 +1,4 @@
-//! Voters that lose their power, and with it whatever their disks had not written. In virtual time.
+//! Power-loss simulations in virtual time: voters crash and lose their unsynced writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::{RunningVoter, Voter};
 
 pub(super) const NAMES: [&str; 3] = ["db-1", "db-2", "db-3"];
 pub(super) const SECOND: Duration = Duration::from_secs(1);
-/// The longest time that a write takes. It is longer than a message to another voter and its answer.
+/// Maximum write latency, which is longer than a round trip to another voter.
 const MAX_WRITE_MILLIS: u64 = 60;
 const FAILURES: usize = 10;
 
-/// Opens the stores of a voter on a disk that takes a while for each write.
+/// Opens a voter's stores on a disk with simulated write latency.
 pub(crate) fn open(disk: ForgetfulDisk, new_id: u64) -> (u64, VoterLogStore, TableStore) {
     let journal = Journal::read(disk.clone(), &disk.after_crash(0)).unwrap();
     let start_writer = |journal| {
@@ -57,7 +57,7 @@ impl SimulatedVoter {
         Self::start_release(node, disk, false).await
     }
 
-    /// Starts a voter that others take for one of 0.1.0-beta.
+    /// Starts a voter that, if `is_old` is set, appears to the others as 0.1.0-beta.
     pub(super) async fn start_release(node: TestNode, disk: ForgetfulDisk, is_old: bool) -> Self {
         Self::start_among(node, disk, is_old, NAMES).await
     }
@@ -74,7 +74,7 @@ impl SimulatedVoter {
         Self { node, disk, running }
     }
 
-    /// The commands in its log.
+    /// The commands in the voter's log.
     pub(super) fn commands(&self) -> Vec<Command> {
         let journal = Journal::read(ForgetfulDisk::default(), &self.disk.after_crash(0)).unwrap();
         let entries = journal.content().entries.values();
@@ -90,7 +90,7 @@ impl SimulatedVoter {
     }
 }
 
-/// Takes locks again and again. The token of each must be greater than all before it.
+/// Acquires locks in a loop. Each fencing token must be greater than all earlier ones.
 async fn take_locks(node: TestNode, tokens: Arc<Mutex<BTreeMap<String, Vec<u64>>>>) {
     for number in 0.. {
         let name = format!("lock-{}", number % 3);
@@ -143,7 +143,7 @@ async fn lose_power(mut cluster: Cluster) {
     }
     sleep(20 * SECOND).await;
     clients.shutdown().await;
-    // The sessions of the clients go on, and change nothing.
+    // The clients' sessions stay open, and do not change the table.
     sleep(2 * SECOND).await;
     let tables: Vec<_> = voters.iter().map(SimulatedVoter::table).collect();
     assert!(tables.iter().all(|table| *table == tables[0]), "{tables:#?}");

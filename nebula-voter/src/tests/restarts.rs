@@ -1,4 +1,4 @@
-//! Voters that are restarted and upgraded one after the other. In virtual time, with disks that take a while.
+//! Rolling restarts and upgrades of voters, in virtual time and with simulated disk latency.
 
 use nebula::testing::{self, Cluster, TestNode, ms};
 use tokio::time::{Instant, sleep, timeout};
@@ -33,7 +33,7 @@ fn is_ready(node: &TestNode) -> bool {
     node.mesh().has_joined() && node.local_services().iter().all(|service| service.accepts_calls())
 }
 
-/// Takes and releases a lock. Its token must be greater than the last one.
+/// Acquires and releases a lock. Its fencing token must be greater than `last`.
 async fn take_lock(node: &TestNode, last: &mut u64) {
     let lock = node.lock("other").timeout(20 * SECOND).await.unwrap();
     assert!(lock.token().get() > *last, "{} after {last}", lock.token());
@@ -59,7 +59,7 @@ fn held_locks_stay_while_all_voters_are_restarted_in_any_order() {
                 assert!(began.elapsed() < SECOND, "{leads}, {:?}", began.elapsed());
                 let node = cluster.restart(&node).await;
                 let voter = SimulatedVoter::start(node, disk.restarted()).await;
-                // As a script does that asks `/ready`.
+                // Like a script that polls `/ready`.
                 while !is_ready(&voter.node) {
                     sleep(ms(10)).await;
                 }
@@ -71,7 +71,7 @@ fn held_locks_stay_while_all_voters_are_restarted_in_any_order() {
     }
 }
 
-/// Voters of 0.1.0-beta crash one after the other, and new ones go on with their files.
+/// 0.1.0-beta voters crash one at a time, and upgraded voters resume from their files.
 #[test]
 #[ignore = "slow"]
 fn locks_have_one_holder_while_voters_of_the_first_release_are_upgraded_in_any_order() {
@@ -132,7 +132,8 @@ fn voter_has_the_name_of_the_node_to_which_its_directory_has_moved() {
     }
 }
 
-/// A voter that is removed learns it also if it is away meanwhile, and does not keep its node from being ready.
+/// A removed voter learns of its removal even if it was offline at the time, and does not block its
+/// node's readiness.
 #[test]
 fn voter_that_was_removed_knows_the_others() {
     for (seed, removes_leader, is_away) in
@@ -196,7 +197,7 @@ fn request_for_a_lock_says_that_the_only_voter_has_stopped() {
         let node = cluster.node("db-1").start().await;
         let voter = Voter::in_memory().start_on(&node).await.unwrap();
         let lock = node.lock("invoices").await.unwrap();
-        // As after an error of its disk.
+        // Simulates the effect of a disk error.
         voter.engine.raft.shutdown().await.unwrap();
         for seconds in [1, 3, 5, 12] {
             let error = node.lock("other").timeout(seconds * SECOND).await.unwrap_err();
