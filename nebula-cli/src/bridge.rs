@@ -1,4 +1,4 @@
-//! The command that runs a bridge to other clusters.
+//! The `bridge` command, which runs a bridge to other clusters.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -94,7 +94,7 @@ pub(crate) async fn run(options: &ClusterOptions, command: &BridgeCommand) -> Co
         error => usage(error),
     })?;
     let (cluster, address) = (&command.cluster, bridge.outer().local_addr());
-    // Whoever has read the line may send a signal at once, so signals are watched first.
+    // Install the signal handlers first: a reader of this line may send a signal immediately.
     let say = async { eprintln!("nebula: the bridge of `{cluster}` is at {address}") };
     let (ended, ()) = tokio::join!(biased; bridge.run_until_signal(), say);
     ended.map_err(|error| CommandError::NotRun(error.to_string()))

@@ -1,4 +1,4 @@
-//! Calls a method.
+//! The `call` command, which calls a method with JSON arguments.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -56,15 +56,17 @@ pub(crate) async fn call(node: &Node, call: &CallCommand, output: Output) -> Com
     }
     let mut items = request.stream().await.map_err(command_error)?;
     while let Some(item) = items.next().await {
-        // One item a line.
+        // One item per line.
         output::json_text(item.map_err(command_error)?.get(), Output::Json)?;
     }
     Ok(())
 }
 
-/// Converts what was written into the JSON arguments of a call: `id=42` by name, `42` by position,
-/// or one JSON array or object with all of them. With a description, text is taken as it is where
-/// the method wants text. Numbers keep all their digits.
+/// Converts command-line arguments into the JSON arguments of a call.
+///
+/// Accepts `id=42` by name, `42` by position, or one JSON array or object with all arguments. If
+/// the method description is available, string parameters are taken verbatim. Numbers keep their
+/// full precision.
 pub(crate) fn parse(
     written: &[String],
     method: Option<&MethodDescription>,
@@ -95,7 +97,7 @@ pub(crate) fn parse(
     to_raw_value(&all).map_err(|error| error.to_string())
 }
 
-/// Whether a single list or map is the value of the only argument.
+/// Whether a lone JSON array or object is the value of the method's only argument.
 fn takes_json(value: &Value, method: Option<&MethodDescription>) -> bool {
     let Some([only]) = method.map(|method| &method.arguments[..]) else { return false };
     match value {
@@ -108,20 +110,20 @@ fn takes_json(value: &Value, method: Option<&MethodDescription>) -> bool {
     }
 }
 
-/// Splits `name=value`, if that is the name of an argument.
+/// Splits `name=value`, if `name` is an argument name.
 fn split_name<'t>(text: &'t str, method: Option<&MethodDescription>) -> Option<(&'t str, &'t str)> {
     let (name, value) = text.split_once('=')?;
     let is_name = |c: char| c == '_' || c.is_alphanumeric();
     let is_known = match method {
         Some(method) if method.arguments.iter().any(|known| known.name == name) => true,
-        // A text with `=`, for a method that takes a text.
+        // May be a string that contains `=`, if the method takes a string.
         Some(method) => !method.arguments.iter().any(|known| known.ty.contains("String")),
         None => true,
     };
     (!name.is_empty() && name.chars().all(is_name) && is_known).then_some((name, value))
 }
 
-/// A value in JSON, or else a text.
+/// Parses `text` as JSON, falling back to a string.
 fn value(text: &str, ty: Option<&str>) -> Box<RawValue> {
     let text_value = || to_raw_value(text).unwrap_or_default();
     match ty {

@@ -410,7 +410,7 @@ pub(crate) enum CookieCommand {
     New,
 }
 
-/// The longest time that an option may have.
+/// Maximum duration that an option accepts.
 const MAX_TIME: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// The names of a service and of its method.
@@ -430,7 +430,7 @@ fn method(text: &str) -> Result<MethodName, &'static str> {
     }
 }
 
-/// A token that needs no encoding in an address or a cookie.
+/// Parses a token, which must need no encoding in a URL or an HTTP cookie.
 fn token(text: &str) -> Result<String, &'static str> {
     match text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)) {
         true => Ok(text.to_owned()),
@@ -446,7 +446,7 @@ pub(crate) fn seed(text: &str) -> Result<String, String> {
     macula::check_seed(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
-/// It is the name of a file too.
+/// Validates a context name, which is also used as a file name.
 pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let begins_well = text.starts_with(|c: char| c.is_ascii_alphanumeric());
@@ -458,12 +458,12 @@ pub(crate) fn context_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-/// Like [`time`], but any whole number of seconds, as in 0.1.0-beta.
+/// Like [`time`], but accepts any whole number of seconds, as 0.1.0-beta did.
 fn wait(text: &str) -> Result<Duration, &'static str> {
     text.parse().map(Duration::from_secs).or_else(|_| time(text))
 }
 
-/// Seconds, or a number with a unit.
+/// Parses seconds, or a number with a unit.
 fn time(text: &str) -> Result<Duration, &'static str> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let seconds = match unit {

@@ -1,4 +1,5 @@
-//! Completes names of services, methods and nodes in a shell, which runs the tool again for that.
+//! Dynamic shell completion of service, method and node names. The shell invokes the CLI to get the
+//! candidates.
 
 use std::time::Duration;
 
@@ -18,12 +19,12 @@ use crate::output;
 use crate::rows::{others, served_rows, voter_rows};
 use crate::survey::{ask_all, reports};
 
-/// The variable with which the script of a shell asks for completions.
+/// The environment variable that the completion script sets to request completions.
 const VARIABLE: &str = "NEBULA_COMPLETE";
-/// A shell stands still meanwhile.
+/// Short, because the shell blocks during completion.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Answers and ends the process, if a shell asks.
+/// Prints completions and exits, if the process was invoked by a completion script.
 pub(crate) fn answer_shell() {
     CompleteEnv::with_factory(Cli::command).var(VARIABLE).complete();
 }
@@ -79,7 +80,7 @@ pub(crate) fn contexts() -> Vec<CompletionCandidate> {
     candidates(ContextDir::open().map(|contexts| contexts.names()).unwrap_or_default())
 }
 
-/// The names that the cluster of the command line has. There are none if anything fails.
+/// Fetches names from the cluster that the command line selects. Returns none on any failure.
 fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<CompletionCandidate> {
     let ask = async {
         let cli = Cli::try_parse_from(cluster_options(std::env::args())).ok()?;
@@ -94,7 +95,8 @@ fn from_cluster(names: impl AsyncFnOnce(&Node) -> Vec<String>) -> Vec<Completion
     candidates(names.ok().flatten().unwrap_or_default())
 }
 
-/// A whole command with only those options of an unfinished one that say where the cluster is.
+/// Builds a complete command line from a partial one, keeping only the options that select the
+/// cluster.
 fn cluster_options(mut words: impl Iterator<Item = String>) -> Vec<String> {
     let mut command = ["nebula", "nodes", "--wait=1"].map(str::to_owned).to_vec();
     while let Some(word) = words.next() {
@@ -107,7 +109,7 @@ fn cluster_options(mut words: impl Iterator<Item = String>) -> Vec<String> {
     command
 }
 
-/// Names come from other nodes, and some shells put them into the command line as they are.
+/// Drops unsafe names: they come from other nodes, and some shells insert candidates unescaped.
 fn candidates(mut names: Vec<String>) -> Vec<CompletionCandidate> {
     names.retain(|name| name.chars().all(|c| c.is_alphanumeric() || "-_.@/".contains(c)));
     names.sort();

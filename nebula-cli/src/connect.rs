@@ -12,12 +12,12 @@ use crate::locate::TargetCluster;
 use crate::output::some_of;
 use crate::rows::others;
 
-/// The time for the services of all nodes to come, after the first one has answered.
+/// How long to wait for the service announcements of all nodes, after the first node has responded.
 const RECORDS_TIME: Duration = Duration::from_secs(2);
-/// The time for `gateway` and `relay` to find out whether their cluster has other machines.
+/// How long `gateway` and `relay` probe whether their cluster has other machines.
 const LOOK_TIME: Duration = Duration::from_secs(1);
 
-/// Connects as a hidden node, of which the cluster learns nothing.
+/// Connects as a hidden node, which is invisible to the cluster.
 pub(crate) async fn connect(target: &TargetCluster, name: &str) -> Result<Node, CommandError> {
     let until = Instant::now().checked_add(target.wait);
     let node = builder(target, name).hidden(true).start().await;
@@ -56,7 +56,7 @@ fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
         (None, true, false) => {
             format!("{reason}. Name a node of another machine with `--seed host:port`")
         }
-        // The reason is about a realm that nobody has asked for.
+        // The reason refers to a realm that the user did not ask for.
         (None, false, false) => {
             "no node runs on this machine, or only as another user, whose nodes root can find. \
                                  For another machine, name `--realm` and `--seed host:port`"
@@ -65,14 +65,14 @@ fn no_node(target: &TargetCluster, reason: &str) -> CommandError {
     })
 }
 
-/// Waits until the snapshot of the nodes, which follows a moment later, has all of them.
+/// Waits until the node snapshot, which lags slightly behind membership, has all nodes.
 async fn wait_for_snapshot(node: &Node) {
     while node.nodes().len() < node.mesh().view().nodes().len() {
         sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Starts a node that stays in the cluster, and that others see.
+/// Starts a long-running node that is a visible member of the cluster.
 pub(crate) async fn join(
     default_name: &str,
     target: &TargetCluster,
@@ -83,14 +83,14 @@ pub(crate) async fn join(
     change(builder).start().await.map_err(|error| CommandError::Alone(error.to_string()))
 }
 
-/// Prepares such a node.
+/// Returns the builder for a visible member.
 pub(crate) fn member(default_name: &str, target: &TargetCluster, own: &NodeOptions) -> NodeBuilder {
     let builder = builder(target, own.name.as_deref().unwrap_or(default_name));
     own.identity.iter().fold(builder, NodeBuilder::identity)
 }
 
-/// The address on which a node must listen to reach all others, if the cluster has nodes beyond the loopback interface.
-/// By itself, a node looks only at its seeds for that.
+/// The listen address that a node needs to reach all other nodes, if the cluster extends beyond the
+/// loopback interface. By default, a node decides this from its seeds alone.
 pub(crate) async fn address_for_cluster(target: &TargetCluster) -> Option<SocketAddr> {
     let target = TargetCluster { wait: target.wait.min(LOOK_TIME), ..target.clone() };
     if !target.has_seeds() && !macula::local_realms(None).contains(&target.realm) {

@@ -1,4 +1,4 @@
-//! Commands that change what is expected of a node: `drain`, `resume` and `forget`.
+//! Commands that change the expected state of a node: `drain`, `resume` and `forget`.
 
 use std::time::Duration;
 
@@ -40,7 +40,8 @@ pub(crate) async fn drain(
     print(other.name(), "drained", output)
 }
 
-/// Waits a moment until the next command would show the new state, which travels with the load figures.
+/// Waits briefly until the next command would show the new state, which propagates with the load
+/// metrics.
 async fn wait_until_shown(node: &Node, other: &NodeInfo, is_drained: bool) {
     let is_shown = |other: NodeInfo| other.runtime().is_some_and(|it| it.is_drained == is_drained);
     let shown = async {
@@ -51,7 +52,7 @@ async fn wait_until_shown(node: &Node, other: &NodeInfo, is_drained: bool) {
     let _ = timeout(Duration::from_secs(4), shown).await;
 }
 
-/// The services that no other node serves or stands by for.
+/// The services that have no other provider or standby.
 async fn only_served_by(node: &Node, other: &NodeInfo) -> Vec<String> {
     let is_alone =
         |name: &&str| node.cluster().instances(name).iter().all(|one| one.node == other.id());
@@ -106,7 +107,7 @@ fn print(name: &str, state: &str, output: Output) -> CommandResult {
     }
 }
 
-/// The living node with this name, with this name before its `@`, or with this id.
+/// Finds a live node by its name, by the part of its name before `@`, or by its id.
 fn find(node: &Node, name: &str) -> Result<NodeInfo, CommandError> {
     let all = others(node);
     let mut found: Vec<_> =

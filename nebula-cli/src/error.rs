@@ -1,27 +1,27 @@
-//! The errors of commands, and their exit statuses.
+//! Command errors and their exit statuses.
 
 use nebula::{CallError, Executed};
 use serde_json::value::RawValue;
 
-/// Why a command has no result.
+/// Why a command failed.
 pub(crate) enum CommandError {
-    /// The method has returned an error of its own, or a check has found a problem.
+    /// The method returned an application error, or a check found a problem.
     Own(String),
-    /// The options do not fit together.
+    /// The options are inconsistent.
     Usage(String),
     /// No node was found.
     Alone(String),
-    /// The command failed, and no method has run.
+    /// The command failed, and no method ran.
     NotRun(String),
     /// The method ran, or may have run.
     MayHaveRun(String),
-    /// `lock` has not got its lock, or its command has ended with this status.
+    /// `lock` did not acquire its lock, or its child process exited with this status.
     Status(u8),
-    /// The reader of the output is gone.
+    /// The reader of stdout is gone (broken pipe).
     Unread,
 }
 
-/// What a command returns.
+/// The result of a command.
 pub(crate) type CommandResult = Result<(), CommandError>;
 
 impl CommandError {
@@ -49,7 +49,7 @@ impl CommandError {
     }
 }
 
-/// Converts the error of a call into that of the command.
+/// Converts a call error into a command error.
 pub(crate) fn command_error(error: CallError<Box<RawValue>>) -> CommandError {
     if let CallError::App(own) = &error {
         return CommandError::Own(format!("the method returned an error: {own}"));

@@ -1,4 +1,4 @@
-//! Lists the types of events, and follows one.
+//! The `events` command, which lists event types or follows one.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::output::{self, Output, cut, some_of};
 use crate::rows::NamedReport;
 use crate::survey::{ask_all, reports};
 
-/// A type of events with the nodes that publish it and those that subscribe to it.
+/// An event type with its publishing and subscribing nodes.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct EventRow {
     pub(crate) published: u64,
@@ -20,7 +20,7 @@ pub(crate) struct EventRow {
     pub(crate) subscribers: Vec<String>,
 }
 
-/// All types by name and version.
+/// All event types, by name and version.
 pub(crate) fn event_rows(
     node: &Node,
     reports: &[NamedReport<'_>],
@@ -35,7 +35,7 @@ pub(crate) fn event_rows(
     }
     for service in node.cluster().services() {
         let Some(name) = service.strip_prefix("event:") else { continue };
-        // Groups of workers have their name behind an `@`.
+        // A queue group appends its name after an `@`.
         let name = name.split('@').next().unwrap_or(name);
         let (name, version) = match name.rsplit_once(':').map(|(name, text)| (name, text.parse())) {
             Some((name, Ok(version))) => (name, version),
@@ -70,7 +70,7 @@ pub(crate) async fn is_published(node: &Node, name: &str) -> bool {
     event_rows(node, &reports(&ask_all(node).await)).keys().any(|(known, _)| known == name)
 }
 
-/// Prints a line for each event until the user ends it.
+/// Prints one line per event until interrupted.
 pub(crate) async fn follow(
     node: &Node,
     name: &str,

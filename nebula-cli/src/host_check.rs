@@ -1,7 +1,7 @@
-//! Refuses requests whose host is not this machine.
+//! DNS rebinding protection: rejects requests whose `Host` is not this machine.
 //!
-//! Without that, a page of another site could give its own name the address 127.0.0.1, and then read the answers of a
-//! server that only this machine reaches (DNS rebinding).
+//! Without the check, another site could resolve its own name to 127.0.0.1, and its pages could
+//! then read the responses of a loopback-only server.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-/// Whether a request was sent to this machine by a name of its own.
+/// Whether the `Host` header is one of this machine's own names.
 pub(crate) fn is_own_host(headers: &HeaderMap, address: SocketAddr) -> bool {
     let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.rsplit_once(':') {
@@ -22,7 +22,7 @@ pub(crate) fn is_own_host(headers: &HeaderMap, address: SocketAddr) -> bool {
     ["localhost", "127.0.0.1", "[::1]", &own].contains(&name)
 }
 
-/// Passes requests on if they are meant for this machine.
+/// Middleware that forwards only requests addressed to this machine.
 pub(crate) async fn check_host(
     State(address): State<SocketAddr>,
     request: Request,

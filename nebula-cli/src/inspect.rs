@@ -1,4 +1,4 @@
-//! Commands that show the nodes and services, and what has happened to them.
+//! Commands that show nodes, services and their history.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::rows::{
 };
 use crate::survey::{ask_all, reports};
 
-/// The number of lost nodes whose services are named below the table.
+/// Maximum number of lost nodes whose services are listed below the table.
 const MAX_NOTES: usize = 10;
 
 /// Which nodes or services a list includes.
@@ -87,7 +87,7 @@ pub(crate) async fn services(node: &Node, scope: ListScope, output: Output) -> C
     output::table(&["SERVICE", "VERSION", "METHODS", "NODES"], &["METHODS", "VERSION"], rows)
 }
 
-/// Lists what has happened in this time, about one node or service or about all, the newest last.
+/// Lists the incidents within `since`, newest last, optionally for one node or service only.
 pub(crate) async fn history(
     node: &Node,
     about: Option<&str>,
@@ -140,7 +140,7 @@ pub(crate) async fn describe(node: &Node, service: &str, output: Output) -> Comm
     }
 }
 
-/// The error for a service that no node serves, with the last one that did.
+/// Builds the error for a service without a provider, naming its last provider.
 pub(crate) async fn not_served(node: &Node, service: &str, error: &CallError) -> CommandError {
     let departures = node.cluster().history().await.departures;
     let served = departures.iter().filter(|gone| gone.services.iter().any(|name| name == service));

@@ -1,4 +1,5 @@
-//! Shows and changes stored jobs. It asks their runners, so it needs no access to the database.
+//! The `jobs` command, which shows and changes background jobs. It calls their runners, so it needs
+//! no database access.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
@@ -16,7 +17,7 @@ use serde_json::json;
 use crate::error::{CommandError, CommandResult};
 use crate::output::{self, Output, age, count_of, some_of};
 
-/// The number of keys for which `repeat` looks what blocks them.
+/// Maximum number of job keys for which `repeat` looks up the blocking job.
 const MAX_BLOCKED_KEYS: usize = 10;
 
 #[derive(Args, Debug)]
@@ -187,7 +188,7 @@ fn print_counts(counts: &[JobCount]) -> CommandResult {
     output::table(&["METHOD", "STATE", "JOBS", "LONGEST WAIT"], &[], rows)
 }
 
-/// Such as `in 2 h` or `5 s ago`.
+/// Formats a relative time, such as `in 2 h` or `5 s ago`.
 fn relative(time_ms: i64) -> String {
     let time = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(time_ms.unsigned_abs()));
     match time.map(|time| time.elapsed()) {
@@ -229,18 +230,19 @@ fn list(jobs: &[Job], limit: u32, output: Output) -> CommandResult {
     }
 }
 
-/// The job whose turn it is in the key of a blocked one. `None` also if no runner tells it.
+/// The job that blocks `job`: the current one with the same job key. Also `None` if no runner
+/// responds.
 async fn blocker_of(runners: &JobAdminClient, job: &Job) -> Option<Job> {
     let key = job.key.clone().filter(|_| job.state == JobState::Blocked)?;
     let jobs = runners.list(JobFilter { key: Some(key), ..JobFilter::default() }).await.ok()?;
     jobs.into_iter().find(|other| other.state != JobState::Blocked && other.id != job.id)
 }
 
-/// Fails if one of these jobs, whose ids are sorted, is blocked by one that does not run now.
+/// Fails if a job in `ids`, which must be sorted, is blocked by a job that is not running.
 async fn check_not_blocked(runners: &JobAdminClient, ids: &[JobId]) -> CommandResult {
     let Some(first) = ids.first() else { return Ok(()) };
     let blocked = Filter { state: Some(JobState::Blocked), method: None, key: None };
-    // The change is made, also if this question gets no answer.
+    // The change has been applied, even if this query fails.
     let blocked = runners.list(blocked.page(first.saturating_sub(1), MAX_ROWS)).await;
     let (mut blocked, mut keys) = (blocked.unwrap_or_default(), BTreeSet::new());
     blocked.retain(|job| ids.binary_search(&job.id).is_ok() && keys.insert(job.key.clone()));

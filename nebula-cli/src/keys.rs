@@ -1,4 +1,4 @@
-//! Lists the objects of a keyed service.
+//! The `keys` command, which lists the actors of a keyed service.
 
 use futures_util::{StreamExt as _, stream};
 use nebula::bridging::{CLUSTERS_METADATA, any_cluster};
@@ -77,7 +77,7 @@ pub(crate) async fn keys(node: &Node, command: &KeysCommand, output: Output) -> 
     output::text(&format!("{count} on {}", count_of(nodes.len(), "node")))
 }
 
-/// The other clusters that have a service, if only bridges offer it in this one.
+/// The remote clusters that have a service, if only bridges provide it in this cluster.
 fn far_clusters(node: &Node, service: &str) -> Option<String> {
     let mut instances = node.cluster().instances(service);
     if instances.is_empty() {

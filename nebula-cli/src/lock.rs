@@ -1,4 +1,4 @@
-//! Runs a command while it holds a lock of the cluster.
+//! The `lock` command, which runs a child process while holding a cluster lock.
 
 use std::io::{self, IsTerminal as _};
 use std::process::ExitStatus;
@@ -15,9 +15,11 @@ use crate::cli;
 use crate::error::{CommandError, CommandResult};
 use crate::voters::absent_voters;
 
-/// The time that the command has to end when the lock is lost. Another node gets the lock a second after the loss.
+/// Grace period for the child to exit when the lock is lost. Another node acquires the lock one
+/// second after the loss.
 const STOP_TIME: Duration = Duration::from_millis(500);
-/// The exit status if somebody else holds the lock: `EX_TEMPFAIL` of `sysexits.h`, which few commands have.
+/// Exit status if another node holds the lock: `EX_TEMPFAIL` from `sysexits.h`, which few commands
+/// use.
 const IS_HELD: u8 = 75;
 
 /// The name under which `nebula leaders` shows the holder.
@@ -87,7 +89,7 @@ async fn acquire(node: &Node, options: &cli::LockCommand) -> Result<Lock, Comman
         }
         Err(error) => return Err(CommandError::NotRun(error.to_string())),
     };
-    // Cron would send it as a mail, from all machines but one.
+    // Cron would mail this message from every machine but one.
     if io::stderr().is_terminal() {
         let holder = holder.as_deref().unwrap_or("another node");
         eprintln!("nebula: {} holds the lock `{name}`", Safe(holder));
@@ -104,10 +106,11 @@ fn exit_code(status: ExitStatus) -> u8 {
     status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
 
-/// The command, with the processes that it starts.
+/// The child process and its descendants.
 struct GuardedProcess {
     child: Child,
-    /// The id of their own process group. On a terminal they stay in that of the tool, so that they can read from it.
+    /// Their process group id. On a terminal they stay in the CLI's group, so that they can read
+    /// from the terminal.
     group: Option<u32>,
 }
 
@@ -129,7 +132,7 @@ impl GuardedProcess {
     }
 
     fn pass_on(&mut self, signal: Signal) {
-        // The terminal has sent it to both.
+        // The terminal has already sent the interrupt to both processes.
         if signal != Signal::Interrupt || self.group.is_some() {
             signal.send(&mut self.child, self.group);
         }
@@ -138,7 +141,7 @@ impl GuardedProcess {
     async fn stop(&mut self) {
         Signal::Terminate.send(&mut self.child, self.group);
         let _ = timeout(STOP_TIME, self.child.wait()).await;
-        // Also to what the command has left behind.
+        // Also kills processes that the child left behind.
         Signal::Kill.send(&mut self.child, self.group);
         let _ = self.child.wait().await;
     }
@@ -180,7 +183,7 @@ mod signals {
         }
     }
 
-    /// Whether it runs under `nohup`. Only Linux tells it without `unsafe`.
+    /// Whether the process runs under `nohup`. Only Linux exposes this without `unsafe`.
     #[cfg(unix)]
     fn ignores_hangup() -> bool {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -204,7 +207,7 @@ mod signals {
             Ok(Self(ctrl_c()?, ctrl_break()?, ctrl_close()?))
         }
 
-        /// The console sends each of them to the command too.
+        /// The console also delivers each of these signals to the child.
         pub(super) async fn next(&mut self) -> Signal {
             let Self(ctrl_c, ctrl_break, close) = self;
             tokio::select! {
@@ -216,7 +219,8 @@ mod signals {
     }
 
     impl Signal {
-        /// Sends it to the group, or else to the child. An error means that they have ended.
+        /// Signals the process group if there is one, otherwise the child. An error means that they
+        /// have exited.
         #[cfg(unix)]
         pub(super) fn send(self, child: &mut Child, group: Option<u32>) {
             use rustix::process::{self, Pid};
@@ -233,7 +237,7 @@ mod signals {
             };
         }
 
-        /// Windows cannot ask a process to end, so this kills the child and the processes that it has started.
+        /// Windows has no graceful termination signal, so this kills the child and its descendants.
         #[cfg(windows)]
         pub(super) fn send(self, child: &mut Child, _: Option<u32>) {
             if let Some(id) = child.id() {

@@ -1,6 +1,7 @@
-//! The command line tool of nebula.
+//! The nebula CLI.
 //!
-//! Most commands connect as a hidden node, so that the cluster does not notice them. `gateway` and `relay` join it.
+//! Most commands connect as a hidden node, which is invisible to the cluster. `gateway` and `relay`
+//! join as members.
 
 mod bridge;
 mod call;
@@ -74,7 +75,7 @@ async fn run(cli: &Cli) -> CommandResult {
         eprintln!("nebula: in the context `{name}`");
     }
     let (node, result) = match &cli.command {
-        // It passes signals on to its command.
+        // `lock` forwards signals to its child process.
         CliCommand::Lock(options) => {
             let node = connect(&target, &lock::node_name()).await?;
             let result = lock::run(&node, options).await;
@@ -84,18 +85,18 @@ async fn run(cli: &Cli) -> CommandResult {
             let node = connect(&target, "nebula-cli").await?;
             let result = tokio::select! {
                 result = ask(&node, &target, command, output) => result,
-                // The node leaves in order, and ends what it has begun.
+                // The node shuts down gracefully and ends its in-flight work.
                 Ok(()) = tokio::signal::ctrl_c() => interrupted(command, output),
             };
             (node, result)
         }
     };
-    // The answer is there: what can still fail concerns nobody.
+    // The command has its result, so a shutdown error does not matter.
     let _ = node.shutdown().await;
     result
 }
 
-/// Runs a command that looks at the cluster, changes it, or calls a method.
+/// Runs a command that inspects or changes the cluster, or calls a method.
 async fn ask(
     node: &Node,
     target: &TargetCluster,
@@ -129,12 +130,12 @@ async fn ask(
         CliCommand::Resume { node: name } => drain::resume(node, name, output).await,
         CliCommand::Forget { nodes } => drain::forget(node, nodes, output).await,
         CliCommand::Top if output == Output::Table => top::top(node).await,
-        // Once, for scripts.
+        // A single snapshot, for scripts.
         CliCommand::Top => inspect::nodes(node, ListScope::LiveAndLost, output).await,
         CliCommand::Dashboard(dashboard) => {
             dashboard::dashboard(node, &target.realm, dashboard).await
         }
-        // These were handled before.
+        // Already handled by the caller.
         CliCommand::Doctor
         | CliCommand::Lock(_)
         | CliCommand::Context { .. }
@@ -146,10 +147,10 @@ async fn ask(
     }
 }
 
-/// The result of a command that ctrl-c has ended.
+/// The result of a command interrupted by ctrl-c.
 fn interrupted(command: &CliCommand, output: Output) -> CommandResult {
     match command {
-        // That is how these end.
+        // Ctrl-c is the normal way to exit these commands.
         CliCommand::Events { name: Some(_), .. } | CliCommand::Dashboard(_) => Ok(()),
         CliCommand::Routes { watch: true } | CliCommand::Top if output == Output::Table => Ok(()),
         CliCommand::Call(_) => Err(CommandError::MayHaveRun(

@@ -1,4 +1,4 @@
-//! Prints tables for people and JSON for programs.
+//! Output formatting: human-readable tables and machine-readable JSON.
 
 use std::cmp::Ordering;
 use std::io::{self, IsTerminal, Write as _};
@@ -13,13 +13,14 @@ use crate::error::{CommandError, CommandResult};
 impl CommandError {
     pub(crate) fn print(&self) {
         if let Some(text) = self.text() {
-            // A part of it may come from another node, and must not look like a line of its own.
+            // Part of the message may come from another node, and must not pass for a separate
+            // line.
             eprintln!("nebula: {}", escaped(text).replace('\n', "\n  "));
         }
     }
 }
 
-/// The form of the output.
+/// The output format.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Output {
     Json,
@@ -27,7 +28,7 @@ pub(crate) enum Output {
 }
 
 impl Output {
-    /// What the options say, or else whether a person reads it.
+    /// Follows the flags, and otherwise prints tables only on a terminal.
     pub(crate) fn new(json: bool, table: bool) -> Self {
         match json || !table && !io::stdout().is_terminal() {
             true => Self::Json,
@@ -36,7 +37,7 @@ impl Output {
     }
 }
 
-/// Prints rows below their headings. In a narrow terminal, the `optional` columns are left out in their order.
+/// Prints a table. In a narrow terminal, the `optional` columns are dropped in the given order.
 pub(crate) fn table(
     headings: &[&str],
     optional: &[&str],
@@ -45,7 +46,7 @@ pub(crate) fn table(
     line(&lay_out(headings, optional, rows, width()).join("\n"))
 }
 
-/// The columns of the terminal, or those that the variable `COLUMNS` names.
+/// The terminal width, unless `COLUMNS` overrides it.
 fn width() -> usize {
     let given = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     let of_terminal = || terminal::size().ok().filter(|_| io::stdout().is_terminal());
@@ -60,7 +61,7 @@ pub(crate) fn has_colours() -> bool {
     io::stdout().is_terminal() && !is_refused && !is_dumb && enable_escapes()
 }
 
-/// A console of Windows prints escape sequences as text until it is told otherwise.
+/// A Windows console prints escape sequences literally until ANSI support is enabled.
 #[cfg(windows)]
 fn enable_escapes() -> bool {
     ratatui::crossterm::ansi_support::supports_ansi()
@@ -71,14 +72,14 @@ fn enable_escapes() -> bool {
     true
 }
 
-/// Prints a line with text from other nodes.
+/// Prints a line that contains text from other nodes.
 pub(crate) fn text(text: &str) -> CommandResult {
     line(&cut(text, 1000))
 }
 
-/// The text without hidden characters, cut to a number of characters.
+/// Escapes hidden characters and truncates to `most` characters.
 pub(crate) fn cut(text: &str, most: usize) -> String {
-    // Text of any length is not escaped as a whole.
+    // Truncate first, to avoid escaping input of unbounded length.
     let end = text.char_indices().nth(most + 1).map_or(text.len(), |(at, _)| at);
     let safe = Safe(&text[..end]).to_string();
     match safe.chars().count() > most {
@@ -87,7 +88,7 @@ pub(crate) fn cut(text: &str, most: usize) -> String {
     }
 }
 
-/// Prints a value: over several lines for people.
+/// Prints a JSON value, pretty-printed in table mode.
 pub(crate) fn json(value: &Value, output: Output) -> CommandResult {
     line(&escaped(&match output {
         Output::Json => format!("{value}"),
@@ -95,7 +96,7 @@ pub(crate) fn json(value: &Value, output: Output) -> CommandResult {
     }))
 }
 
-/// Like [`json`] for valid JSON as text, whose numbers keep all their digits.
+/// Like [`json`], but takes valid serialized JSON, so that numbers keep their full precision.
 pub(crate) fn json_text(json: &str, output: Output) -> CommandResult {
     line(&escaped(&lay_out_json(json, output)))
 }
@@ -123,14 +124,14 @@ fn lay_out_json(json: &str, output: Output) -> String {
     out
 }
 
-/// The deepest level of JSON that is indented further.
+/// Maximum JSON nesting depth that adds indentation.
 const MAX_INDENT: usize = 128;
 
-/// Escapes characters that terminals obey or do not show, as in the strings of JSON.
+/// Replaces terminal control characters and invisible characters with JSON string escapes.
 pub(crate) fn escaped(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     for c in json.chars() {
-        // Line ends are only between the values.
+        // Newlines occur only between values.
         if c == '\n' || !is_hidden(c) {
             out.push(c);
             continue;
@@ -142,24 +143,24 @@ pub(crate) fn escaped(json: &str) -> String {
     out
 }
 
-/// Prints text that is safe for terminals.
+/// Prints text that is already safe for terminals.
 pub(crate) fn line(text: &str) -> CommandResult {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}").and_then(|()| out.flush()).map_err(|_| CommandError::Unread)
 }
 
-/// The longest cell, in characters: in the last column, and in the others.
+/// Maximum cell length in characters: for the last column, and for the other columns.
 const MAX_LAST_CELL: usize = 1000;
 const MAX_CELL: usize = 64;
-/// Columns become so narrow before others are left out, and then so narrow.
+/// Columns shrink to `NARROW` before any are dropped, and then to `NARROWEST`.
 const NARROW: usize = 28;
 const NARROWEST: usize = 8;
 const GAP: usize = 2;
 
-/// The lines of a table. The cells may come from other nodes, and stay text.
+/// Renders a table as lines. Cells may come from other nodes, and are escaped.
 ///
-/// If it is wider than `width`, long names lose their middle, the `optional` columns are left out in their order, and the
-/// last column goes on in further lines.
+/// If the table is wider than `width`, long names are elided in the middle, the `optional` columns
+/// are dropped in the given order, and the last column wraps.
 pub(crate) fn lay_out(
     headings: &[&str],
     optional: &[&str],
@@ -211,12 +212,12 @@ pub(crate) fn lay_out(
     lines
 }
 
-/// The columns of a terminal that a text takes.
+/// The display width of `text`, in terminal columns.
 fn width_of(text: &str) -> usize {
     Span::raw(text).width()
 }
 
-/// The text without its middle, if it is too wide. Names often differ only at their end.
+/// Elides the middle of `text` if it is too wide, because names often differ only at the end.
 fn shorten(text: &str, width: usize) -> String {
     if width_of(text) <= width {
         return text.to_owned();
@@ -232,7 +233,7 @@ fn shorten(text: &str, width: usize) -> String {
     head.into_iter().chain(['…']).chain(tail.into_iter().rev()).collect()
 }
 
-/// Breaks a text between its words.
+/// Wraps `text` at word boundaries.
 fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ').map(|word| shorten(word, width)) {
@@ -246,7 +247,7 @@ fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// A duration in its largest unit.
+/// Formats a duration in its largest unit.
 pub(crate) fn age(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds} s"),
@@ -256,7 +257,7 @@ pub(crate) fn age(seconds: u64) -> String {
     }
 }
 
-/// A latency with two digits; `-` if there were no calls.
+/// Formats a latency with two digits, or `-` if there were no calls.
 pub(crate) fn latency(micros: u64) -> String {
     match micros {
         0 => "-".to_owned(),
@@ -267,7 +268,7 @@ pub(crate) fn latency(micros: u64) -> String {
     }
 }
 
-/// A number of bytes in the largest unit of which it has at least two.
+/// Formats a byte count in the largest unit that gives a value of at least 2.
 pub(crate) fn size(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     let (shift, unit) =
@@ -275,7 +276,7 @@ pub(crate) fn size(bytes: u64) -> String {
     format!("{} {unit}", bytes >> shift)
 }
 
-/// The first names of a list, and the number of the others.
+/// Joins the first `most` names and counts the rest.
 pub(crate) fn some_of(names: &[impl AsRef<str>], most: usize) -> String {
     let shown = names.iter().take(most).map(AsRef::as_ref).collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(most) {
@@ -284,16 +285,16 @@ pub(crate) fn some_of(names: &[impl AsRef<str>], most: usize) -> String {
     }
 }
 
-/// `1 node`, or `2 nodes`.
+/// Pluralizes: `1 node`, `2 nodes`.
 pub(crate) fn count_of(count: usize, thing: &str) -> String {
     format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Compares names so that `db-2` comes before `db-10`.
+/// Natural sort order: `db-2` comes before `db-10`.
 pub(crate) fn natural_order(a: &str, b: &str) -> Ordering {
     fn parts(name: &str) -> impl Iterator<Item = (usize, &[u8])> {
         let parts = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
-        // The longer number is the greater one, and numbers come before words.
+        // A longer number is greater, and numbers sort before words.
         parts.map(|part| (if part[0].is_ascii_digit() { part.len() } else { usize::MAX }, part))
     }
     parts(a).cmp(parts(b))

@@ -1,4 +1,4 @@
-//! Shows which node serves which method.
+//! The `routes` command, which shows which node serves which method.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +14,10 @@ use crate::error::CommandResult;
 use crate::output::{self, Output, cut, some_of};
 use crate::tui;
 
-/// With more nodes, the map would be wider than a terminal, so that the nodes are listed instead.
+/// With more nodes the map would be wider than a terminal, so the nodes are listed instead.
 const MAX_COLUMNS: usize = 16;
 
-/// The methods of the program, without those of nebula itself.
+/// The application's methods, excluding nebula's internal ones.
 fn routes_of_program(node: &Node) -> Routes {
     node.cluster().routes().only(|route| !is_internal_service(&route.service))
 }
@@ -37,11 +37,11 @@ pub(crate) fn routes(node: &Node, output: Output) -> CommandResult {
     }
 }
 
-/// Shows the routes until the user ends it.
+/// Shows the routes live until the user quits.
 pub(crate) async fn watch(node: &Node) -> CommandResult {
     let (mut scroll, mut text) = (0, String::new());
     let draw = |frame: &mut Frame<'_>, key: Option<KeyCode>| {
-        // A key only scrolls, so that it is quick in a large cluster too.
+        // A key press only scrolls, so that the view stays responsive in a large cluster.
         if key.is_none() || text.is_empty() {
             let routes = routes_of_program(node);
             text = match routes.nodes().len() <= MAX_COLUMNS {
@@ -58,7 +58,7 @@ pub(crate) async fn watch(node: &Node) -> CommandResult {
     tui::run(draw).await
 }
 
-/// A line for all methods of a service that the same nodes serve.
+/// One line for each group of a service's methods that have the same providers.
 fn listed(routes: &Routes) -> Vec<String> {
     let mut groups = BTreeMap::<(&str, Vec<usize>, Vec<usize>), Vec<String>>::new();
     for route in routes.methods() {

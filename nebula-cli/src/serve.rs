@@ -1,4 +1,4 @@
-//! Commands that stay in the cluster: a relay and a gateway.
+//! The long-running `relay` and `gateway` commands.
 
 use std::io;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ pub(crate) async fn relay(options: &ClusterOptions, relay: &cli::RelayCommand) -
     })?;
     let port = node.mesh().record(&node.id()).and_then(|record| record.tcp_port());
     let tcp = port.map(|port| format!(", and at TCP port {port}"));
-    // Whoever has read the line may send a signal at once, so signals are watched first.
+    // Install the signal handlers first: a reader of this line may send a signal immediately.
     let say =
         async { eprintln!("nebula: relaying at {}{}", node.local_addr(), tcp.unwrap_or_default()) };
     let (ended, ()) = tokio::join!(biased; node.run_until_signal(), say);
@@ -67,7 +67,7 @@ pub(crate) async fn gateway(
         )));
     }
     log_to_stderr();
-    // The port may be taken: that is known before the node joins.
+    // Bind first, so that a port in use is detected before the node joins.
     let listener = bind(gateway.listen).await?;
     let target = TargetCluster::find(options)?;
     let listen = address_for_cluster(&target).await;
@@ -102,7 +102,7 @@ pub(crate) async fn gateway(
     serve(listener, router, &node).await
 }
 
-/// Says what no node has yet: it may be a typing error.
+/// Warns about methods and events that no node has yet, which may be typos.
 async fn print_unknown(node: &Node, methods: &[MethodName], events: &[String]) {
     if others(node).is_empty() {
         return eprintln!("nebula: no other node of this realm was found yet");
@@ -119,7 +119,8 @@ async fn print_unknown(node: &Node, methods: &[MethodName], events: &[String]) {
     }
 }
 
-/// Serves HTTP until the process gets a signal. The requests that run then need the node, so it is shut down after them.
+/// Serves HTTP until a signal arrives. In-flight requests need the node, so it shuts down after
+/// they finish.
 async fn serve(listener: TcpListener, router: Router, node: &Node) -> CommandResult {
     let signal = nebula_gateway::serve(listener, router, node.until_signal()).await;
     signal.and(node.shutdown().await).map_err(|error| CommandError::NotRun(error.to_string()))
@@ -134,7 +135,7 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, CommandErro
     })
 }
 
-/// `RUST_LOG` chooses what is logged.
+/// `RUST_LOG` sets the log filter.
 pub(crate) fn log_to_stderr() {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info"));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();

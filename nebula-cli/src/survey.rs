@@ -1,4 +1,4 @@
-//! Asks all nodes and the voters how they are.
+//! Collects status reports from all nodes and Raft voters.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
@@ -18,50 +18,50 @@ use crate::rows::{
     served_rows, service_rows, voter_rows,
 };
 
-/// The number of nodes that are asked at once.
+/// Maximum number of nodes queried concurrently.
 pub(crate) const AT_ONCE: usize = 32;
-/// With fewer nodes, no progress is shown.
+/// Minimum number of nodes for showing a progress bar.
 const MIN_SHOWN: usize = 32;
-/// The tool knows within this time that a node has left.
+/// Time within which the CLI learns that a node has left.
 const NEWS_TIME: Duration = Duration::from_millis(1500);
-/// The voters choose another leader within this time.
+/// Time within which the voters elect a new leader.
 const ELECTION_TIME: Duration = Duration::from_secs(5);
-/// A view that stays open asks this often which nodes are gone.
+/// How often a live view polls for departed nodes.
 const DEPARTURES_PERIOD: Duration = Duration::from_secs(2);
 
-/// The outcome of asking one node for its report.
+/// The outcome of requesting one node's report.
 #[derive(Clone, Debug)]
 pub(crate) struct ReportResponse {
     pub(crate) id: NodeId,
     pub(crate) name: String,
     /// The report, or why there is none.
     pub(crate) report: Result<NodeReport, String>,
-    /// How long the answer took.
+    /// How long the request took.
     pub(crate) took: Duration,
-    /// The time of this machine when the answer came.
+    /// Local wall-clock time at which the response arrived.
     pub(crate) came: SystemTime,
 }
 
-/// The state of the whole cluster at one time.
+/// A snapshot of the whole cluster.
 #[derive(Debug)]
 pub(crate) struct Survey {
-    /// The living nodes, and those that are gone.
+    /// Live and departed nodes.
     pub(crate) nodes: Vec<NodeRow>,
     pub(crate) departures: Vec<Departure>,
-    /// Whether any node has told the departures.
+    /// Whether any node reported the departures.
     pub(crate) knows_departures: bool,
-    /// One of each living node that was there at the beginning.
+    /// One response for each node that was live when the survey began.
     pub(crate) answers: Vec<ReportResponse>,
     pub(crate) services: Vec<ServiceRow>,
     pub(crate) incidents: Vec<IncidentRow>,
     pub(crate) voters: Vec<VoterRow>,
-    /// The held locks, or why the voters cannot tell them.
+    /// The held locks, or why the voters cannot list them.
     pub(crate) locks: Result<Vec<HeldLock>, String>,
-    /// The number of different topologies.
+    /// The number of distinct topologies.
     pub(crate) topologies: usize,
 }
 
-/// The number of times that a silent node or voter is asked.
+/// How many times an unresponsive node or voter is queried.
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub(crate) enum Attempts {
     One,
@@ -124,7 +124,8 @@ impl Survey {
     }
 }
 
-/// If no voter runs, only the departures tell that there were some.
+/// Falls back to departed voters: if no voter is running, only the departures show that there were
+/// any.
 pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) -> Vec<VoterRow> {
     let gone = departures.iter().filter(|gone| gone.was_voter && !gone.is_forgotten);
     match voters.is_empty() {
@@ -133,7 +134,7 @@ pub(crate) fn or_lost_voters(voters: Vec<VoterRow>, departures: &[Departure]) ->
     }
 }
 
-/// The voters, and the locks or why they cannot tell them.
+/// The voters, and the held locks or why they cannot be listed.
 pub(crate) async fn ask_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<HeldLock>, String>) {
     let voters = voter_rows(node).await;
     if let Some(reason) = VoterRow::lacking_majority(&voters) {
@@ -146,7 +147,7 @@ pub(crate) async fn ask_voters(node: &Node) -> (Vec<VoterRow>, Result<Vec<HeldLo
     (voters, locks)
 }
 
-/// The reports among these answers.
+/// The successful reports among `answers`.
 pub(crate) fn reports(answers: &[ReportResponse]) -> Vec<NamedReport<'_>> {
     answers
         .iter()
@@ -154,12 +155,13 @@ pub(crate) fn reports(answers: &[ReportResponse]) -> Vec<NamedReport<'_>> {
         .collect()
 }
 
-/// Asks all other nodes for their reports.
+/// Requests reports from all other nodes.
 pub(crate) async fn ask_all(node: &Node) -> Vec<ReportResponse> {
     ask(node, others(node)).await
 }
 
-/// Asks these nodes, and shows the progress to a person if there are many. The answers are by name.
+/// Requests reports from `nodes`, with a progress bar on a terminal if there are many. Responses
+/// are sorted by name.
 pub(crate) async fn ask(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportResponse> {
     let is_shown = nodes.len() >= MIN_SHOWN && io::stderr().is_terminal();
     let target = if is_shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
@@ -183,26 +185,27 @@ pub(crate) async fn ask(node: &Node, nodes: Vec<NodeInfo>) -> Vec<ReportResponse
     answers
 }
 
-/// Keeps the nodes that are gone up to date, as long as somebody has the receiver.
+/// Keeps the list of departed nodes up to date until all receivers are dropped.
 pub(crate) fn follow_departures(node: &Node) -> watch::Receiver<Vec<Departure>> {
     let (node, (sender, departures)) = (node.clone(), watch::channel(Vec::new()));
     tokio::spawn(async move {
         let mut changes = node.mesh().watch_view();
         while !sender.is_closed() {
             let history = node.cluster().history().await;
-            // Without an answer, what was known is better than nothing.
+            // If no node responded, keep the previous list.
             if history.witnesses > 0 {
                 sender.send_replace(history.departures);
             }
             let _ = timeout(DEPARTURES_PERIOD, changes.changed()).await;
-            // The nodes may know it a moment later, and changes come in bursts.
+            // Debounce: other nodes may learn of a change slightly later, and changes come in
+            // bursts.
             sleep(DEPARTURES_PERIOD / 8).await;
         }
     });
     departures
 }
 
-/// Values whose types only nebula can make.
+/// Test fixtures for types that only nebula can construct.
 #[cfg(test)]
 pub(crate) mod samples {
     use serde_json::{Value, json};
@@ -219,7 +222,7 @@ pub(crate) mod samples {
         serde_json::from_value(value).unwrap()
     }
 
-    /// The report of a node on which nothing happens, but for these fields.
+    /// The report of an idle node, with `fields` overridden.
     pub(crate) fn report(fields: Value) -> NodeReport {
         let quiet = json!({
             "time": SystemTime::now(), "window": seconds(30), "methods": [], "refused_calls": {},
@@ -239,7 +242,7 @@ pub(crate) mod samples {
         }
     }
 
-    /// A node that was lost on the machine `h2` a minute ago, but for these fields.
+    /// A node lost on machine `h2` a minute ago, with `fields` overridden.
     pub(crate) fn departure(name: &str, fields: Value) -> Departure {
         let lost = json!({
             "name": name, "id": NodeId::from_bytes([1; 32]), "ago": seconds(60), "has_left": false,
@@ -249,7 +252,7 @@ pub(crate) mod samples {
         with(lost, fields)
     }
 
-    /// An incident that began and last happened so many seconds ago.
+    /// An incident that began `first` seconds ago and last occurred `last` seconds ago.
     pub(crate) fn incident(kind: &str, subject: &str, (first, last): (u64, u64)) -> Value {
         json!({
             "kind": kind, "subject": subject, "detail": "why", "first": seconds(first),

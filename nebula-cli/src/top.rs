@@ -1,4 +1,4 @@
-//! Shows the load, the calls and the errors of all nodes.
+//! The `top` command, a live view of the load, calls and errors of all nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,15 +19,15 @@ use crate::rows::{MemberState, NodeRow, failure_rows, method_rows, node_rows, ob
 use crate::survey::follow_departures;
 use crate::tui::{moved, run};
 
-/// The number of seconds in the history of the calls.
+/// Length of the call history, in seconds.
 const HISTORY: usize = 120;
-/// The columns that the totals take beside it.
+/// Width of the totals next to the call history, in terminal columns.
 const TOTALS_WIDTH: u16 = 40;
 
-/// What a node has answered, or why it has not.
+/// A node's report, or why there is none.
 type ReportResult = Result<NodeReport, String>;
 
-/// The columns: heading, width, and the narrowest terminal that shows it.
+/// The columns: heading, width, and the minimum terminal width for showing the column.
 const COLUMNS: [(&str, u16, u16); 11] = [
     ("NODE", 24, 0),
     ("STATE", 9, 70),
@@ -42,14 +42,14 @@ const COLUMNS: [(&str, u16, u16); 11] = [
     ("MACHINE", 20, 132),
 ];
 
-/// What the view remembers between two drawings.
+/// View state that persists between frames.
 #[derive(Default)]
 struct TopView {
     sort: usize,
     selected: usize,
-    /// The id of the selected node, which stays selected when others overtake it.
+    /// The id of the selected node, so that the selection survives reordering.
     selected_id: Option<String>,
-    /// The first node that is shown.
+    /// Index of the first visible node.
     scroll: usize,
     /// Whether the details of the selected node are shown.
     has_details: bool,
@@ -59,11 +59,11 @@ struct TopView {
 
 impl TopView {
     fn new() -> Self {
-        // The nodes with the most calls are first.
+        // Sort by call rate, highest first.
         Self { sort: 4, ..Self::default() }
     }
 
-    /// Sorts the nodes and handles a key.
+    /// Sorts the nodes and handles a key press.
     fn update(&mut self, nodes: &mut [NodeRow], key: Option<KeyCode>, page: usize) {
         match key {
             Some(KeyCode::Left) => {
@@ -78,13 +78,13 @@ impl TopView {
         let place = id.and_then(|id| nodes.iter().position(|node| node.id == *id));
         let place = moved(place.unwrap_or(self.selected), key, page);
         self.selected = place.min(nodes.len().saturating_sub(1));
-        // Until something is chosen, the first line stays selected.
+        // The first row stays selected until the user presses a key.
         if key.is_some() {
             self.selected_id = nodes.get(self.selected).map(|node| node.id.clone());
         }
     }
 
-    /// Adds the calls of all nodes to the history, once a second.
+    /// Appends the total call rate to the history, once per second.
     fn note(&mut self, nodes: &[NodeRow], second: u64) {
         if self.second.replace(second) == Some(second) {
             return;
@@ -145,7 +145,7 @@ impl TopView {
             let is_sorted = if *at == self.sort { Modifier::REVERSED } else { Modifier::empty() };
             Line::from(COLUMNS[*at].0).style(Style::new().bold().add_modifier(is_sorted))
         });
-        // Only the rows that are seen are made.
+        // Build only the visible rows.
         let height = usize::from(area.height.saturating_sub(1)).max(1);
         self.scroll = self.scroll.clamp((self.selected + 1).saturating_sub(height), self.selected);
         let rows = nodes.iter().enumerate().skip(self.scroll).take(height).map(|(at, node)| {
@@ -174,13 +174,13 @@ fn row_style(node: &NodeRow) -> Style {
 
 fn cell(node: &NodeRow, heading: &str) -> String {
     match heading {
-        // The column has no room for the time since it was lost.
+        // The column is too narrow for the time since the node was lost.
         "STATE" => node.state.to_string(),
         _ => cut(&node.cell(heading), 60),
     }
 }
 
-/// Sorts by a column: names rise, and figures fall.
+/// Sorts by a column: names ascending, metrics descending.
 fn sort(nodes: &mut [NodeRow], heading: &str) {
     let figure = |node: &NodeRow| node.figure(heading).unwrap_or(0);
     nodes.sort_by(|a, b| {
@@ -208,8 +208,9 @@ fn draw_details(frame: &mut Frame<'_>, area: Rect, node: &NodeRow, report: Optio
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
-/// The busiest methods of a node, and the causes for which its own calls have failed. Each gets half of the lines if it
-/// needs them. The busiest objects share those of the methods.
+/// The busiest methods of a node, and the causes of its failed outgoing calls.
+///
+/// Each list gets half of the lines if needed. The busiest actors share the lines of the methods.
 fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     let reports = [("", report)];
     let (methods, failures) = (method_rows(&reports, None), failure_rows(&reports, None));
@@ -237,7 +238,7 @@ fn report_lines(report: &NodeReport, height: usize) -> Vec<Line<'static>> {
     if lines.is_empty() { vec![Line::from("no calls and no failures").dim()] } else { lines }
 }
 
-/// Shows the nodes until the user ends it.
+/// Runs the view until the user quits.
 pub(crate) async fn top(node: &Node) -> CommandResult {
     let reports = Arc::new(Mutex::new(BTreeMap::<String, ReportResult>::new()));
     let (mut top, mut asked) = (TopView::new(), None);
@@ -262,7 +263,7 @@ pub(crate) async fn top(node: &Node) -> CommandResult {
     run(draw).await
 }
 
-/// Asks a node for its report in the background.
+/// Requests a node's report in the background.
 fn ask(node: &Node, id: &str, reports: &Arc<Mutex<BTreeMap<String, ReportResult>>>) {
     let Ok(id) = id.parse::<NodeId>() else { return };
     let (node, reports) = (node.clone(), Arc::clone(reports));

@@ -1,4 +1,4 @@
-//! The event loop of the views that fill the terminal.
+//! The event loop of the full-screen terminal views.
 
 use std::time::Duration;
 
@@ -9,12 +9,13 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::error::{CommandError, CommandResult};
 
-/// The interval at which a view is drawn again without a key.
+/// Redraw interval when no key is pressed.
 const PERIOD: Duration = Duration::from_secs(1);
-/// The interval at which the thread that reads keys looks whether the view has ended.
+/// How often the input thread checks whether the view has exited.
 const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Draws a view each second and after each key, until the user presses `q`, escape or ctrl-c. `draw` gets the key, once.
+/// Redraws every second and after each key press, until the user presses `q`, escape or ctrl-c.
+/// `draw` receives each key press once.
 pub(crate) async fn run(mut draw: impl FnMut(&mut Frame<'_>, Option<KeyCode>)) -> CommandResult {
     let mut terminal = ratatui::try_init().map_err(|error| {
         CommandError::NotRun(format!(
@@ -48,7 +49,7 @@ async fn show(
                         code => key = Some(code),
                     }
                 }
-                // For example another size.
+                // For example, a resize.
                 Some(_) => {}
                 None => break,
             },
@@ -74,7 +75,8 @@ fn read_events(events: &mpsc::Sender<Event>) {
     }
 }
 
-/// The position in a list after a key. `page` is the number of lines that are shown. It may be behind the end.
+/// The list position after a key press, which may be past the end. `page` is the number of visible
+/// lines.
 pub(crate) fn moved(at: usize, key: Option<KeyCode>, page: usize) -> usize {
     match key {
         Some(KeyCode::Down | KeyCode::Char('j')) => at + 1,

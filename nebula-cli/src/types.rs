@@ -1,6 +1,6 @@
-//! Writes the JSON schemas of a service for people, much like the types of TypeScript.
+//! Renders the JSON schemas of a service in a TypeScript-like notation.
 //!
-//! The schemas come from another node: they may be anything, and their texts stay text.
+//! The schemas come from another node, so they may have any shape and their strings are escaped.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,13 @@ use macula::text::Safe;
 use nebula::nodes::{SchemaDefinitions, ServiceDescription};
 use serde_json::Value;
 
-/// A longer definition gets a line for each field or variant.
+/// A longer definition is printed with one line per field or variant.
 const WIDTH: usize = 100;
-/// Deeper parts are left out.
+/// Deeper levels are omitted.
 const MAX_DEPTH: usize = 16;
 
-/// The lines that follow the methods: the types, and what is not known of them.
+/// The lines printed after the methods: the type definitions, and notes on what is unknown about
+/// them.
 pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
     let all = &service.definitions;
     let mut lines = Vec::new();
@@ -44,7 +45,8 @@ pub(crate) fn lines(service: &ServiceDescription) -> Vec<String> {
     lines
 }
 
-/// Whether a definition only puts the name of a variant around its content. It is written in its enum.
+/// Whether a definition only wraps the content of a variant in its name. Such a wrapper is inlined
+/// into its enum.
 fn is_wrapper(all: &SchemaDefinitions, name: &str) -> bool {
     let schema = all.get(name).unwrap_or(&Value::Null);
     name.trim_end_matches(|c: char| c.is_ascii_digit()).ends_with("Variant")
@@ -58,7 +60,7 @@ fn written(all: &SchemaDefinitions, schema: &Value, depth: usize) -> String {
     }
     let part = |schema| written(all, schema, depth + 1);
     if let Some(name) = schema["$ref"].as_str().and_then(|target| target.rsplit('/').next()) {
-        // Only within its enum, so that wrappers that refer to each other end at once.
+        // Inline only within the enum, so that mutually recursive wrappers terminate immediately.
         return match all.get(name).filter(|_| depth <= 1 && is_wrapper(all, name)) {
             Some(wrapper) => part(wrapper),
             None => Safe(name).to_string(),
@@ -92,7 +94,7 @@ fn variants(all: &SchemaDefinitions, schema: &Value, depth: usize) -> Option<Vec
     Some(variants.iter().map(|variant| written(all, variant, depth + 1)).collect())
 }
 
-/// The required fields in their order, and then the others.
+/// The required fields in their listed order, then the optional fields.
 fn fields(all: &SchemaDefinitions, schema: &Value, depth: usize) -> Vec<String> {
     let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
     let mut fields = Vec::new();

@@ -1,4 +1,4 @@
-//! Shows and changes the voters, and lists their locks.
+//! The `voters` and `leaders` commands, which show and change the Raft voters and list their locks.
 
 use nebula::Node;
 use nebula_voter::{VoterError, Voters};
@@ -34,7 +34,7 @@ pub(crate) async fn voters(
         Output::Table if voters.is_empty() => output::line("the cluster has no voters")?,
         Output::Table => print(&voters).and_then(|()| doctor::print(&findings))?,
     }
-    // A change has succeeded even if something else is left to do.
+    // A change counts as successful even if other problems remain.
     match command.is_none() && findings.iter().any(|finding| finding.is_problem) {
         true => Err(CommandError::Own("the voters have a problem".to_owned())),
         false => Ok(()),
@@ -76,7 +76,7 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
         }
         (VotersCommand::Recover { force: true }, _) => {
             recover(node).await.map_err(command_error)?;
-            // It returns when they have a leader.
+            // This call returns once the voters have a leader.
             let _ = node.cluster().held_locks().await;
             Ok(())
         }
@@ -109,7 +109,8 @@ async fn change(node: &Node, command: &VotersCommand) -> CommandResult {
     }
 }
 
-/// Looks at the voters if the answer is lost, and asks again unless they have recovered.
+/// Forces recovery. If the response is lost, checks the voters and retries unless they have
+/// recovered.
 async fn recover(node: &Node) -> Result<(), VoterError> {
     for _ in 0..2 {
         match Voters::of(node).recover().await {
@@ -133,7 +134,7 @@ fn command_error(error: VoterError) -> CommandError {
     }
 }
 
-/// A sentence about the voters that have run in the last day, for a cluster in which none runs.
+/// For a cluster with no running voter, a message that names the voters that ran in the last day.
 pub(crate) async fn absent_voters(node: &Node) -> Option<String> {
     let gone = or_lost_voters(Vec::new(), &node.cluster().history().await.departures);
     let names = Vec::from_iter(gone.iter().map(|voter| &voter.name));

@@ -1,4 +1,5 @@
-//! Says which nodes a call would go to, and why not to the others.
+//! The `why` command, which explains which nodes a call would be routed to, and why not to the
+//! others.
 
 use std::time::Duration;
 
@@ -15,19 +16,20 @@ use crate::rows::{NodeRow, others};
 use crate::survey::{ReportResponse, ask_all};
 
 const CAN_BE_ASKED: &str = "can be asked";
-/// An overload counts for this time.
+/// How long an overload is still reported.
 const JUST_NOW: Duration = Duration::from_secs(5);
-/// What the nodes say is left out if it takes longer.
+/// Node reports that take longer are omitted.
 const REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a method may be a typing error: no node serves it, but perhaps one that looks like it.
+/// The error for a method name that may be a typo: no node serves it, but a similar method may
+/// exist.
 pub(crate) async fn unknown_method(node: &Node, name: &MethodName) -> Option<CommandError> {
     let service = match node.cluster().describe(&name.service).await {
         Ok(service) => service,
         Err(error @ CallError::NoProvider(_)) => {
             return Some(not_served(node, &name.service, &error).await);
         }
-        // It is served, and cannot be described.
+        // The service has a provider, but cannot be described.
         Err(_) => return None,
     };
     let methods: Vec<_> = service.methods.into_iter().map(|method| method.name).collect();
@@ -113,7 +115,7 @@ fn is_overloaded(answer: &ReportResponse, method: &str) -> bool {
     })
 }
 
-/// Why a node that has the service does not offer it.
+/// Why a node that has the service does not accept calls for it.
 fn why_withdrawn(answer: &ReportResponse, service: &str) -> Option<String> {
     let services = &answer.report.as_ref().ok()?.services;
     let service = services.iter().find(|it| it.name == service && !it.takes_calls)?;

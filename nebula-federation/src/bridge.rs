@@ -1,4 +1,4 @@
-//! Starts and stops a bridge.
+//! Startup and shutdown of a bridge.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,12 +20,13 @@ use crate::names::{AllowList, is_cluster_name};
 use crate::quota::{Quota, Usages};
 use crate::state::{BridgeState, listed_only};
 
-/// The default time that calls have to end when the bridge stops.
+/// Default grace period for in-flight calls at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
-/// How often a bridge that stops looks whether calls are left.
+/// How often a stopping bridge polls for in-flight calls.
 const STOP_PERIOD: Duration = Duration::from_millis(10);
 
-/// A bridge that has not started: see [`Bridge::builder`]. Nothing crosses it that is not named here.
+/// Builder for a `Bridge`, created by [`Bridge::builder`]. Only the services and events listed here
+/// cross the bridge.
 #[derive(Debug)]
 #[must_use = "a bridge does nothing until it is started"]
 pub struct BridgeBuilder {
@@ -39,49 +40,53 @@ pub struct BridgeBuilder {
 }
 
 impl BridgeBuilder {
-    /// Lets each cluster in the outer realm call all methods of these services, such as `Stock`.
+    /// Exports services, such as `Stock`. Every cluster in the outer realm may call all of their
+    /// methods.
     pub fn export(mut self, services: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.services.exports.extend(services.into_iter().map(Into::into));
         self
     }
 
-    /// Lets the nodes of this cluster call these services of other ones: `Stock@hq`, or `Stock@*` for each cluster
-    /// that exports it.
+    /// Imports services of other clusters, so that this cluster's nodes can call them: `Stock@hq`,
+    /// or `Stock@*` for every cluster that exports the service.
     pub fn import(mut self, services: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.services.imports.extend(services.into_iter().map(Into::into));
         self
     }
 
-    /// Lets each cluster in the outer realm get the events of these names. From version 2 on, a name ends with the
-    /// version: `PriceChanged:2`.
+    /// Exports events by name to every cluster in the outer realm. From version 2 on, the name ends
+    /// with the version: `PriceChanged:2`.
     pub fn export_events(mut self, events: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.events.exports.extend(events.into_iter().map(Into::into));
         self
     }
 
-    /// Publishes these events of other clusters in this one: `PriceChanged@hq`, or `PriceChanged@*`.
+    /// Imports events of other clusters and republishes them in this cluster: `PriceChanged@hq`, or
+    /// `PriceChanged@*`.
     pub fn import_events(mut self, events: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.events.imports.extend(events.into_iter().map(Into::into));
         self
     }
 
-    /// Sets how much each foreign cluster may ask through this bridge.
+    /// Sets the quota that applies to each remote cluster on this bridge.
     pub fn quota(mut self, quota: Quota) -> Self {
         self.quota = quota;
         self
     }
 
-    /// Sets the time that calls have to end at a [shutdown](Bridge::shutdown): 10 seconds unless set.
+    /// Sets the grace period for in-flight calls at [shutdown](Bridge::shutdown). Defaults to 10
+    /// seconds.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
     }
 
-    /// Starts both nodes. It waits neither for other clusters nor for the services that it names.
+    /// Starts both nodes, without waiting for other clusters or for the listed services.
     ///
     /// # Errors
     ///
-    /// A name is invalid, both nodes have the same realm or cookie, or a node does not start. Nothing runs then.
+    /// Fails if a name is invalid, if both nodes have the same realm or cluster secret, or if a
+    /// node does not start. Nothing is left running on failure.
     pub async fn start(self) -> Result<Bridge, BridgeError> {
         self.start_boxed().await
     }
@@ -95,7 +100,7 @@ impl BridgeBuilder {
             services.check(&cluster)?;
             events.check(&cluster)?;
             let inner = start_node("inner", inner, &cluster).await?;
-            // The seeds in the environment are those of the cluster.
+            // The seeds in the environment belong to the inner cluster.
             let outer = match start_node("outer", outer.seeds_from_env(false), &cluster).await {
                 Ok(outer) => outer,
                 Err(error) => {
@@ -122,7 +127,7 @@ impl BridgeBuilder {
     }
 }
 
-/// Starts a node that says for which cluster it is a bridge.
+/// Starts a node that announces which cluster it bridges.
 async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node, BridgeError> {
     let failed = |error: &dyn fmt::Display| {
         BridgeError::Node(format!("the {side} node of the bridge does not start: {error}"))
@@ -138,10 +143,10 @@ async fn start_node(side: &str, node: NodeBuilder, cluster: &str) -> Result<Node
     Ok(node)
 }
 
-/// A running bridge. The [documentation of the crate](crate) has an example.
+/// A running bridge. See the [crate documentation](crate) for an example.
 ///
-/// A clone is another handle of the same bridge. It runs until [`shutdown`](Self::shutdown), also if all handles
-/// are dropped.
+/// Clones are handles to the same bridge. The bridge runs until [`shutdown`](Self::shutdown), even
+/// if all handles are dropped.
 #[derive(Clone, Debug)]
 pub struct Bridge {
     state: Arc<BridgeState>,
@@ -151,12 +156,15 @@ pub struct Bridge {
 }
 
 impl Bridge {
-    /// Prepares a bridge of the cluster with this name, which has 1 to 32 letters, digits and `-_.`. All bridges of
-    /// a cluster have the same one.
+    /// Creates a builder for a bridge of the cluster named `cluster`.
     ///
-    /// `inner` becomes its node in the cluster, and `outer` its node among the bridges, with another realm and
-    /// another [cookie](NodeBuilder::cookie). Both belong to the bridge: services of `inner` are not exported, and
-    /// its own calls do not cross this bridge.
+    /// The name consists of 1 to 32 letters, digits and `-_.`. All bridges of a cluster use the
+    /// same name.
+    ///
+    /// `inner` becomes the bridge's node in the cluster. `outer` becomes its node in the realm of
+    /// the bridges, and needs a different realm and a different [cluster
+    /// secret](NodeBuilder::cookie). The bridge owns both nodes: services on `inner` are not
+    /// exported, and calls made by `inner` do not cross this bridge.
     pub fn builder(
         cluster: impl Into<String>,
         inner: NodeBuilder,
@@ -174,21 +182,22 @@ impl Bridge {
         }
     }
 
-    /// Its node in its own cluster.
+    /// The bridge's node in its own cluster.
     pub fn inner(&self) -> &Node {
         &self.state.inner
     }
 
-    /// Its node in the realm of the bridges.
+    /// The bridge's node in the outer realm.
     pub fn outer(&self) -> &Node {
         &self.state.outer
     }
 
-    /// Runs until ctrl-c or SIGTERM, or until one of its nodes is shut down, and then [shuts down](Self::shutdown).
+    /// Runs until ctrl-c or SIGTERM, or until either node is shut down, and then [shuts
+    /// down](Self::shutdown).
     ///
     /// # Errors
     ///
-    /// Signals cannot be received, or the shutdown fails.
+    /// Fails if signals cannot be received, or if the shutdown fails.
     pub async fn run_until_signal(&self) -> Result<(), BridgeError> {
         tokio::select! {
             signal = self.inner().until_signal() => signal.map_err(BridgeError::node)?,
@@ -197,12 +206,16 @@ impl Bridge {
         self.shutdown().await
     }
 
-    /// Refuses new calls as not run, so that they take another bridge. Waits for the others, at most for the
-    /// [grace period](BridgeBuilder::grace), and leaves both realms. A stream that pauses for a second is ended.
+    /// Shuts the bridge down gracefully and leaves both realms.
+    ///
+    /// New calls are rejected as not executed, so that they fail over to another bridge. In-flight
+    /// calls get up to the [grace period](BridgeBuilder::grace) to finish. A stream that is idle
+    /// for a second is aborted.
     ///
     /// # Errors
     ///
-    /// Calls were cut off, or a node did not stop in order. The bridge has stopped anyway.
+    /// Fails if calls were aborted, or if a node did not shut down gracefully. The bridge has
+    /// stopped regardless.
     pub async fn shutdown(&self) -> Result<(), BridgeError> {
         self.shutdown_boxed().await
     }
@@ -214,7 +227,7 @@ impl Bridge {
             outer.drain();
             self.state.stopping.cancel();
             self.follower.clone().await;
-            // Each call needs both nodes, so neither may leave before.
+            // Every call needs both nodes, so neither may leave until all calls have finished.
             let idle = async {
                 while inner.serving() + outer.serving() > 0 {
                     sleep(STOP_PERIOD).await;

@@ -1,7 +1,7 @@
-//! Keeps the offers of a bridge in step with the directories of both realms.
+//! Keeps the services that a bridge offers in sync with the directories of both realms.
 //!
-//! A service is offered while one of its nodes answers. Each second a few of them get a ping, so that an offer is
-//! withdrawn long before the realm declares them dead.
+//! A service is offered while one of its providers responds. A few providers are pinged every
+//! second, so that an offer is withdrawn long before the realm declares them dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use crate::offers::{self, Offer, Source};
 use crate::state::{BridgeState, Direction};
 
 const PING_PERIOD: Duration = Duration::from_secs(1);
-/// The time after its start in which a bridge does not report missing imports and exports.
+/// How long after startup a bridge does not report missing imports and exports.
 const START_TIME: Duration = Duration::from_secs(10);
 
 /// What a bridge offers in one realm.
 #[derive(Default)]
 struct Offered {
     wanted: BTreeMap<String, Offer>,
-    /// Why some of them are not served, by name.
+    /// Why an offer could not be served, by name.
     failed: BTreeMap<String, String>,
 }
 
@@ -50,7 +50,7 @@ impl Offered {
             mesh.remove_service(name);
         }
         let mut new = Vec::from_iter(self.wanted.iter().filter(|(name, _)| !is_kept(name)));
-        // If the record has no room for all, those for calls that name no cluster matter most.
+        // If the node record cannot hold all offers, prefer those for calls that name no cluster.
         new.sort_by_key(|(name, _)| name.contains('@'));
         for (name, offer) in new {
             if let Err(error) = mesh.serve(forward::service(bridge, direction, name, offer)) {
@@ -68,7 +68,7 @@ impl Offered {
     }
 }
 
-/// The task of a bridge that follows both directories.
+/// The bridge's task that watches both directories.
 pub(crate) struct Follower {
     bridge: Arc<BridgeState>,
     services: AllowList,
@@ -76,7 +76,7 @@ pub(crate) struct Follower {
     exports: Offered,
     imports: Offered,
     event_imports: EventImports,
-    /// The exports without a node that the log has named.
+    /// Exports without a provider that have already been logged.
     unserved: BTreeSet<String>,
     started: Instant,
     pings: JoinSet<()>,
@@ -96,7 +96,7 @@ impl Follower {
         let (mut inner_views, mut outer_views) = (inner.watch_view(), outer.watch_view());
         let mut ticks = interval(PING_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // If the program shuts down only one of the nodes, no call can cross any more.
+        // If the application shuts down only one of the nodes, no call can cross any more.
         while !inner.is_draining() && !outer.is_draining() {
             tokio::select! {
                 biased;
@@ -107,12 +107,13 @@ impl Follower {
             }
         }
         self.event_imports.update(&bridge, &self.events, &[]);
-        // The handlers of the offers refer to both nodes, which would otherwise never be freed.
+        // Break the reference cycle: the offers' handlers hold both nodes, which would otherwise
+        // leak.
         self.exports.set(&bridge, Direction::Export, BTreeMap::new());
         self.imports.set(&bridge, Direction::Import, BTreeMap::new());
     }
 
-    /// Offers what can be reached now. `is_tick` once a second.
+    /// Offers the services that are currently reachable. `is_tick` is true once per second.
     pub(crate) fn update(&mut self, is_tick: bool) {
         let bridge = Arc::clone(&self.bridge);
         let (inner, outer, own) = (bridge.inner.mesh(), bridge.outer.mesh(), &*bridge.cluster);
@@ -129,7 +130,7 @@ impl Follower {
         {
             sources.retain(|source| !mesh.peer(&source.node).suspect);
         }
-        // A drain of the outer node does not count, since each other cluster could ask for it.
+        // Ignore a drain of the outer node, since any other cluster could request it.
         let (exports, mut imports) = match bridge.inner.is_drained() {
             true => Default::default(),
             false => (offers::offers(&exported, false), offers::offers(&imported, true)),
@@ -147,7 +148,7 @@ impl Follower {
         }
     }
 
-    /// The mesh remembers a node that does not answer as silent.
+    /// Probes providers. The mesh marks a node that does not respond as suspect.
     fn ping(&mut self, mesh: &Mesh, sources: &[Source<'_>]) {
         for node in offers::to_ping(sources, |node| mesh.peer(node).suspect) {
             let mesh = mesh.clone();
@@ -155,7 +156,7 @@ impl Follower {
         }
     }
 
-    /// Tells operators which exported services have no node, as after a typing error.
+    /// Reports exported services that have no provider, for example because of a typo.
     fn note_unserved(&mut self, sources: &[Source<'_>]) {
         if self.started.elapsed() < START_TIME {
             return;
@@ -174,7 +175,7 @@ impl Follower {
         }
     }
 
-    /// Tells operators which entries of the list have no source, and why.
+    /// Reports allowlist entries that have no source, and why.
     fn note_missing(&self, list: &AllowList, sources: &[Source<'_>]) {
         if self.started.elapsed() < START_TIME {
             return;

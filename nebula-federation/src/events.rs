@@ -1,8 +1,9 @@
-//! Passes events from one cluster to another.
+//! Forwards events between clusters.
 //!
-//! A bridge serves a stream for each exported name. Of the bridges of a cluster that import it, the one that has
-//! been able to for the longest time reads one such stream from each cluster, and publishes the events. It counts the
-//! gaps in their numbers, so that subscriptions learn what was lost on the way.
+//! A bridge serves one stream per exported event name. Among the bridges of an importing cluster,
+//! the one that has been able to read the import for longest reads one stream from each exporting
+//! cluster and republishes the events. That bridge counts gaps in the sequence numbers, so that
+//! subscriptions learn how many events were lost in transit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,15 +21,16 @@ use crate::names::{AllowList, cluster_of};
 use crate::offers::{Source, serving};
 use crate::state::{BridgeState, listed_only};
 
-/// The beginning of the name of the service with the stream of an exported event.
+/// Name prefix of the service that streams an exported event.
 const FEED: &str = "nebula.events.";
-/// The beginning of the name of the service that a bridge lists while it can read an import.
+/// Name prefix of the marker service that a bridge announces while it can read an import.
 const READER: &str = "nebula.imports.";
-/// The most events that wait for one foreign bridge.
+/// Maximum number of events buffered for one remote bridge.
 const BUFFER: usize = 65_536;
-/// The most publishers whose numbers a reader remembers, and the most readers that are kept for clusters out of reach.
+/// Maximum number of publishers whose sequence numbers a reader tracks, and of readers kept for
+/// unreachable clusters.
 const REMEMBERED: usize = 4096;
-/// The pause before a stream that has ended is opened again, and the time to learn of other readers.
+/// Delay before a closed stream is reopened, and the time allowed for discovering other readers.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[service(global, name = "nebula.events")]
@@ -55,10 +57,10 @@ impl EventFeed for ExportedEvents {
             (events, usage, permit),
             move |(mut events, usage, permit)| async move {
                 loop {
-                    // The reader counts missed events by their numbers.
+                    // The reader detects missed events from the sequence numbers.
                     let Ok(event) = events.next().await? else { continue };
                     let publisher = bridge.inner.mesh().record(&Received::publisher(&event).id);
-                    // What a bridge publishes is an import.
+                    // Events that a bridge published are imports, and are not exported again.
                     if publisher.is_some_and(|record| cluster_of(&record).is_none()) {
                         usage.pace(event.size()).await;
                         return Some((OpaqueEvent::clone(&event), (events, usage, permit)));
@@ -80,32 +82,32 @@ pub(crate) async fn export(bridge: &Arc<BridgeState>, list: &AllowList) -> Resul
     Ok(())
 }
 
-/// The name of the event, if this is the service of its stream.
+/// The event name, if `service` is the stream of an exported event.
 pub(crate) fn event_name<'v>(service: &'v str, _cluster: &str) -> Option<&'v str> {
     service.strip_prefix(FEED)
 }
 
-/// The number of the next event of each publisher, by its run.
+/// The next expected sequence number of each publisher, by run id.
 type NextNumbers = Arc<Mutex<BTreeMap<u64, u64>>>;
 
 /// The imported events of a bridge.
 #[derive(Default)]
 pub(crate) struct EventImports {
-    /// The entries of the list that this bridge can read.
+    /// The allowlist entries that this bridge can read.
     readable: BTreeSet<String>,
-    /// By event and cluster.
+    /// Keyed by event name and cluster.
     readers: BTreeMap<(String, String), Reader>,
 }
 
 #[derive(Default)]
 struct Reader {
     numbers: NextNumbers,
-    /// The foreign bridge, and the task that reads from it.
+    /// The remote bridge, and the task that reads from it.
     task: Option<(NodeId, AbortOnDropHandle<()>)>,
 }
 
 impl EventImports {
-    /// Reads from these streams, unless another bridge does.
+    /// Reads the streams in `sources`, unless another bridge reads them.
     pub(crate) fn update(
         &mut self,
         bridge: &Arc<BridgeState>,
@@ -118,7 +120,7 @@ impl EventImports {
         for entry in self.readable.difference(&readable) {
             mesh.remove_service(&format!("{READER}{entry}"));
         }
-        // An entry for which the record has no room is tried again at the next update.
+        // An entry that does not fit into the node record is retried at the next update.
         let is_listed = |entry: &String| {
             let list = || mesh.serve(listed_only(format!("{READER}{entry}"), []));
             let note = |error: &_| bridge.note_missing(entry, &format!("{error}"));
@@ -133,7 +135,7 @@ impl EventImports {
             let key = (source.name.to_owned(), source.cluster.to_owned());
             match entry(source).filter(|entry| reading.get(entry) == Some(&Some(mesh.id()))) {
                 Some(entry) => wanted.entry(key).or_insert((entry, Vec::new())).1.push(source.node),
-                // What the other bridge reads is not missed.
+                // Events that the other bridge reads must not count as missed.
                 None => drop(self.readers.remove(&key)),
             }
         }
@@ -154,7 +156,7 @@ impl EventImports {
     }
 }
 
-/// The bridge of this cluster that reads the events of an entry.
+/// The bridge of this cluster that reads the events for `entry`.
 fn reader_of(bridge: &BridgeState, entry: &str) -> Option<NodeId> {
     let (view, name) = (bridge.inner.mesh().view(), format!("{READER}{entry}"));
     let able = serving(&view).filter_map(|record| {
@@ -164,7 +166,7 @@ fn reader_of(bridge: &BridgeState, entry: &str) -> Option<NodeId> {
     able.min().map(|(_, node)| node)
 }
 
-/// Publishes the events of a foreign bridge until the task is aborted.
+/// Republishes the events of a remote bridge until the task is aborted.
 async fn read(
     bridge: Arc<BridgeState>,
     entry: String,
@@ -174,7 +176,7 @@ async fn read(
 ) {
     let mut numbers = numbers.lock().await;
     loop {
-        // Another bridge may have listed the entry at the same moment.
+        // Another bridge may have announced the entry concurrently.
         bridge.inner.cluster().refresh(PAUSE).await;
         if reader_of(&bridge, &entry) == Some(bridge.inner.id())
             && let Err(error) = read_stream(&bridge, &name, from, &mut numbers).await
@@ -197,7 +199,7 @@ async fn read_stream(
     let mut events = feed.follow().to(from).await.map_err(|error| error.to_string())?;
     let usage = bridge.with_cluster_of(from, |cluster| bridge.usages.of(cluster, Instant::now()));
     let usage = usage.ok_or("the other bridge has left")?;
-    // If the stream fails, the next one is opened from a bridge that is there.
+    // If the stream fails, the next one is opened on a bridge that is still available.
     while let Some(Ok(event)) = events.next().await {
         usage.pace(event.size()).await;
         if numbers.len() >= REMEMBERED && !numbers.contains_key(&event.run) {
@@ -208,7 +210,7 @@ async fn read_stream(
         if missed > 0 {
             here.report_missed(missed);
         }
-        // The task may be aborted while it publishes: the event then counts as missed.
+        // If the task is aborted while publishing, the event counts as missed.
         *next = number;
         if here.publish(event).await.is_ok() {
             *next = number.saturating_add(1);

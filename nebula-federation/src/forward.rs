@@ -1,7 +1,8 @@
-//! Passes a call from one realm on to the other, without decoding it.
+//! Forwards a call from one realm to the other, without decoding it.
 //!
-//! Promise: the caller learns the truth about whether the method ran. Another node is asked only if the method has
-//! not run, or once after a lost node if the caller says that it may run twice.
+//! Guarantee: the caller gets an accurate report of whether the method ran. A call fails over to
+//! another node only if the method has not run, or once after a lost node if the caller marked the
+//! call as idempotent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -30,14 +31,14 @@ use crate::offers::Offer;
 use crate::quota::Usage;
 use crate::state::{BridgeState, Direction};
 
-/// The most nodes that are asked for one call.
+/// Maximum number of nodes tried for one call.
 const MAX_ATTEMPTS: usize = 4;
-/// The most nodes of one cluster whose load is compared.
+/// Maximum number of nodes per cluster whose load is compared.
 const COMPARED: usize = 8;
-/// The most calls of one offered service that are under way.
+/// Maximum number of in-flight calls per offered service.
 const MAX_CALLS: usize = 16_384;
 
-/// Creates the service that passes the calls of an offer on.
+/// Creates the service that forwards the calls of an offer.
 pub(crate) fn service(
     bridge: &Arc<BridgeState>,
     direction: Direction,
@@ -64,24 +65,24 @@ pub(crate) fn service(
     service.version(&offer.version).metadata(CLUSTERS_METADATA, offer.clusters())
 }
 
-/// Where the calls of an offered service go.
+/// Routing state for the calls of an offered service.
 pub(crate) struct Route {
     pub(crate) bridge: Arc<BridgeState>,
     direction: Direction,
     clusters: Vec<String>,
     /// For each method, its wire id in each of the clusters.
     ids: Vec<Vec<u64>>,
-    /// Spreads calls over nodes with equal load.
+    /// Round-robin counter that spreads calls over equally loaded nodes.
     turn: AtomicUsize,
-    /// A route is dropped when its offer is withdrawn and its last call has ended.
+    /// A route is dropped once its offer is withdrawn and its last call has finished.
     _drain: DrainGuard,
 }
 
-/// A node that may be asked. The least one is the best.
+/// A candidate node for a call. The best candidate sorts first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct Target {
     is_silent: bool,
-    /// The shortest round trip to a node of its cluster.
+    /// The lowest round-trip time to any node of the candidate's cluster.
     round_trip: Duration,
     load: usize,
     place: usize,
@@ -91,24 +92,26 @@ struct Target {
 }
 
 impl Route {
-    /// The realm to which the calls are passed.
+    /// The mesh of the realm that calls are forwarded to.
     pub(crate) fn mesh(&self) -> &Mesh {
         self.bridge.source_of(self.direction).mesh()
     }
 
-    /// The best node for a call that was not `asked` yet, and whether another one answers too.
+    /// Picks the best node that is not in `asked`, and returns whether another responsive node
+    /// exists.
     fn choose(&self, view: &View, call: &PassedCall, asked: &[NodeId]) -> Option<(Target, bool)> {
         let (mesh, ids) = (self.mesh(), self.ids.get(call.method)?);
         let via = Via::read(call.headers.get(VIA_HEADER));
         let object = call.headers.get(KEY_HEADER);
         let turn = if object.is_some() { 0 } else { self.turn.fetch_add(1, Ordering::Relaxed) };
-        // A key that is no signature stands for the caller's types. Only a node that has the types can compare it.
+        // A type key that matches no signature identifies the caller's types. Only a node that has
+        // the types can check it.
         let is_signature =
             ids.iter().flat_map(|id| view.providers(*id)).any(|it| it.key == call.key);
         let (mut best, mut answering, mut has_other) = (None::<Target>, None, false);
         let clusters = self.clusters.iter().zip(ids).enumerate();
         for (cluster, (_, &method)) in clusters.filter(|(_, (name, _))| !via.contains(name)) {
-            // The calls of an object go to the nodes in the order of its key, whatever their load.
+            // Calls to an actor try the nodes in the ranking of the actor key, regardless of load.
             let ranked = object.map(|object| keyed::ranked_providers(view, method, object));
             let providers = ranked.as_deref().unwrap_or(view.providers(method));
             let is_only_one = ids.len() == 1 && providers.len() == 1;
@@ -135,7 +138,7 @@ impl Route {
         best.map(|best| (best, has_other))
     }
 
-    /// Checks that the call may cross, and prepares it.
+    /// Checks that the call may cross the bridge, and prepares it for forwarding.
     fn admit(self: &Arc<Self>, call: Incoming, key: [u8; 8]) -> Result<PassedCall, HandlerError> {
         let Incoming { method, body, mut headers, caller, lease: control } = call;
         let (own, hints) = (&self.bridge.cluster, CallHints::read(headers.get(HINTS_HEADER)));
@@ -154,7 +157,7 @@ impl Route {
             }
             Direction::Export => {
                 let now = Instant::now();
-                // The record of a new bridge may be on its way.
+                // The record of a new bridge may not have arrived yet.
                 let used = self.bridge.with_cluster_of(caller.node, |from| {
                     via.enter(from, own).map(|()| self.bridge.usages.of(from, now))
                 });
@@ -164,7 +167,8 @@ impl Route {
                     permit.map_err(|retry_after| HandlerError::Overloaded { retry_after })?;
                 usage = Some((used, permit));
                 headers.remove(HINTS_HEADER);
-                // It names objects of the caller's cluster, and those of this one may have the same keys.
+                // This header names actors of the caller's cluster, whose keys may collide with
+                // those of local actors.
                 headers.remove(TURNS_HEADER);
             }
         }
@@ -177,32 +181,32 @@ fn denied(reason: String) -> HandlerError {
     HandlerError::Denied(Status::forbidden(reason).to_bytes().into())
 }
 
-/// A call on its way through the bridge.
+/// A call that is being forwarded.
 pub(crate) struct PassedCall {
     pub(crate) route: Arc<Route>,
-    /// Its position among the methods of the offer.
+    /// Index of the method in the offer.
     method: usize,
     key: [u8; 8],
     body: Bytes,
     headers: Headers,
     hints: CallHints,
     pub(crate) control: CallControl,
-    /// The quota that it uses, if it comes from another cluster.
+    /// The quota that the call uses, if it comes from another cluster.
     pub(crate) usage: Option<(Arc<Usage>, OwnedSemaphorePermit)>,
-    /// Items have begun to flow, so that no other node can take the call.
+    /// Stream items have started to flow, so the call can no longer fail over.
     pub(crate) has_items: AtomicBool,
 }
 
 impl PassedCall {
     async fn run(self) -> Result<Answer, HandlerError> {
         self.ask().await.map_err(|error| {
-            // The caller gets this in place of the returned error.
+            // The caller receives this stop reason instead of the returned error.
             self.control.set_stop_reason(StopReason::PassedOn(error));
             HandlerError::Overran
         })
     }
 
-    /// Asks one node after the other.
+    /// Tries nodes in sequence.
     async fn ask(&self) -> Result<Answer, RpcError> {
         let (mut refusal, mut lost, mut asked) = (RpcError::Draining, None, Vec::new());
         while asked.len() < MAX_ATTEMPTS {
@@ -223,7 +227,7 @@ impl PassedCall {
                         break;
                     }
                 }
-                // Items prove that the method has begun, whatever the node says afterwards.
+                // Stream items prove that the method started, whatever the node reports afterwards.
                 error if has_items && error.executed() == Executed::No => {
                     return Err(RpcError::Aborted);
                 }
@@ -232,8 +236,9 @@ impl PassedCall {
                 | RpcError::Draining
                 | RpcError::UnknownMethod => {}
                 RpcError::Overloaded { .. } => refusal = error,
-                // The nodes of a cluster may have different types during an upgrade. The next cluster is not
-                // asked, since the caller can use the nearest one with another encoding.
+                // During an upgrade, the nodes of a cluster may have different types. The next
+                // cluster is not tried, since the caller can retry the nearest one with another
+                // encoding.
                 RpcError::Incompatible { .. } | RpcError::Malformed(_)
                     if self.route.direction == Direction::Export =>
                 {
@@ -246,7 +251,7 @@ impl PassedCall {
                 error => return Err(error),
             }
         }
-        // A refusal must not hide that an earlier node may have run the method.
+        // A rejection must not hide that an earlier node may have run the method.
         Err(lost.unwrap_or(refusal))
     }
 
@@ -276,7 +281,7 @@ impl PassedCall {
         Ok(answer)
     }
 
-    /// The error for a lost node. It names the cluster, and none of its nodes.
+    /// The error for a lost node, which names the cluster but none of its nodes.
     fn unknown_outcome(&self, target: &Target, error: &RpcError) -> RpcError {
         let cluster = &self.route.clusters[target.cluster];
         RpcError::OutcomeUnknown(match self.route.direction {
@@ -290,7 +295,7 @@ struct Forwarder(Arc<Route>);
 
 impl Handler for Forwarder {
     fn handle(&self, call: Incoming) -> HandlerFuture {
-        // The mesh calls `start`, which has the key.
+        // The mesh calls `start` instead, which receives the type key.
         match self.start(call, [0; 8]) {
             Handled::Done(ended) => Box::pin(std::future::ready(ended)),
             Handled::Running(running) => running,
@@ -302,7 +307,7 @@ impl Handler for Forwarder {
             Ok(call) => Box::pin(call.run()),
             Err(refusal) => return Handled::Done(Err(refusal)),
         };
-        // This sends the request before a task is spawned for the call.
+        // Poll once, to send the request before a task is spawned for the call.
         match running.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(ended) => Handled::Done(ended),
             Poll::Pending => Handled::Running(running),

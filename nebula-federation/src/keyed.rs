@@ -1,4 +1,4 @@
-//! Finds the node of a key, for calls of keyed services.
+//! Routes calls of keyed services to the node that owns the actor key.
 
 use std::cmp::Reverse;
 
@@ -6,8 +6,8 @@ use macula::directory::{Provider, View};
 use nebula::call::EXCLUSIVE_METADATA;
 use nebula::nodes::StickyKey;
 
-/// The providers of a method in the order in which they get the object of this key. Only the first one that serves runs
-/// the call, so their load does not count.
+/// The providers of a method, ranked for the actor `key`. Only the first provider that is serving
+/// runs the call, so load is ignored.
 pub(crate) fn ranked_providers(view: &View, method: u64, key: &str) -> Vec<Provider> {
     let mut providers = view.providers(method).to_vec();
     let record = providers.first().and_then(|first| view.node(&first.node)?.record.as_deref());

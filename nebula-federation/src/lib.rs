@@ -1,8 +1,8 @@
-//! Bridges between clusters that each keep their own secret and directory.
+//! Bridges between clusters that each keep their own cluster secret and service directory.
 //!
-//! A [`Bridge`] has a node in its own cluster, and one in an *outer* realm that only bridges join. It offers the
-//! services that it exports there, and those that it imports in its cluster. It passes calls on without decoding
-//! them, so it needs none of their types.
+//! A [`Bridge`] runs two nodes: one in its own cluster, and one in an *outer* realm that only
+//! bridges join. The bridge offers exported services in the outer realm, and imported services in
+//! its own cluster. It forwards calls without decoding them, so it does not need their types.
 //!
 //! ```no_run
 //! use nebula::Node;
@@ -21,7 +21,8 @@
 //! # }
 //! ```
 //!
-//! The page `nebula::guide::bridges` in the documentation of [`nebula`] says which calls cross, and who trusts whom.
+//! See `nebula::guide::bridges` in the documentation of [`nebula`] for which calls cross a bridge,
+//! and for the trust model.
 
 /// Tests the code in the guide.
 #[cfg(doctest)]

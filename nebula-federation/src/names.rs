@@ -1,4 +1,4 @@
-//! The names of clusters, the lists of what may cross, and the way that a call has taken.
+//! Cluster names, export and import allowlists, and the path that a call has taken.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -13,12 +13,12 @@ use nebula::diagnostics::is_internal_service;
 
 use crate::error::BridgeError;
 
-/// With these lengths in bytes, each name that is made of both fits into a record.
+/// Length limits in bytes, chosen so that every combined name fits into a node record.
 const MAX_CLUSTER_BYTES: usize = 32;
 const MAX_NAME_BYTES: usize = 80;
-/// The most clusters that a call may have left.
+/// Hop limit: the maximum number of clusters that a call may have left.
 const MAX_VIA: usize = 4;
-/// Stands for each cluster in an import.
+/// Wildcard for any cluster in an import.
 const ANY: &str = "*";
 
 pub(crate) fn is_cluster_name(name: &str) -> bool {
@@ -26,14 +26,14 @@ pub(crate) fn is_cluster_name(name: &str) -> bool {
     (1..=MAX_CLUSTER_BYTES).contains(&name.len()) && name.bytes().all(is_plain)
 }
 
-/// The cluster for which a node says that it is a bridge.
+/// The cluster that a node claims to bridge.
 pub(crate) fn cluster_of(record: &NodeRecord) -> Option<&str> {
     let service = record.services.iter().find(|service| service.name == BRIDGE_METHOD.0)?;
     service.metadata.get(CLUSTERS_METADATA).filter(|name| is_cluster_name(name))
 }
 
-/// Whether a service or an event may cross. What a bridge has imported has an `@` or is internal, so that it is
-/// never exported again.
+/// Whether a service or event may cross a bridge. Imported names contain an `@` or are internal, so
+/// they are never re-exported.
 fn may_cross(name: &str) -> bool {
     let is_odd = |c: char| c.is_whitespace() || is_hidden(c) || "@/*".contains(c);
     (1..=MAX_NAME_BYTES).contains(&name.len())
@@ -66,13 +66,13 @@ impl AllowList {
         }
     }
 
-    /// The entry that allows this import.
+    /// The allowlist entry that permits this import.
     pub(crate) fn import_of(&self, name: &str, cluster: &str) -> Option<&str> {
         let entry = |cluster| self.imports.get(&in_cluster(name, cluster));
         entry(ANY).or_else(|| entry(cluster)).map(String::as_str)
     }
 
-    /// The entries that no other one includes.
+    /// The import entries that no other entry covers.
     pub(crate) fn distinct_imports(&self) -> impl Iterator<Item = &str> {
         self.imports.iter().map(String::as_str).filter(|import| {
             import.split_once('@').and_then(|(name, from)| self.import_of(name, from))
@@ -81,7 +81,7 @@ impl AllowList {
     }
 }
 
-/// The clusters that a call has left, the first one first.
+/// The clusters that a call has left, starting with its origin.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Via<'h>(&'h str);
 
@@ -98,7 +98,7 @@ impl<'h> Via<'h> {
         self.clusters().any(|left| left == cluster)
     }
 
-    /// The header of a call that leaves this cluster too, or the reason why it may not.
+    /// The header value for a call that leaves `cluster`, or the reason why it may not.
     pub(crate) fn leave(self, cluster: &str) -> Result<Cow<'_, str>, String> {
         match self.clusters().count() {
             0 => Ok(cluster.into()),
@@ -109,7 +109,7 @@ impl<'h> Via<'h> {
         }
     }
 
-    /// Checks that a call from a bridge of the cluster `from` may enter this one.
+    /// Checks that a call from a bridge of the cluster `from` may enter `cluster`.
     pub(crate) fn enter(self, from: &str, cluster: &str) -> Result<(), String> {
         if self.contains(cluster) {
             return Err(loop_text(cluster));
@@ -122,7 +122,7 @@ impl<'h> Via<'h> {
     }
 }
 
-/// Why a call does not go to a cluster that it has left.
+/// The error message for a routing loop: a call back to a cluster that it has left.
 pub(crate) fn loop_text(cluster: &str) -> String {
     format!("the call comes from the cluster `{cluster}`, and would go there in a loop")
 }

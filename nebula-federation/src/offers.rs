@@ -1,4 +1,4 @@
-//! Decides from the directory of one realm what a bridge offers in the other.
+//! Computes the services that a bridge offers in one realm from the directory of the other.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -11,7 +11,7 @@ use nebula::bridging::{any_cluster, in_cluster, method_id};
 
 use crate::names::{AllowList, cluster_of};
 
-/// The most signatures of one method that are offered.
+/// Maximum number of signatures offered per method.
 const MAX_KEYS: usize = 16;
 
 /// An instance of a service whose calls may cross the bridge.
@@ -24,7 +24,7 @@ pub(crate) struct Source<'v> {
     pub(crate) service: &'v ServiceRecord,
 }
 
-/// The records of the nodes that take calls.
+/// The records of the nodes that accept calls.
 pub(crate) fn serving(view: &View) -> impl Iterator<Item = &NodeRecord> {
     let records = view.nodes().iter().filter_map(|node| node.record.as_deref());
     records.filter(|record| record.status == NodeStatus::Serving)
@@ -46,8 +46,8 @@ pub(crate) fn exported<'v>(
     sources
 }
 
-/// The imported instances on the bridges of other clusters. `name_of` gets the name of a service there and the
-/// cluster, and returns its name in the list.
+/// The imported instances on the bridges of other clusters. `name_of` maps a remote service name
+/// and its cluster to the name in the allowlist.
 pub(crate) fn imported<'v>(
     outer: &'v View,
     own_cluster: &str,
@@ -75,11 +75,11 @@ pub(crate) fn service_name<'v>(offered: &'v str, cluster: &str) -> Option<&'v st
 /// A service as a bridge offers it.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct Offer {
-    /// Empty unless all instances have the same one, since a call may go to each of them.
+    /// Empty unless all instances have the same version, since a call may go to any of them.
     pub(crate) version: String,
-    /// The name of the service on the nodes that its calls are passed to, by their cluster.
+    /// The service name on the target nodes, by cluster.
     pub(crate) targets: BTreeMap<String, String>,
-    /// The keys of the signatures of each method.
+    /// The signature keys of each method.
     pub(crate) methods: BTreeMap<String, Vec<[u8; 8]>>,
 }
 
@@ -99,7 +99,7 @@ impl Offer {
         }
     }
 
-    /// The names of its clusters between commas, as many as fit into the metadata of a service.
+    /// The comma-separated cluster names, truncated to fit into service metadata.
     pub(crate) fn clusters(&self) -> String {
         const MORE: &str = ",…";
         let mut text = String::new();
@@ -114,8 +114,8 @@ impl Offer {
     }
 }
 
-/// The offers for these instances, by name: one for each service of each cluster, and `with_any_cluster` also one
-/// for each service of all clusters together.
+/// The offers for `sources`, by name: one per service and cluster. With `with_any_cluster`, also
+/// one per service across all clusters.
 pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap<String, Offer> {
     let mut offers = BTreeMap::<_, Offer>::new();
     for source in sources {
@@ -127,8 +127,10 @@ pub(crate) fn offers(sources: &[Source<'_>], with_any_cluster: bool) -> BTreeMap
     offers
 }
 
-/// Removes each method whose wire id belongs to another service in this view. Other clusters name the methods of
-/// imports, and callers of older releases would take the bridge for a node of that service.
+/// Removes methods whose wire id collides with another service in `view`.
+///
+/// Other clusters choose the method names of imports, and callers of older releases would mistake
+/// the bridge for a provider of that other service.
 pub(crate) fn remove_taken_ids(offers: &mut BTreeMap<String, Offer>, view: &View) {
     for (name, offer) in offers {
         offer.methods.retain(|method, _| {
@@ -141,7 +143,8 @@ pub(crate) fn remove_taken_ids(offers: &mut BTreeMap<String, Offer>, view: &View
     }
 }
 
-/// The nodes to ping: for each service of each cluster, a few that answer and a few that do not.
+/// The nodes to ping: for each service of each cluster, a few responsive and a few unresponsive
+/// ones.
 pub(crate) fn to_ping(
     sources: &[Source<'_>],
     is_silent: impl Fn(&NodeId) -> bool,

@@ -1,4 +1,4 @@
-//! How much each foreign cluster may ask of this one.
+//! Concurrency and bandwidth limits for each remote cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,13 +8,15 @@ use macula::sync::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
-/// The time for which unused bytes are saved up.
+/// Burst allowance: how long unused bandwidth accumulates.
 const BURST: Duration = Duration::from_secs(1);
-/// When a cluster with too many calls should try again.
+/// Retry delay suggested to a cluster that exceeds its concurrency limit.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// How much each foreign cluster may ask through one bridge. A call beyond that is refused as overloaded, and has
-/// not run. Streams and events are slowed down.
+/// Limits on what each remote cluster may use of one bridge.
+///
+/// A call over the quota is rejected as overloaded, and has not run. Streams and events are
+/// throttled.
 ///
 /// ```
 /// let mut quota = nebula_federation::Quota::default();
@@ -23,10 +25,13 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Quota {
-    /// The calls that are under way at once, streams included: 1024. Zero allows none.
+    /// Maximum number of concurrent calls, including streams. Defaults to 1024. Zero allows none.
     pub calls: u32,
-    /// The bytes of arguments, results, items and events in a second: 100 MiB. Zero counts as one. A call that has
-    /// begun is completed, and later ones are refused until its bytes are made up for.
+    /// Maximum bytes per second of arguments, results, stream items and events. Defaults to 100
+    /// MiB.
+    ///
+    /// Zero is treated as one. A call that has started runs to completion, and later calls are
+    /// rejected until its bytes are paid off.
     pub bytes_per_second: u64,
 }
 
@@ -36,12 +41,13 @@ impl Default for Quota {
     }
 }
 
-/// What one foreign cluster has used.
+/// The quota usage of one remote cluster.
 #[derive(Debug)]
 pub(crate) struct Usage {
     calls: Arc<Semaphore>,
     bytes_per_second: f64,
-    /// When all bytes so far would have passed at the allowed rate. It may be [`BURST`] ahead without a wait.
+    /// When all bytes so far would have been sent at the allowed rate. May run up to [`BURST`]
+    /// ahead without causing a wait.
     used_until: Mutex<Instant>,
 }
 
@@ -52,7 +58,7 @@ impl Usage {
         Self { calls, bytes_per_second, used_until: Mutex::new(now) }
     }
 
-    /// Admits a call with so many bytes of arguments, or returns when to try again.
+    /// Admits a call with `bytes` of arguments, or returns the retry delay.
     pub(crate) fn admit(
         &self,
         bytes: usize,
@@ -68,7 +74,7 @@ impl Usage {
         Ok(permit)
     }
 
-    /// Counts bytes, and returns the time until more may follow.
+    /// Charges `bytes` to the quota, and returns the delay before more may be sent.
     pub(crate) fn count(&self, bytes: usize, now: Instant) -> Duration {
         let mut until = self.used_until.lock();
         *until = (*until).max(now) + self.time_for(bytes);
@@ -79,7 +85,7 @@ impl Usage {
         Duration::from_secs_f64(bytes as f64 / self.bytes_per_second)
     }
 
-    /// Counts bytes, and waits until more may follow.
+    /// Charges `bytes` to the quota, and waits until more may be sent.
     pub(crate) async fn pace(&self, bytes: usize) {
         let wait = self.count(bytes, Instant::now());
         if !wait.is_zero() {
@@ -88,7 +94,7 @@ impl Usage {
     }
 }
 
-/// The usage of all foreign clusters.
+/// The quota usage of all remote clusters.
 #[derive(Debug)]
 pub(crate) struct Usages {
     quota: Quota,
@@ -110,7 +116,7 @@ impl Usages {
         usage
     }
 
-    /// Forgets the clusters that use nothing.
+    /// Evicts the entries of idle clusters.
     pub(crate) fn forget_idle(&self, now: Instant) {
         let is_used =
             |usage: &Arc<Usage>| Arc::strong_count(usage) > 1 || *usage.used_until.lock() > now;

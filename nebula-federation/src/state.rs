@@ -1,4 +1,4 @@
-//! What the tasks and handlers of a bridge share: [`BridgeState`].
+//! State shared by the tasks and handlers of a bridge: [`BridgeState`].
 
 use std::sync::Arc;
 
@@ -10,16 +10,16 @@ use tokio_util::sync::CancellationToken;
 use crate::names::cluster_of;
 use crate::quota::Usages;
 
-/// Whose services a call uses.
+/// The direction in which a call crosses the bridge.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Direction {
-    /// Those of this cluster: the call comes from another one.
+    /// Another cluster calls a service of this cluster.
     Export,
-    /// Those of another cluster.
+    /// This cluster calls a service of another cluster.
     Import,
 }
 
-/// What the tasks and handlers of a bridge share.
+/// State shared by the tasks and handlers of a bridge.
 #[derive(Debug)]
 pub(crate) struct BridgeState {
     pub(crate) cluster: String,
@@ -30,7 +30,7 @@ pub(crate) struct BridgeState {
 }
 
 impl BridgeState {
-    /// The node in whose realm the services are.
+    /// The bridge's node in the realm of the providers.
     pub(crate) fn source_of(&self, direction: Direction) -> &Node {
         match direction {
             Direction::Export => &self.inner,
@@ -38,7 +38,7 @@ impl BridgeState {
         }
     }
 
-    /// The node in whose realm their callers are.
+    /// The bridge's node in the realm of the callers.
     pub(crate) fn callers_of(&self, direction: Direction) -> &Node {
         match direction {
             Direction::Export => &self.outer,
@@ -46,7 +46,7 @@ impl BridgeState {
         }
     }
 
-    /// Calls `look` with the cluster of a node of the outer realm, if that is known as a bridge.
+    /// Calls `look` with the cluster of an outer-realm node, if that node is a known bridge.
     pub(crate) fn with_cluster_of<T>(
         &self,
         node: NodeId,
@@ -55,13 +55,13 @@ impl BridgeState {
         self.outer.mesh().with_view(|view| cluster_of(view.node(&node)?.record.as_ref()?).map(look))
     }
 
-    /// Tells the operators of this cluster why an import or an export is missing.
+    /// Records an incident in this cluster that explains why an import or export is missing.
     pub(crate) fn note_missing(&self, name: &str, why: &str) {
         self.inner.mesh().note_incident(IncidentKind::MissingImport, name, why);
     }
 }
 
-/// A service that is there only to be seen in the directory.
+/// A marker service that exists only to appear in the directory.
 pub(crate) fn listed_only(name: String, methods: impl IntoIterator<Item = Method>) -> Service {
     struct Refuses;
 

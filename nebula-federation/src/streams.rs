@@ -1,4 +1,4 @@
-//! Passes the items of a call on, in both directions. A reader that stands still stops the writer at the other end.
+//! Forwards the stream items of a call in both directions. Backpressure propagates end to end.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
@@ -16,21 +16,21 @@ use tokio::time::sleep;
 
 use crate::forward::PassedCall;
 
-/// A longer item keeps its memory, and a shorter one is copied.
+/// Shorter items are copied. Longer items keep their own buffer.
 const COPIED_BYTES: usize = 4 << 10;
-/// A bridge that stops ends a result whose items have paused for this time.
+/// During shutdown, a result stream that is idle for this long is aborted.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
-/// Why items were not passed on to their end.
+/// Why a stream was not forwarded to its end.
 enum Interrupted<E> {
-    /// The items have failed.
+    /// The source stream failed.
     Source(E),
-    /// Nobody reads them any more.
+    /// The receiver stopped reading.
     Unread,
 }
 
 impl PassedCall {
-    /// Makes an attempt for a method that may take or return a stream.
+    /// Makes one attempt at a call that may take or return a stream.
     pub(crate) async fn attempt_with_streams(
         &self,
         node: NodeId,
@@ -59,14 +59,15 @@ impl PassedCall {
         }
     }
 
-    /// Asks the caller for its input once the handler reads it, so that another node can have it until then.
+    /// Requests the caller's input stream only once the handler reads it, so that the call can fail
+    /// over until then.
     async fn pass_input(&self, mut input: CallInput) {
         if poll_fn(|task| input.writer.poll_wanted(task)).await.is_err() {
             return;
         }
         let Some(mut items) = self.control.input_items() else { return };
         self.has_items.store(true, Ordering::Relaxed);
-        // The caller keeps the time from now on, and cancels the call when that is over.
+        // From here on the caller enforces the deadline, and cancels the call when it expires.
         self.control.lift_deadline();
         input.begin();
         let next = |writer: &mut ItemWriter, task: &mut Context<'_>| match items.poll_next(task) {
@@ -77,7 +78,7 @@ impl PassedCall {
         drop(items);
         match passed {
             Ok(()) => drop(poll_fn(|task| input.writer.poll_done(task)).await),
-            // The handler must not take an input that was cut off for a complete one.
+            // The handler must not mistake a truncated input for a complete one.
             Err(Interrupted::Source(error)) => input.fail(RpcError::Input(error.to_string())),
             Err(Interrupted::Unread) => {}
         }
@@ -117,7 +118,7 @@ impl PassedCall {
         }
     }
 
-    /// Writes the items that `next` returns, and their end.
+    /// Writes the items that `next` returns, followed by the end-of-stream marker.
     async fn pass_items<E>(
         &self,
         mut next: impl FnMut(
@@ -127,7 +128,7 @@ impl PassedCall {
         writer: &mut ItemWriter,
         has_moved: &AtomicBool,
     ) -> Result<(), Interrupted<E>> {
-        // A result begins with the first write, also if it has no item yet.
+        // The first write starts the result stream, even if it carries no item yet.
         let (mut buffer, mut is_first) = (ItemBuffer::default(), true);
         loop {
             let mut bytes = 0;
@@ -159,7 +160,7 @@ impl PassedCall {
             if let Some(end) = end {
                 return end;
             }
-            // Neither side may have a reason to wait.
+            // Yield cooperatively, since both sides may always be ready.
             tokio::task::coop::consume_budget().await;
         }
     }

@@ -1,4 +1,4 @@
-//! Makes the call of a request.
+//! Translates an HTTP request into a call.
 
 use std::fmt::Display;
 use std::future::Future;
@@ -24,28 +24,28 @@ use crate::keyed::insert_key;
 use crate::response::{CallFailure, json_response};
 use crate::{gzip, response};
 
-/// The header with the longest time that the client waits, in seconds.
+/// The header with the client's timeout, in seconds.
 const TIMEOUT: &str = "nebula-timeout";
-/// The longest timeout that a client can choose while nobody has described the method.
+/// Cap on the client's timeout while the method has no description.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time in which at least [`MIN_PROGRESS`] of a body must arrive, or the rest.
+/// Time within which the next [`MIN_PROGRESS`] bytes of a body, or its remainder, must arrive.
 const PROGRESS: Duration = Duration::from_secs(30);
 /// In bytes.
 const MIN_PROGRESS: usize = 16 << 10;
-/// The header of a trace, which goes on in the cluster.
+/// The trace context header, which is propagated into the cluster.
 pub(crate) const TRACE: &str = "traceparent";
-/// The header in which tracing systems keep data of their own about a trace.
+/// The header for vendor-specific trace data.
 pub(crate) const TRACE_STATE: &str = "tracestate";
-/// The deepest nesting of a body. More is refused by every service.
+/// Maximum JSON nesting depth of a body. Every service rejects deeper nesting.
 const MAX_DEPTH: usize = 127;
-/// Some programs for Windows begin each text with it.
+/// Some Windows programs prefix all text with this mark.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Finds out who makes a request: see [`Gateway::caller`](crate::Gateway::caller).
+/// Authenticates a request: see [`Gateway::caller`](crate::Gateway::caller).
 pub(crate) type IdentifyCaller =
     dyn Fn(Parts) -> Pin<Box<dyn Future<Output = Result<Headers, Status>> + Send>> + Send + Sync;
 
-/// A method that is called over HTTP.
+/// A method that is exposed over HTTP.
 pub(crate) struct ExposedMethod {
     pub(crate) node: Node,
     pub(crate) service: String,
@@ -53,7 +53,7 @@ pub(crate) struct ExposedMethod {
     pub(crate) descriptions: Arc<DescriptionCache>,
 }
 
-/// What a method has returned.
+/// The return value of a method.
 pub(crate) enum Returned {
     Value(Box<RawValue>),
     /// A stream, and the timeout of its call.
@@ -86,7 +86,8 @@ impl ExposedMethod {
             Err(CallFailure::Failed(status, Executed::No)) if status.http() == 400 => status,
             answered => return answered,
         };
-        // The method has appeared since the last description, and may have refused because it returns a stream.
+        // The method is newer than the cached description, and may have rejected the call because
+        // it returns a stream.
         let service = self.descriptions.update(&self.service, SCHEMAS_TIMEOUT).await;
         match self.find(service.as_deref()) {
             Some(method) if method.returns_stream => {
@@ -119,7 +120,8 @@ impl ExposedMethod {
         if let Some(idle) = method.and_then(|method| method.idle) {
             call = call.idle(idle);
         }
-        // With a key, a call of any other service would keep to one node even while that is overloaded.
+        // An actor key would pin the call of an unkeyed service to one node, even while that node
+        // is overloaded.
         let takes_key = service.is_none_or(|service| service.keyed);
         for (key, value) in
             request.headers.iter().filter(|(key, _)| takes_key || *key != KEY_HEADER)
@@ -135,27 +137,27 @@ impl ExposedMethod {
     }
 }
 
-/// Finds out who makes a request, and reads its body within the limits.
+/// Authenticates a request and reads its body within the limits.
 #[derive(Clone)]
 pub(crate) struct RequestReader {
     pub(crate) caller: Option<Arc<IdentifyCaller>>,
     pub(crate) max_body: usize,
 }
 
-/// A request whose caller may make calls.
+/// A request whose caller is allowed to make calls.
 pub(crate) struct AdmittedRequest {
     pub(crate) parts: Parts,
-    /// The longest time that the client waits.
+    /// The client's timeout.
     timeout: Option<Duration>,
-    /// The headers that go along: those of the caller, the key of an object, and the trace.
+    /// The headers to send with the call: the caller's, the actor key and the trace context.
     pub(crate) headers: Headers,
 }
 
 impl AdmittedRequest {
-    /// Lets the call continue this trace, if it is valid and there is none yet.
+    /// Sets the trace context of the call, if it is valid and none is set yet.
     pub(crate) fn continue_trace(&mut self, parent: &str, state: &str) {
         if parent.parse::<TraceContext>().is_ok() && self.headers.get(TRACE).is_none() {
-            // Without them, the call begins a trace of its own.
+            // If the headers are dropped, the call starts a new trace.
             self.headers.insert_optional(TRACE, parent);
             if !state.is_empty() {
                 self.headers.insert_optional(TRACE_STATE, state);
@@ -165,7 +167,7 @@ impl AdmittedRequest {
 }
 
 impl RequestReader {
-    /// Returns the request and its unpacked body, which may be invalid as JSON.
+    /// Returns the request and its decompressed body, which may not be valid JSON.
     pub(crate) async fn read(
         &self,
         request: Request,
@@ -178,7 +180,7 @@ impl RequestReader {
             Some(identify) => identify(parts.clone()).await?,
             None => Headers::new(),
         };
-        // A key that the gateway has chosen for this caller stays.
+        // An actor key that the gateway chose for this caller takes precedence.
         if let Some(key) =
             parts.headers.get(KEY_HEADER).filter(|_| headers.get(KEY_HEADER).is_none())
         {
@@ -227,7 +229,7 @@ impl RequestReader {
     }
 }
 
-/// The arguments in a body.
+/// Parses the arguments from a body.
 fn arguments(body: Vec<u8>) -> Result<Box<RawValue>, Status> {
     let body = if body.is_empty() { b"[]" } else { &body[..] };
     let arguments: Box<RawValue> = serde_json::from_slice(body).map_err(invalid_json)?;
@@ -243,7 +245,7 @@ fn invalid_json(reason: impl Display) -> Status {
     Status::bad_request(format!("The body is no valid JSON: {reason}"))
 }
 
-/// Whether the lists and objects in a JSON text nest too deep. It may be invalid in other ways.
+/// Whether the arrays and objects in `json` nest too deeply. Does not otherwise validate the JSON.
 fn is_too_deep(json: &[u8]) -> bool {
     let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);
     json.iter().any(|byte| {
@@ -259,13 +261,15 @@ fn is_too_deep(json: &[u8]) -> bool {
     })
 }
 
-/// Refuses what a form on another site could send: a browser asks before it sends JSON there.
+/// CSRF protection: rejects what a cross-site form could send. Browsers preflight cross-origin JSON
+/// requests.
 fn check_type(headers: &HeaderMap, is_empty: bool) -> Result<(), Status> {
     let is_json = |value: &HeaderValue| {
         let kind = value.to_str().ok()?.split(';').next()?.trim().to_ascii_lowercase();
         Some(kind == "application/json")
     };
-    // A request without a body needs no type. Browsers name the site that makes it.
+    // A request without a body needs no content type, unless it has an `Origin`, which browsers
+    // send.
     match headers.get(CONTENT_TYPE).map(is_json) {
         Some(Some(true)) => Ok(()),
         None if is_empty && !headers.contains_key(ORIGIN) => Ok(()),
@@ -297,7 +301,7 @@ fn shorter(wanted: Option<Duration>, method: Option<&MethodDescription>) -> Opti
     }
 }
 
-/// Reads a body, or returns `None` if it is longer than the limit. A client that sends next to nothing is not waited for.
+/// Reads a body, or returns `None` if it exceeds `limit`. Times out if the client sends too slowly.
 async fn read_body(body: Body, limit: usize) -> Result<Option<Vec<u8>>, Status> {
     let (mut parts, mut read, mut expected) = (body.into_data_stream(), Vec::new(), 0);
     loop {

@@ -1,4 +1,4 @@
-//! Cache of the descriptions of services: [`DescriptionCache`].
+//! Cache of service descriptions: [`DescriptionCache`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,13 +9,14 @@ use nebula::Node;
 use nebula::nodes::ServiceDescription;
 use tokio::time::{Instant, timeout};
 
-/// A description is asked for again after this time, since the service may have been replaced.
+/// A description is refreshed after this time, since the service may have been replaced.
 pub(crate) const MAX_AGE: Duration = Duration::from_secs(30);
-/// The pause after a service that nobody has described.
+/// Retry delay after no node described a service.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a call waits for a description before it is made without one.
+/// How long a call waits for a description before proceeding without one.
 pub(crate) const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a request waits that cannot do without it. A node finds its schemas when it is first asked.
+/// How long a request waits if it requires the description. A node computes its schemas on first
+/// request.
 pub(crate) const SCHEMAS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The last known descriptions.
@@ -26,9 +27,9 @@ pub(crate) struct DescriptionCache {
 
 #[derive(Clone)]
 struct CachedDescription {
-    /// `None` if nobody has described the service yet.
+    /// `None` if no node has described the service yet.
     description: Option<Arc<ServiceDescription>>,
-    /// The time from which on it is asked for again.
+    /// When the entry is due for a refresh.
     stale: Instant,
 }
 
@@ -37,14 +38,15 @@ impl DescriptionCache {
         Self { node, known: Mutex::default() }
     }
 
-    /// Returns the description of a service. An old one is returned at once, and replaced in the background.
+    /// Returns the description of a service. A stale entry is returned immediately and refreshed in
+    /// the background.
     pub(crate) async fn get(self: &Arc<Self>, service: &str) -> Option<Arc<ServiceDescription>> {
         let now = Instant::now();
         let known = self.known.lock().get(service).cloned();
         match known {
             Some(known) if now < known.stale => known.description,
             Some(CachedDescription { description: Some(old), .. }) => {
-                // Others do not ask meanwhile.
+                // Keep concurrent requests from starting another refresh.
                 self.store(service, Some(Arc::clone(&old)), now + DESCRIBE_TIMEOUT);
                 let (descriptions, service) = (Arc::clone(self), service.to_owned());
                 tokio::spawn(async move { descriptions.update(&service, DESCRIBE_TIMEOUT).await });
@@ -54,7 +56,7 @@ impl DescriptionCache {
         }
     }
 
-    /// Like [`get`](Self::get), but waits longer for the first description of a service that runs.
+    /// Like [`get`](Self::get), but waits longer for the first description of a running service.
     pub(crate) async fn get_schemas(
         self: &Arc<Self>,
         service: &str,
@@ -67,7 +69,7 @@ impl DescriptionCache {
         }
     }
 
-    /// Asks for the description now.
+    /// Fetches the description now.
     pub(crate) async fn update(
         &self,
         service: &str,

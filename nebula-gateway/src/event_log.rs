@@ -1,20 +1,21 @@
-//! The events that clients of a gateway may still want: the recent ones, and the last one of each key if their type keeps
-//! it.
+//! Replay buffer for the clients of a gateway: the recent events, and the last event of each key if
+//! the event type retains it.
 //!
-//! Limits: [`MAX_EVENTS`] recent events and [`MAX_KEYS`] last ones, each with [`MAX_BYTES`].
+//! Limits: [`MAX_EVENTS`] recent events and [`MAX_KEYS`] retained events, with up to [`MAX_BYTES`]
+//! for each list.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// The number of events that a client can get later: because it is slow, or connects again.
+/// Number of events buffered for clients that are slow or reconnect.
 const MAX_EVENTS: usize = 1024;
-/// The number of keys whose last event is kept.
+/// Maximum number of keys whose last event is retained.
 const MAX_KEYS: usize = 16_384;
-/// The size of the events in each of the two lists. There is always room for one.
+/// Maximum total size of the events in each of the two lists. One event always fits.
 const MAX_BYTES: usize = 16 << 20;
 
-/// Events with numbers that increase by one.
+/// Events with consecutive sequence numbers.
 #[derive(Debug)]
 pub(crate) struct EventLog<T> {
     /// The events before `next`, without a gap.
@@ -54,12 +55,13 @@ impl<T> EventLog<T> {
         }
     }
 
-    /// The number of the next event.
+    /// The sequence number of the next event.
     pub(crate) fn next(&self) -> u64 {
         self.next
     }
 
-    /// Adds an event of this size. With a time, it is kept as the last one of its key, unless a newer one is known.
+    /// Appends an event of size `bytes`. If `published` is set, the event is also retained as the
+    /// last of its key, unless a newer one is known.
     pub(crate) fn push(
         &mut self,
         key: &str,
@@ -102,13 +104,13 @@ impl<T> EventLog<T> {
         self.last_bytes -= entry.map_or(0, |entry| entry.bytes);
     }
 
-    /// The last event of each key whose type keeps them, in their order.
+    /// The retained last event of each key, in log order.
     pub(crate) fn last_events(&self) -> Vec<Arc<T>> {
         self.last.values().map(|entry| Arc::clone(&entry.event)).collect()
     }
 
-    /// The event with this number. If it is not known any more, the oldest one after it, and how many are missing. `None`
-    /// if there is none yet.
+    /// Returns the event with this sequence number, or `None` if there is none yet. If the event
+    /// was evicted, returns the oldest later event and the number of missed events.
     pub(crate) fn get(&self, number: u64) -> Option<(Arc<T>, u64)> {
         let oldest = self.next - self.recent.len() as u64;
         let missed = oldest.saturating_sub(number);
@@ -159,7 +161,7 @@ mod tests {
     #[test]
     fn log_keeps_the_newest_event_of_each_key() {
         let mut log = EventLog::new();
-        // Several publishers, whose events arrive in any order, and some of them again.
+        // Events from several publishers arrive in any order, some of them duplicated.
         for (key, published, event) in [
             ("a", 5, 1),
             ("b", 2, 2),

@@ -1,4 +1,4 @@
-//! Sends events to browsers, as server-sent events.
+//! Streams events to browsers as server-sent events (SSE).
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -22,14 +22,14 @@ use crate::call::IdentifyCaller;
 use crate::event_log::EventLog;
 use crate::response::{CallFailure, unbuffered};
 
-/// The header in which a browser that connects again names the last event that it has received.
+/// The header in which a reconnecting browser sends the id of the last event it received.
 const LAST_ID: &str = "last-event-id";
-/// The time for which events are collected without a client, since the last one may connect again.
+/// How long events are still buffered without a client, since the last client may reconnect.
 const KEPT: Duration = Duration::from_secs(60);
-/// The number of events of other keys after which a client is told its position.
+/// After this many skipped events of other keys, a client is sent its position.
 const SKIPPED: u64 = 256;
 
-/// The events of one name. All clients share one watch.
+/// The events of one name. All clients share one subscription.
 pub(crate) struct EventFeed {
     node: Node,
     name: String,
@@ -37,9 +37,10 @@ pub(crate) struct EventFeed {
     running: Mutex<Option<Arc<RunningFeed>>>,
 }
 
-/// The events that are collected while there are clients.
+/// Buffers events while there are clients.
 struct RunningFeed {
-    /// A random number, which tells its events from those of another gateway or an earlier run.
+    /// A random id that distinguishes this feed's events from those of another gateway or an
+    /// earlier run.
     run: u64,
     log: Mutex<EventLog<WatchedEvent>>,
     changes: watch::Receiver<()>,
@@ -55,7 +56,7 @@ impl EventFeed {
         Self { node, name, caller, running: Mutex::default() }
     }
 
-    /// Begins to collect events, unless that has begun.
+    /// Returns the running feed, starting it if necessary.
     fn running(self: &Arc<Self>) -> Arc<RunningFeed> {
         let mut running = self.running.lock();
         let known = running.get_or_insert_with(|| {
@@ -68,16 +69,17 @@ impl EventFeed {
         Arc::clone(known)
     }
 
-    /// Collects events until the node stops or nobody has wanted them for some time.
+    /// Buffers events until the node stops or the feed has had no client for `KEPT`.
     async fn collect(self: Arc<Self>, running: Arc<RunningFeed>, changed: watch::Sender<()>) {
         let mut events = self.node.cluster().watch_last_events(&*self.name);
         let (mut ticks, mut wanted) = (interval(KEPT / 4), Instant::now());
         loop {
             tokio::select! {
                 event = events.next() => {
-                    // Without an event, the node has stopped.
+                    // The stream ends when the node stops.
                     let Some(mut event) = event else { break };
-                    // The text is sent, and the other form takes many times its space.
+                    // Only the JSON string is sent, and the parsed value takes many times its
+                    // memory.
                     event.value = serde_json::Value::Null;
                     let (key, published) = (event.key.to_string(), event.published);
                     running.log.lock().push(&key, published, event.json.len(), event);
@@ -85,7 +87,7 @@ impl EventFeed {
                 }
                 _ = ticks.tick() => {
                     let mut known = self.running.lock();
-                    // This task and the feed have one each.
+                    // This task and the feed hold one reference each.
                     if Arc::strong_count(&running) > 2 {
                         wanted = Instant::now();
                     } else if wanted.elapsed() >= KEPT {
@@ -100,32 +102,34 @@ impl EventFeed {
 }
 
 impl RunningFeed {
-    /// The id of a client that has got all events before this number.
+    /// The SSE id for a client that has received all events before `next`.
     fn id(&self, next: u64) -> String {
         format!("{:016x}-{next}", self.run)
     }
 
-    /// The number of the next event of a client with this id, if it is one of this feed.
+    /// The sequence number at which a client with this SSE id resumes, if the id belongs to this
+    /// feed.
     fn position(&self, id: &str) -> Option<u64> {
         let (run, next) = id.split_once('-')?;
         (u64::from_str_radix(run, 16) == Ok(self.run)).then(|| next.parse().ok()).flatten()
     }
 }
 
-/// The events that a client of a feed has got, and those that it gets next.
+/// A client's position in a feed, and the events queued for it.
 struct FeedCursor {
     feed: Arc<RunningFeed>,
     changes: watch::Receiver<()>,
     key: Option<String>,
-    /// The number of the next event.
+    /// The sequence number of the next event.
     next: u64,
-    /// The position that the client knows.
+    /// The last position sent to the client.
     told: u64,
     ready: VecDeque<Event>,
 }
 
 impl FeedCursor {
-    /// A client that connects again goes on where it was. Others get the last event of each key, if the type keeps them.
+    /// A reconnecting client resumes where it left off. Other clients get the last event of each
+    /// key, if the event type retains it.
     fn new(feed: Arc<RunningFeed>, key: Option<String>, last_id: Option<&str>) -> Self {
         let changes = feed.changes.clone();
         let log = feed.log.lock();
@@ -152,7 +156,7 @@ impl FeedCursor {
         self.key.as_ref().is_none_or(|key| event.has_key(key))
     }
 
-    /// An id without data is no event for a browser, which remembers it.
+    /// Sends an id without data, which a browser remembers without dispatching an event.
     fn tell_position(&mut self) {
         self.told = self.next;
         self.ready.push_back(Event::default().id(self.feed.id(self.next)));

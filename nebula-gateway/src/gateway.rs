@@ -1,4 +1,4 @@
-//! The settings of a gateway: [`Gateway`].
+//! The gateway builder: [`Gateway`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,25 +26,28 @@ use crate::gzip;
 use crate::mcp::{self, McpServer};
 use crate::openapi::{self, OpenApiDocument, path};
 
-/// The largest body of a request, unless another one is set: 1 MiB.
+/// Default limit for a request body: 1 MiB.
 const MAX_BODY: usize = 1 << 20;
 
-/// Offers some services and events of a cluster over HTTP.
+/// Exposes selected services and events of a cluster over HTTP.
 ///
-/// A call is `POST /Service/method`. The body has the arguments as a JSON object with their names, or as an array. The
-/// response is the result as JSON, or a line for each item of a stream. `GET /openapi.json` describes what is exposed.
-/// Integers have their width as `format` there, such as `uint64`. If the router is nested in another one, `servers` has
-/// its path. To make a client for Python, run `openapi-python-client generate --url http://127.0.0.1:8080/openapi.json`.
+/// A call is `POST /Service/method`. The body holds the arguments, as a JSON object keyed by name
+/// or as an array. The response is the result as JSON, or one line per item for a stream.
 ///
-/// Streams and events have the headers `x-accel-buffering: no`, which switches the buffers of nginx off, and
-/// `cache-control: no-cache, no-transform`, which keeps other proxies from compressing them.
+/// `GET /openapi.json` describes the exposed API. Integers carry their width in `format`, such as
+/// `uint64`. If the router is nested in another router, `servers` holds its path. To generate a
+/// Python client, run `openapi-python-client generate --url http://127.0.0.1:8080/openapi.json`.
+///
+/// Stream and event responses carry the headers `x-accel-buffering: no`, which disables buffering
+/// in nginx, and `cache-control: no-cache, no-transform`, which keeps other proxies from
+/// compressing them.
 #[must_use = "it does nothing until its `router()` is served"]
 pub struct Gateway {
     node: Node,
     title: String,
     methods: BTreeMap<String, BTreeSet<String>>,
     events: BTreeSet<String>,
-    /// Services and their methods.
+    /// Pairs of service and method name.
     tools: BTreeSet<(String, String)>,
     caller: Option<Arc<IdentifyCaller>>,
     max_body: usize,
@@ -53,7 +56,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Creates a gateway that exposes nothing yet. Its calls are made by `node`.
+    /// Creates a gateway that makes its calls through `node` and exposes nothing yet.
     pub fn new(node: &Node) -> Self {
         Self {
             node: node.clone(),
@@ -68,8 +71,8 @@ impl Gateway {
         }
     }
 
-    /// Exposes these methods of a service, by their wire names. The service need not run yet. Methods that take a stream
-    /// cannot be called over HTTP.
+    /// Exposes methods of a service, by their wire names. The service need not be running yet.
+    /// Methods that take a stream cannot be called over HTTP.
     pub fn expose(
         mut self,
         service: impl Into<String>,
@@ -80,22 +83,26 @@ impl Gateway {
         self
     }
 
-    /// Exposes the events of this name, from all nodes, as server-sent events. `?key=lobby` restricts them to those whose
-    /// key is that text or matches that [pattern](nebula::pubsub::Pattern).
+    /// Exposes the events of this name, from all nodes, as server-sent events. `?key=lobby` filters
+    /// for events whose key equals that string or matches that [pattern](nebula::pubsub::Pattern).
     pub fn expose_events(mut self, name: impl Into<String>) -> Self {
         self.events.insert(name.into());
         self
     }
 
-    /// Offers these methods of a service to AI agents, as tools of the Model Context Protocol at `POST /mcp`. The tool for
-    /// `Users.find` is called `Users_find`, and has the doc comment and the schemas of the method.
+    /// Exposes methods of a service to AI agents, as Model Context Protocol (MCP) tools at
+    /// `POST /mcp`.
     ///
-    /// This list is apart from that of [`expose`](Self::expose): a method can be in either or in both. Without a tool there
-    /// is no route `/mcp`. [`caller`](Self::caller) and [`max_body`](Self::max_body) apply to each request, also to one
-    /// for the list of tools. A browser is refused unless its page is of one of the [`origins`](Self::origins).
+    /// The tool for `Users.find` is named `Users_find`, and carries the doc comment and the schemas
+    /// of the method.
     ///
-    /// A returned stream becomes a list. It must end within the timeout of the method, and within `max_body` bytes.
-    /// Methods that take a stream cannot be tools.
+    /// This list is independent of [`expose`](Self::expose): a method can be in either list or in
+    /// both. The `/mcp` route exists only if there is a tool. [`caller`](Self::caller) and
+    /// [`max_body`](Self::max_body) apply to every request, including requests to list the tools.
+    /// Browser requests are rejected unless they come from one of the [`origins`](Self::origins).
+    ///
+    /// A returned stream is collected into a list, and must finish within the method's timeout and
+    /// within `max_body` bytes. Methods that take a stream cannot be tools.
     ///
     /// ```
     /// # fn example(node: &nebula::Node) {
@@ -112,9 +119,12 @@ impl Gateway {
         self
     }
 
-    /// Sets the function that finds out who makes a request, such as the user of a session. The headers that it returns go
-    /// along with the call, and plugins like `Authorize` can read them. If it returns a status, that is the response, and
-    /// nothing is called. Without this function everybody may call what is exposed.
+    /// Sets the authentication hook, which identifies the caller of a request, such as the user of
+    /// a session.
+    ///
+    /// The headers that the hook returns are sent with the call, where plugins such as `Authorize`
+    /// can read them. If the hook returns a status, that status is the response and no call is
+    /// made. Without a hook, anyone may call the exposed methods.
     ///
     /// ```
     /// use axum::http::request::Parts;
@@ -145,16 +155,21 @@ impl Gateway {
         self
     }
 
-    /// Sets the largest body of a request, in bytes: 1 MiB unless set. A longer one is refused as soon as that is known.
-    /// For gzip, the limit holds before and after it is unpacked.
+    /// Sets the maximum size of a request body, in bytes. Defaults to 1 MiB.
+    ///
+    /// A larger body is rejected as soon as it is known to exceed the limit. For gzip, the limit
+    /// applies both before and after decompression.
     pub fn max_body(mut self, bytes: usize) -> Self {
         self.max_body = bytes;
         self
     }
 
-    /// Sets whether responses of 1 KiB or more are compressed with gzip if the client accepts that. It is on by default.
-    /// Turn it off if a layer around the router reads the responses, or if a proxy compresses them. Streams and events
-    /// are never compressed, and requests may be gzip either way.
+    /// Sets whether responses of 1 KiB or more are compressed with gzip if the client accepts it.
+    /// Enabled by default.
+    ///
+    /// Disable compression if a layer around the router reads the responses, or if a proxy
+    /// compresses them. Streams and events are never compressed, and gzip requests are accepted
+    /// either way.
     ///
     /// ```
     /// # fn example(node: &nebula::Node) {
@@ -166,20 +181,24 @@ impl Gateway {
         self
     }
 
-    /// Lets pages of these origins, such as `https://shop.example`, send requests and read the responses, also with
-    /// cookies (CORS). Unless it is called, browsers allow that only to pages of the same origin.
+    /// Allows cross-origin requests (CORS) from these origins, such as `https://shop.example`.
+    ///
+    /// Their pages may send requests, including with cookies, and read the responses. By default,
+    /// browsers allow this only for same-origin pages.
     pub fn origins(mut self, origins: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         self.origins.extend(origins.into_iter().map(|origin| normalized(origin.as_ref())));
         self
     }
 
-    /// Sets the title in the OpenAPI document and the name of the MCP server: the name of the node unless set.
+    /// Sets the title of the OpenAPI document and the name of the MCP server. Defaults to the node
+    /// name.
     pub fn title(mut self, title: impl Into<String>) -> Self {
         self.title = title.into();
         self
     }
 
-    /// Returns the routes, to be served as they are, nested in another router, or wrapped in layers.
+    /// Builds the router, which can be served directly, nested in another router, or wrapped in
+    /// layers.
     pub fn router(self) -> Router {
         let Self { node, title, methods, events, tools, caller, max_body, origins, compression } =
             self;
@@ -245,7 +264,7 @@ impl fmt::Debug for Gateway {
     }
 }
 
-/// An origin as browsers send it: in small letters, and without a path.
+/// Normalizes an origin to the form that browsers send: lowercase, and without a path.
 pub(crate) fn normalized(origin: &str) -> String {
     origin.trim_end_matches('/').to_ascii_lowercase()
 }
@@ -259,7 +278,7 @@ pub(crate) async fn handle(
     let origin = headers.get(ORIGIN).cloned();
     let is_allowed = |origin: &HeaderValue| origin.to_str().is_ok_and(|it| allowed.contains(it));
     let origin = origin.filter(is_allowed);
-    // The browser asks before it sends JSON.
+    // CORS preflight, which a browser sends before a JSON request.
     let is_question =
         request.method() == Method::OPTIONS && headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD);
     let wanted = headers.get(ACCESS_CONTROL_REQUEST_HEADERS).cloned();

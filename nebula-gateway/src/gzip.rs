@@ -1,6 +1,7 @@
-//! Compresses responses, and unpacks the bodies of requests (RFC 9110, sections 8.4 and 12.5.3).
+//! Compresses responses and decompresses request bodies (RFC 9110, sections 8.4 and 12.5.3).
 //!
-//! Only responses that are complete are compressed, so no item and no event waits in a compressor.
+//! Only fully buffered responses are compressed, so the compressor never delays a stream item or an
+//! event.
 
 use std::io::{self, Read as _, Write as _};
 
@@ -16,10 +17,10 @@ use flate2::write::GzEncoder;
 use nebula::Status;
 use tokio::task::spawn_blocking;
 
-/// A shorter response fits one packet as it is. In bytes.
+/// Minimum size to compress, in bytes. A shorter response already fits into one packet.
 const MIN_COMPRESSED: u64 = 1 << 10;
 
-/// Compresses the response if it is complete and long, and the client accepts that.
+/// Compresses the response if it is fully buffered and large enough, and the client accepts gzip.
 pub(crate) async fn compress(request: Request, next: Next) -> Response {
     let is_accepted = is_accepted(request.headers());
     let mut response = next.run(request).await;
@@ -31,7 +32,7 @@ pub(crate) async fn compress(request: Request, next: Next) -> Response {
         return response;
     }
     let (mut parts, body) = response.into_parts();
-    // The body is in memory, so this fails only when the runtime ends.
+    // The body is in memory, so this fails only when the runtime shuts down.
     let Ok(packed) = pack(body).await else {
         return Status::internal_error("The response cannot be compressed").into_response();
     };
@@ -50,7 +51,7 @@ async fn pack(body: Body) -> io::Result<Vec<u8>> {
     packed.await?
 }
 
-/// Whether `accept-encoding` allows gzip: by its name, or else by `*`.
+/// Whether `accept-encoding` allows gzip, either by name or, failing that, by `*`.
 fn is_accepted(headers: &HeaderMap) -> bool {
     let allows = |is_meant: fn(&str) -> bool| {
         let lists = headers.get_all(ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
@@ -67,7 +68,7 @@ fn is_gzip(name: &str) -> bool {
     name.eq_ignore_ascii_case("gzip") || name.eq_ignore_ascii_case("x-gzip")
 }
 
-/// Whether the body of a request is gzip. Other encodings are refused.
+/// Whether a request body is gzip-encoded. Other encodings are rejected.
 pub(crate) fn is_packed(headers: &HeaderMap) -> Result<bool, Status> {
     let names = headers.get_all(CONTENT_ENCODING).iter();
     let names = names.map(|name| name.to_str().unwrap_or_default());
@@ -82,7 +83,7 @@ pub(crate) fn is_packed(headers: &HeaderMap) -> Result<bool, Status> {
     }
 }
 
-/// Unpacks a body, or returns `None` as soon as it is longer than `limit` bytes.
+/// Decompresses a body, or returns `None` as soon as the output exceeds `limit` bytes.
 pub(crate) async fn unpack(packed: Vec<u8>, limit: usize) -> Result<Option<Vec<u8>>, Status> {
     let plain = spawn_blocking(move || {
         let mut plain = Vec::new();

@@ -1,4 +1,5 @@
-//! The key of an object: a header over HTTP, and an argument of a tool, since a model cannot set headers.
+//! The actor key of a keyed service: a header over HTTP, and a tool argument over MCP, since a
+//! model cannot set headers.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use nebula::{Headers, Status};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
-/// Adds the key of a client to the headers of its call. `None` is a key that is no text.
+/// Adds a client's actor key to the headers of its call. `None` stands for a key that is not a
+/// string.
 pub(crate) fn insert_key(headers: &mut Headers, key: Option<&str>) -> Result<(), Status> {
     let key = key.filter(|key| (1..=MAX_KEY_BYTES).contains(&key.len()));
     let inserted = key.and_then(|key| headers.insert(KEY_HEADER, key).ok());
@@ -21,7 +23,7 @@ fn key_schema() -> Value {
     json!({ "type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES })
 }
 
-/// The header as a parameter of OpenAPI. It is optional if the gateway may choose the key.
+/// The key header as an OpenAPI parameter, which is optional if the gateway may choose the key.
 pub(crate) fn key_parameter(may_choose_key: bool) -> Value {
     let description = match may_choose_key {
         true => "The key of the object, unless the gateway chooses it",
@@ -36,9 +38,9 @@ pub(crate) fn key_parameter(may_choose_key: bool) -> Value {
     })
 }
 
-/// Adds the key to the input schema of a tool, unless the headers of the request have one.
+/// Adds the actor key to the input schema of a tool, unless the request headers already have one.
 pub(crate) fn add_key_argument(input: &mut Value, headers: &Headers) {
-    // The schema comes from another node, and may have any form.
+    // The schema comes from another node, and may have any shape.
     let Some(input) = input.as_object_mut().filter(|_| headers.get(KEY_HEADER).is_none()) else {
         return;
     };
@@ -52,7 +54,8 @@ pub(crate) fn add_key_argument(input: &mut Value, headers: &Headers) {
     }
 }
 
-/// Moves the key from the arguments of a tool to the headers of its call, and returns the other arguments.
+/// Moves the actor key from the tool arguments to the call headers, and returns the remaining
+/// arguments.
 pub(crate) fn take_key_argument(
     arguments: Box<RawValue>,
     service: Option<&ServiceDescription>,

@@ -1,5 +1,5 @@
-//! HTTP and JSON for the services of a nebula cluster: for browsers, scripts and programs in other
-//! languages.
+//! HTTP/JSON gateway to the services of a nebula cluster, for browsers, scripts and programs in
+//! other languages.
 //!
 //! ```no_run
 //! use nebula::Node;
@@ -18,9 +18,11 @@
 //! }
 //! ```
 //!
-//! Promise: what is not exposed can neither be reached nor listed. A request that ends cancels its call. The gateway
-//! needs no types of the services, so it works with services that are deployed later. The page
-//! `nebula::guide::gateway` in the documentation of [`nebula`] has the rest.
+//! Guarantee: only exposed methods and events can be reached or listed. Aborting a request cancels
+//! its call.
+//!
+//! The gateway does not need the types of the services, so it also works with services that are
+//! deployed later. See `nebula::guide::gateway` in the documentation of [`nebula`] for details.
 
 /// Tests the code in the guide.
 #[cfg(doctest)]

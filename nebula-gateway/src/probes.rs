@@ -1,4 +1,4 @@
-//! Answers the health checks of Kubernetes, load balancers and the like.
+//! Liveness and readiness probes for Kubernetes, load balancers and similar systems.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -8,21 +8,23 @@ use nebula::{Node, ServiceHandle, ServiceState};
 
 use crate::server::ServerState;
 
-/// Routes for health checks of a node:
+/// Returns a router with the liveness and readiness probes of a node.
 ///
 /// | path | 200 if | else |
 /// |---|---|---|
-/// | `/live` | no service of the node has failed for good | 503: restart the process |
-/// | `/ready` | the node has joined, is neither drained nor shuts down, and all its services accept calls | 503: wait |
+/// | `/live` | no service of the node has failed permanently | 503: restart the process |
+/// | `/ready` | the node has joined, is neither drained nor shutting down, and all its services accept calls | 503: wait |
 ///
-/// Under [`serve`](crate::serve), `/ready` also fails as soon as the server is told to stop.
+/// Under [`serve`](crate::serve), `/ready` also fails as soon as the server begins to shut down.
 ///
-/// A service that has failed is started again by the node, and the others go on meanwhile. So it does not end the process.
+/// The node restarts a failed service while the other services keep running, so such a failure does
+/// not terminate the process.
 ///
-/// A [singleton](nebula::Service::singleton) that another node runs does not keep this node from being ready.
+/// A [singleton](nebula::Service::singleton) that runs on another node does not affect the
+/// readiness of this node.
 ///
-/// The body of a 503 has a line for each reason, with the names and states of services and without the messages of
-/// their errors. So the port may be open to the whole network of the cluster.
+/// The body of a 503 has one line per reason, with service names and states but no error messages.
+/// The port may therefore be open to the cluster's whole network.
 ///
 /// ```no_run
 /// # use nebula::Node;
@@ -65,7 +67,7 @@ async fn ready(
     answer(reasons)
 }
 
-/// Why a service takes no calls.
+/// Why a service does not accept calls.
 fn describe(service: &ServiceHandle) -> String {
     let (name, status) = (service.name(), service.status());
     match status.running {

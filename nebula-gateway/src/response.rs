@@ -18,19 +18,21 @@ use tokio::time::{sleep, timeout};
 
 use crate::server::ServerState;
 
-/// The header that says whether the method has run: `no`, `yes` or `unknown`.
+/// The header that reports whether the method ran: `no`, `yes` or `unknown`.
 const EXECUTED: &str = "nebula-executed";
 
-/// The start of the refusal of a node without the feature `json`, in all releases.
+/// Prefix of the rejection message from a node without the `json` feature. The same in all
+/// releases.
 const WITHOUT_JSON: &str = "they are JSON, and the program of this node is built without";
 
-/// The reason of a node that cannot write a number of a result, in all releases.
+/// The error message from a node that cannot serialize a number in a result. The same in all
+/// releases.
 const NOT_A_NUMBER: &str = "JSON has no form for NaN and infinite numbers";
 
-/// The reason why a request has no result.
+/// Why a request failed.
 #[derive(Debug)]
 pub(crate) enum CallFailure {
-    /// The method returned an error of its own.
+    /// The method returned an application error.
     Own(Box<RawValue>),
     /// The call failed. The status is for logs, and its [public](nebula::IntoStatus::public) part for the client.
     Failed(Status, Executed),
@@ -57,7 +59,7 @@ struct OwnError<'e> {
 impl CallFailure {
     /// The public part of the failure, as JSON.
     pub(crate) fn to_json(&self) -> String {
-        // These cannot fail: they contain texts, numbers and valid JSON only.
+        // Serialization cannot fail: these contain only strings, numbers and valid JSON.
         match self {
             Self::Own(error) => {
                 let message = serde_json::from_str(error.get());
@@ -69,7 +71,7 @@ impl CallFailure {
         .unwrap_or_default()
     }
 
-    /// Whether the method has run: `no`, `yes` or `unknown`.
+    /// Whether the method ran: `no`, `yes` or `unknown`.
     pub(crate) fn executed(&self) -> &'static str {
         match self {
             Self::Own(_) | Self::Failed(_, Executed::Yes) => "yes",
@@ -79,7 +81,7 @@ impl CallFailure {
     }
 }
 
-/// The error for logs.
+/// Formats the error for logs.
 impl fmt::Display for CallFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -89,7 +91,7 @@ impl fmt::Display for CallFailure {
     }
 }
 
-/// A status that refuses a request before anything is called.
+/// A status that rejects a request before any call is made.
 impl From<Status> for CallFailure {
     fn from(status: Status) -> Self {
         Self::Failed(status, Executed::No)
@@ -114,7 +116,7 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                 Some(Outcome::Untaken(reason)) if is_about_the_node(reason) => {
                     bad_gateway(&error.status())
                 }
-                // The arguments are wrong, and their author should know why.
+                // The arguments are invalid, and the client should learn why.
                 Some(Outcome::Untaken(reason) | Outcome::Unwritable(reason)) => {
                     Status::bad_request(reason.to_string())
                 }
@@ -126,7 +128,7 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
                 _ => bad_gateway(&error.status()),
             },
             CallError::Incompatible { .. } => bad_gateway(&error.status()),
-            // 408 would say that the client was slow.
+            // 408 would imply that the client was slow.
             CallError::Deadline(_) => with_http(error.status(), 504),
             _ => error.status(),
         };
@@ -134,13 +136,13 @@ impl From<CallError<Box<RawValue>>> for CallFailure {
     }
 }
 
-/// Whether a node has refused a call for what its program lacks, which no client can mend.
+/// Whether a node rejected a call because its build lacks a capability, which no client can fix.
 fn is_about_the_node(reason: &str) -> bool {
     reason.starts_with(WITHOUT_JSON) || reason == HeaderError::OldRelease.to_string()
 }
 
-/// The status for a failure between the gateway and a service. Its details name nodes, so they are logged under a
-/// reference.
+/// The status for a failure between the gateway and a service. The details name nodes, so they are
+/// only logged, under a reference id.
 fn bad_gateway(internal: &Status) -> Status {
     let text = "The gateway and the service do not understand each other";
     let status = Status::new("bad_gateway", 502, text);
@@ -171,19 +173,23 @@ impl IntoResponse for CallFailure {
     }
 }
 
-/// The header with which a client asks for a last line that says how the stream has ended.
+/// The header with which a client requests a final line that reports how the stream ended.
 const END: &str = "nebula-end";
-/// The longest time that the status of a response waits for the first item. If that is an error, the status says so.
+/// How long the response head waits for the first item, so that an early error can set the HTTP
+/// status.
 const FIRST_ITEM: Duration = Duration::from_secs(1);
-/// The interval at which a quiet stream sends a space. Proxies give up after 60 s.
+/// Keep-alive interval: an idle stream sends a space, because proxies time out after 60 s.
 const QUIET: Duration = Duration::from_secs(15);
-/// The time for the items before a failure to arrive before the connection is reset.
+/// Time for the items before a failure to reach the client, before the connection is reset.
 const ARRIVAL: Duration = Duration::from_millis(200);
-/// The time for which a failed response to an HTTP/1.0 client stays open if the server cannot reset the connection.
+/// How long a failed response to an HTTP/1.0 client stays open if the server cannot reset the
+/// connection.
 const STALL: Duration = Duration::from_secs(300);
 
-/// Sends each item as a line of JSON. A client that has asked for it gets one more line, which says how the stream has
-/// ended. For all others, a response whose stream fails breaks off.
+/// Sends each item as one line of JSON.
+///
+/// A client that opted in gets a final line that reports how the stream ended. For other clients, a
+/// stream failure aborts the response.
 pub(crate) async fn respond(
     mut items: Streaming<Box<RawValue>, Box<RawValue>>,
     request: &Parts,
@@ -197,18 +203,19 @@ pub(crate) async fn respond(
     let tells_end = request.headers.contains_key(END);
     let before_cut = match (request.version, request.extensions.get::<ServerState>()) {
         (Version::HTTP_10, Some(_)) => ARRIVAL,
-        // To close the connection would be a regular end. The client or its proxy gives up first.
+        // Closing the connection would look like a normal end, so stall until the client or its
+        // proxy times out.
         (Version::HTTP_10, None) => STALL,
         _ => Duration::ZERO,
     };
-    // Until the response has ended: the rest of the stream, and its next item if that is known.
+    // State until the response ends: the rest of the stream, and its next item if already received.
     let lines = stream::unfold(Some((items, first)), move |rest| async move {
         let (mut items, next) = rest?;
         let next = match next {
             Some(next) => next,
             None => match timeout(QUIET, items.next()).await {
                 Ok(next) => next,
-                // It belongs to the next line, where it has no meaning.
+                // The space becomes insignificant leading whitespace of the next line.
                 Err(_) => return Some((Ok(Bytes::from_static(b" ")), Some((items, None)))),
             },
         };
@@ -228,7 +235,7 @@ pub(crate) async fn respond(
             let end = format!(r#"{{"complete":false,"executed":"{executed}","error":{error}}}"#);
             return Some((Ok(line(&end)), None));
         }
-        // The items before are sent first.
+        // Let the preceding items be flushed first.
         yield_now().await;
         sleep(before_cut).await;
         Some((Err(io::Error::other(failure.to_string())), None))
@@ -239,14 +246,15 @@ pub(crate) async fn respond(
     Ok(unbuffered(response))
 }
 
-/// JSON on one line. Line ends within it are no part of a text, and mean nothing.
+/// Puts JSON on one line. Raw newlines cannot occur inside JSON strings, so they are insignificant.
 fn line(json: &str) -> Bytes {
     let mut line = json.replace(['\n', '\r'], " ");
     line.push('\n');
     line.into()
 }
 
-/// Tells proxies to pass each part of the response on at once: nginx by its own header, and others not to compress it.
+/// Disables proxy buffering: for nginx with its own header, and for other proxies by forbidding
+/// compression.
 pub(crate) fn unbuffered(mut response: Response) -> Response {
     let headers = response.headers_mut();
     headers.insert(HeaderName::from_static("x-accel-buffering"), HeaderValue::from_static("no"));

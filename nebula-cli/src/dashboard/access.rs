@@ -1,7 +1,7 @@
-//! Decides who may see the dashboard.
+//! Access control for the dashboard.
 //!
-//! On an address of this machine only, every user of it may. A page of another site cannot read the answers, and the
-//! check of the host keeps it from pretending to be this one (DNS rebinding). On any other address a token is needed.
+//! On a loopback address, every local user has access. Cross-origin pages cannot read the
+//! responses, and the `Host` check prevents DNS rebinding. Any other address requires a token.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use axum::response::{IntoResponse, Response};
 
 use crate::host_check::is_own_host;
 
-/// What the name of the cookie begins with that a browser gets for the token. The port follows: browsers send the cookies
-/// of one host to all its ports.
+/// Name prefix of the HTTP cookie that holds the token. The port is appended, because browsers send
+/// a host's cookies to all of its ports.
 const COOKIE_NAME: &str = "nebula_token_";
 
-/// The rules of one dashboard.
+/// The access rules of one dashboard.
 pub(super) struct AccessRules {
     address: SocketAddr,
-    /// `None` if only this machine reaches it, and none was given.
+    /// `None` if the dashboard listens on loopback and no token was given.
     token: Option<String>,
 }
 
@@ -33,7 +33,7 @@ impl AccessRules {
         Self { address, token }
     }
 
-    /// The address to open in a browser on this machine.
+    /// The URL to open in a browser on this machine.
     pub(super) fn url(&self) -> String {
         let host = match self.address.ip().is_unspecified() {
             true => format!("localhost:{}", self.address.port()),
@@ -50,14 +50,14 @@ impl AccessRules {
     }
 
     fn is_token(&self, given: &str) -> bool {
-        // It takes the same time wherever the first difference is.
+        // Constant-time comparison.
         let token = self.token.as_deref().unwrap_or_default();
         let differences = token.bytes().zip(given.bytes()).fold(0, |all, (a, b)| all | (a ^ b));
         token.len() == given.len() && differences == 0
     }
 }
 
-/// The value of a parameter in a query. Tokens are not encoded.
+/// The value of a query parameter. Tokens are not percent-encoded.
 fn parameter<'q>(query: &'q str, name: &str) -> Option<&'q str> {
     query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
@@ -77,7 +77,7 @@ pub(super) async fn check(
         if !access.is_token(token) {
             return (StatusCode::FORBIDDEN, "this token is wrong").into_response();
         }
-        // The token leaves the address bar and the history.
+        // Redirect, to remove the token from the address bar and the browser history.
         let name = access.cookie_name();
         let cookie = format!("{name}={token}; HttpOnly; SameSite=Lax; Path=/");
         return (StatusCode::SEE_OTHER, [(LOCATION, "/".to_owned()), (SET_COOKIE, cookie)])

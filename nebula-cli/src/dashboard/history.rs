@@ -1,4 +1,4 @@
-//! Adds up the figures of the last hours that each node keeps.
+//! Aggregates the metrics history that each node keeps for the last few hours.
 
 use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
@@ -13,20 +13,20 @@ use tokio::time::Instant;
 use crate::rows::others;
 use crate::survey::AT_ONCE;
 
-/// The number of steps that nodes keep.
+/// The number of time steps that a node retains.
 const KEPT: usize = 960;
 const SPAN: Duration = PastFigures::STEP.saturating_mul(KEPT as u32);
-/// All browsers share one answer for this time.
+/// How long a response is cached for all browsers.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
-/// The figures of the whole cluster, the oldest first. Only the steps since the last question are asked for again, so what
-/// a lost node has served stays in them.
+/// Cluster-wide metrics, oldest first. Only the steps since the last query are fetched again, so
+/// calls that a lost node served remain counted.
 #[derive(Default)]
 pub(super) struct ClusterFigures(Mutex<Option<CachedFigures>>);
 
 struct CachedFigures {
     steps: VecDeque<PastFigures>,
-    /// When the last step began, and when the nodes were asked.
+    /// When the last step began, and when the nodes were queried.
     last_began: Instant,
     asked: Instant,
 }
@@ -53,7 +53,7 @@ impl ClusterFigures {
 }
 
 impl CachedFigures {
-    /// So many steps have begun. `new` has the last ones, the newest first.
+    /// Advances by `begun` steps. `new` holds the latest steps, newest first.
     fn update(&mut self, begun: usize, new: Vec<PastFigures>) {
         let count = new.len().max(self.steps.len() + begun.min(KEPT));
         self.steps.resize(count, PastFigures::default());
@@ -62,7 +62,7 @@ impl CachedFigures {
     }
 }
 
-/// The figures of all nodes together, the newest first.
+/// The metrics summed over all nodes, newest first.
 async fn ask_all(node: &Node, span: Duration) -> Vec<PastFigures> {
     let ids = Vec::from_iter(others(node).iter().map(nebula::NodeInfo::id));
     let answers =

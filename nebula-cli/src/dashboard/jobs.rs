@@ -1,4 +1,5 @@
-//! Asks the runners of each queue of stored jobs, apart from the survey: their database may be slow.
+//! Queries the runners of each background job queue. Separate from the survey, because their
+//! database may be slow.
 
 use std::time::Duration;
 
@@ -11,9 +12,9 @@ use tokio::time::Instant;
 
 use crate::jobs::counts_of;
 
-/// All browsers share one answer for this time, since counting reads the whole table.
+/// How long a response is cached for all browsers, since counting scans the whole table.
 const MAX_AGE: Duration = Duration::from_secs(4);
-/// The number of failed jobs of a queue in an answer.
+/// Maximum number of failed jobs per queue in a response.
 const MAX_FAILED: u32 = 50;
 
 #[derive(Default)]

@@ -1,4 +1,4 @@
-//! Serves a page with the state of the cluster.
+//! The `dashboard` command, which serves a web page with the state of the cluster.
 
 mod access;
 mod history;
@@ -33,11 +33,11 @@ use crate::rows::{node_rows, served_rows};
 use crate::serve::bind;
 use crate::survey::follow_departures;
 
-/// The page loads nothing from elsewhere, and runs no code but its own.
+/// Content Security Policy: the page loads no external resources and runs only its own scripts.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Each with its path.
+/// Embeds scripts as pairs of URL path and source.
 macro_rules! scripts {
     ($($name:literal),*) => {
         [$((concat!("/", $name, ".js"), include_str!(concat!("page/", $name, ".js")))),*]
@@ -48,7 +48,7 @@ const SCRIPTS: &[(&str, &str)] = &scripts!(
     "overview", "parts", "problems", "route", "search", "service", "tables"
 );
 
-/// What all requests share.
+/// State shared by all requests.
 struct Dashboard {
     node: Node,
     realm: String,
@@ -108,7 +108,7 @@ async fn file(kind: &'static str, content: &'static str) -> Response {
     let headers = [
         (CONTENT_TYPE, HeaderValue::from_static(kind)),
         (CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
-        // Another release may run at the same address next.
+        // A different release may serve the same address later.
         (CACHE_CONTROL, HeaderValue::from_static("no-store")),
     ];
     (headers, content).into_response()
@@ -154,7 +154,7 @@ fn answer_of_node(answer: Result<Value, String>) -> Response {
 
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Sends the figures of all nodes each second.
+/// Streams the metrics of all nodes once per second.
 async fn nodes(
     State(dashboard): State<Arc<Dashboard>>,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
@@ -166,7 +166,7 @@ async fn nodes(
         let services = json!(served_rows(&dashboard.node));
         let nodes = node_rows(&dashboard.node, &dashboard.departures.borrow());
         let mut message = json!({ "nodes": nodes });
-        // They rarely change, and are as long as the rest.
+        // Services rarely change and are as large as the rest of the message.
         if services != known {
             message["services"] = services.clone();
         }
@@ -175,7 +175,7 @@ async fn nodes(
     Sse::new(messages).keep_alive(KeepAlive::default())
 }
 
-/// Sends events as they come.
+/// Streams events as they arrive.
 async fn events(
     State(dashboard): State<Arc<Dashboard>>,
     Path(name): Path<String>,

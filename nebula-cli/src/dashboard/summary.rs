@@ -1,4 +1,5 @@
-//! Gathers what each node has to be asked for: problems, methods, failed calls, incidents, events and locks.
+//! Collects the data that requires querying every node: problems, methods, failed calls, incidents,
+//! events and locks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +15,18 @@ use crate::events::event_rows;
 use crate::rows::{failure_rows, incident_rows, instance_rows, method_rows, object_rows};
 use crate::survey::{Attempts, Survey, reports};
 
-/// All browsers share one survey for this time.
+/// How long a survey is cached for all browsers.
 const MAX_AGE: Duration = Duration::from_secs(4);
-/// The number of incidents in an answer.
+/// Maximum number of incidents in a response.
 const MAX_INCIDENTS: usize = 500;
 
-/// The last survey.
+/// Caches the latest survey.
 #[derive(Default)]
 pub(super) struct SurveyCache(Mutex<Option<(Instant, Arc<Survey>)>>);
 
 impl SurveyCache {
     pub(super) async fn get(&self, node: &Node) -> Arc<Survey> {
-        // Others wait for the same one.
+        // Concurrent requests wait for the same survey.
         let mut last = self.0.lock().await;
         if let Some((_, survey)) = last.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE) {
             return Arc::clone(survey);
@@ -73,7 +74,7 @@ pub(super) async fn of_service(node: &Node, name: &str, survey: &Survey) -> Valu
     let mut instances = instance_rows(&reports);
     instances.retain(|instance| instance.service == name);
     let incidents = survey.incidents.iter().filter(|incident| incident.is_about(name));
-    // Without a node, the question would wait for one.
+    // Without a provider, `describe` would wait for one.
     let description = match node.cluster().instances(name).is_empty() {
         true => None,
         false => node.cluster().describe(name).await.ok(),

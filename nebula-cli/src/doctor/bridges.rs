@@ -1,4 +1,4 @@
-//! Says to which other clusters bridges lead.
+//! Reports which other clusters are reachable through bridges.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What the checks return: [`Finding`].
+//! [`Finding`], the result type of the checks.
 
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ pub(crate) struct Finding {
     pub(super) check: &'static str,
     pub(crate) is_problem: bool,
     pub(super) text: String,
-    /// Advice for the operator. `None` if all is well.
+    /// Advice for the operator. `None` if the check passed.
     pub(crate) remedy: Option<String>,
 }
 
@@ -16,7 +16,7 @@ pub(super) fn fine(check: &'static str, text: impl Into<String>) -> Finding {
     Finding { check, is_problem: false, text: text.into(), remedy: None }
 }
 
-/// A finding that is no problem: it may be intended, or pass by itself.
+/// A finding that is not a problem: the condition may be intended or transient.
 pub(super) fn notice(
     check: &'static str,
     text: impl Into<String>,

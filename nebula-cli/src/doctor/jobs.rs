@@ -1,4 +1,4 @@
-//! Asks the runners of stored jobs whether their database answers, and what has failed.
+//! Queries the background job runners for database health and failed jobs.
 
 use std::collections::BTreeSet;
 

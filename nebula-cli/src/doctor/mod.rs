@@ -1,4 +1,4 @@
-//! Looks for problems of the cluster, and says how to solve them.
+//! The `doctor` command, which diagnoses cluster problems and suggests remedies.
 
 mod bridges;
 mod finding;
@@ -24,7 +24,7 @@ use crate::output::{self, Output, count_of, cut, some_of};
 use crate::rows::{NodeRow, wait_for_figures};
 use crate::survey::{Attempts, Survey};
 
-/// The number of lines of one check. The others are counted.
+/// Maximum number of lines per check. Further findings are only counted.
 const MAX_LINES: usize = 6;
 
 pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandResult {
@@ -47,7 +47,7 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
             findings.push(problem("cluster", text, remedy_for_no_node(&target)));
         }
     }
-    // What matters is at the bottom of the screen.
+    // Print the most important findings last, at the bottom of the screen.
     findings.sort_by_key(|finding| (finding.is_problem, finding.remedy.is_some()));
     match output {
         Output::Json => output::json(&json!(findings), output)?,
@@ -60,7 +60,7 @@ pub(crate) async fn doctor(options: &ClusterOptions, output: Output) -> CommandR
     }
 }
 
-/// Runs all checks of a cluster. Causes come before what follows from them.
+/// Runs all cluster checks. Causes are listed before their symptoms.
 pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
     let checks = [
         nodes::check_answers(survey),
@@ -83,7 +83,7 @@ pub(crate) fn examine(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-/// Counts what one check has found beyond a few lines. Problems are kept first.
+/// Truncates the findings of one check and counts the rest. Problems take priority.
 fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
     if findings.len() > MAX_LINES {
         findings.sort_by_key(|finding| !finding.is_problem);
@@ -95,7 +95,7 @@ fn shorten(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings
 }
 
-/// Prints a line for each finding, and one for its remedy unless the next one has the same.
+/// Prints each finding, followed by its remedy unless the next finding has the same remedy.
 pub(crate) fn print(findings: &[Finding]) -> CommandResult {
     for (at, finding) in findings.iter().enumerate() {
         let mark = match (finding.is_problem, &finding.remedy) {
@@ -136,7 +136,7 @@ fn remedy_for_no_node(target: &TargetCluster) -> String {
     }
 }
 
-/// Sends a datagram to this machine itself.
+/// Checks that UDP works by sending a datagram over loopback.
 fn check_udp() -> Finding {
     let send = || -> std::io::Result<()> {
         let socket = UdpSocket::bind("127.0.0.1:0")?;
@@ -154,11 +154,11 @@ fn check_udp() -> Finding {
     }
 }
 
-/// The seeds of the tool itself. The cluster was found without these.
+/// Reports the CLI's own seeds that did not work, although the cluster was found without them.
 fn check_own_seeds(node: &Node) -> Option<Finding> {
     let joining = node.mesh().joining();
     let joining = joining.borrow();
-    // The nodes of this machine that do not answer are reported as nodes.
+    // Unresponsive local nodes are reported by the node checks.
     let seeds = joining.tried.iter().filter(|tried| !tried.target.ends_with(" this machine"));
     let silent: Vec<_> =
         seeds.map(|tried| format!("{}: {}", tried.target, tried.outcome)).collect();

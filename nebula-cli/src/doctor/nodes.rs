@@ -1,4 +1,4 @@
-//! Checks which nodes and services are there.
+//! Checks the availability of nodes and services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,12 +10,12 @@ use crate::output::{age, some_of};
 use crate::rows::{MemberState, NodeRow, ServiceHealth};
 use crate::survey::{Survey, reports};
 
-/// A node that nobody misses is named for this time after it was lost.
+/// How long a lost node is still mentioned if it needs no attention (see `Departure::is_missed`).
 const MENTION_TIME: Duration = Duration::from_secs(15 * 60);
-/// The share of CPU or memory at which a machine is named.
+/// CPU or memory utilization at which a machine is reported.
 const FULL_PERMILLE: u32 = 950;
 
-/// Nodes that the cluster lists, and that do not answer.
+/// Reports cluster members that do not respond.
 pub(super) fn check_answers(survey: &Survey) -> Vec<Finding> {
     let living = || survey.nodes.iter().filter(|node| node.is_living());
     let has_relay = living().any(|node| node.is_relay() && node.state != MemberState::Silent);
@@ -24,7 +24,7 @@ pub(super) fn check_answers(survey: &Survey) -> Vec<Finding> {
     for answer in &survey.answers {
         let Err(error) = &answer.report else { continue };
         match rows.get(&answer.id.to_string()) {
-            // It refuses all calls while it shuts down.
+            // A node rejects all calls while it shuts down.
             Some(node) if node.state == MemberState::Draining => {}
             Some(node) if node.is_relayed() && !has_relay => behind_nat.push(&node.name),
             Some(node) => {
@@ -65,7 +65,7 @@ pub(super) fn check_answers(survey: &Survey) -> Vec<Finding> {
     findings
 }
 
-/// Nodes that are lost, by machine, and those that are out of use.
+/// Reports lost nodes, grouped by machine, and drained nodes.
 pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     let mut missed = BTreeMap::<String, Vec<&Departure>>::new();
     for gone in survey.departures.iter().filter(|gone| gone.is_missed()) {
@@ -73,7 +73,7 @@ pub(super) fn check_departures(survey: &Survey) -> Vec<Finding> {
     }
     let living = survey.nodes.iter().filter(|node| node.is_living());
     let hosts = BTreeSet::from_iter(living.clone().map(NodeRow::host));
-    // A node that ends within its first second has not told the name of its machine.
+    // A node that exits within its first second has not announced its host name.
     let direct = living.clone().filter(|node| !node.is_relayed());
     let ips = BTreeSet::from_iter(direct.filter_map(|node| Some(node.address?.ip().to_string())));
     let has_living_nodes = |host: &String| hosts.contains(host) || ips.contains(host);
@@ -134,7 +134,7 @@ fn lost_on(host: &str, lost: &[&Departure], has_living_nodes: bool) -> Finding {
     problem("lost", text, format!("{look}. If it is gone for good: `nebula forget {names}`"))
 }
 
-/// Services that no node serves.
+/// Reports services without a provider.
 pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
     let mut by_reason = BTreeMap::<_, Vec<String>>::new();
     for row in survey.services.iter().filter(|row| row.state == ServiceHealth::NoNode) {
@@ -158,7 +158,7 @@ pub(super) fn check_services(survey: &Survey) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Machines that are full: one line for the CPU, and one for the memory.
+/// Reports saturated machines: one line for CPU and one for memory.
 pub(super) fn check_load(survey: &Survey) -> Vec<Finding> {
     let (mut cpu, mut memory) = (BTreeSet::new(), BTreeSet::new());
     for node in &survey.nodes {

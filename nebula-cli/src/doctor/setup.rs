@@ -1,4 +1,4 @@
-//! Checks that the nodes are set up to work together.
+//! Checks that the configurations of the nodes are compatible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
@@ -10,7 +10,7 @@ use crate::output::{age, some_of};
 use crate::rows::NodeRow;
 use crate::survey::{ReportResponse, Survey, reports};
 
-/// The difference of two clocks that is reported.
+/// Clock skew threshold for a finding.
 const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(2);
 
 pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
@@ -23,7 +23,7 @@ pub(super) fn check_names(survey: &Survey) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Nodes that only their own machine reaches, in a cluster of several machines.
+/// Reports nodes that are reachable only over loopback, in a cluster of several machines.
 pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
     let living = survey.nodes.iter().filter(|node| node.is_living());
     let is_local = |node: &&NodeRow| node.address.is_some_and(|addr| addr.ip().is_loopback());
@@ -37,9 +37,9 @@ pub(super) fn check_addresses(survey: &Survey) -> Vec<Finding> {
     vec![notice("addresses", text, "set the address to listen on, such as `[::]:9443`")]
 }
 
-/// Several versions are no problem: they interoperate, for example during a rolling upgrade.
+/// Mixed versions are not a problem: they interoperate, for example during a rolling upgrade.
 pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
-    // 0.1.0-beta calls itself 0.1.0, but its reports have no incidents.
+    // 0.1.0-beta reports its version as 0.1.0, but its reports have no incidents.
     let betas = survey
         .answers
         .iter()
@@ -65,10 +65,10 @@ pub(super) fn check_versions(survey: &Survey) -> Vec<Finding> {
 }
 
 pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
-    /// How far the clock is ahead of that of this machine, and how far behind.
+    /// How far the node's clock is ahead of the local clock, and how far behind.
     fn difference(answer: &ReportResponse) -> Option<(Duration, Duration)> {
         let theirs = answer.report.as_ref().ok()?.time;
-        // The node has read its clock at some time while the call took place.
+        // The node read its clock at some point during the call.
         let asked = answer.came.checked_sub(answer.took)?;
         let distance = |a: SystemTime, b: SystemTime| a.duration_since(b).unwrap_or_default();
         Some((distance(theirs, answer.came), distance(asked, theirs)))
@@ -96,7 +96,7 @@ pub(super) fn check_clocks(survey: &Survey) -> Vec<Finding> {
     vec![problem("clocks", format!("the clock of {}", some_of(&wrong, 4)), remedy)]
 }
 
-/// Traits that have one name. Many nodes may report each pair.
+/// Reports different traits with the same name. Many nodes may report the same pair.
 pub(super) fn check_contracts(survey: &Survey) -> Vec<Finding> {
     let mut pairs = BTreeMap::<_, (&str, &ContractConflict)>::new();
     for (node, report) in reports(&survey.answers) {

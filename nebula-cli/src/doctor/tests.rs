@@ -9,7 +9,8 @@ use crate::rows::{ServiceRow, VoterRow};
 use crate::survey::ReportResponse;
 use crate::survey::samples::{answer, departure, incident, seconds};
 
-/// The nodes `a` on `h1` and `b` on `h2`, of which `a` serves `Users` and has these fields in its report.
+/// A survey of nodes `a` on `h1` and `b` on `h2`. Node `a` serves `Users` and has `fields` in its
+/// report.
 fn survey(fields: Value, departures: Vec<Departure>) -> Survey {
     let mut history = ClusterHistory::default();
     (history.departures, history.witnesses) = (departures, 1);
@@ -20,7 +21,7 @@ fn survey(fields: Value, departures: Vec<Departure>) -> Survey {
     Survey::of(nodes, served, vec![answer("a", fields)], history, Vec::new())
 }
 
-/// What is not fine, each with its mark and remedy.
+/// Formats the problems and notices, each with its mark and remedy.
 fn found(survey: &Survey) -> Vec<String> {
     let show = |it: Finding| {
         let mark = if it.is_problem { '✗' } else { '!' };

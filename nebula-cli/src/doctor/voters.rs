@@ -1,4 +1,4 @@
-//! Checks the voters.
+//! Checks the Raft voters.
 
 use nebula_voter::VoterState;
 
@@ -6,11 +6,11 @@ use super::finding::{Finding, fine, notice, problem};
 use crate::output::size;
 use crate::rows::VoterRow;
 
-/// A voter needs twice the room of its file, which has a megabyte at times.
+/// A voter needs free space of twice the size of its file, which can reach a megabyte.
 const NO_ROOM: u64 = 2 << 20;
 const LITTLE_ROOM: u64 = 64 << 20;
 
-/// `locks` is what the voters have answered when they were asked for the locks.
+/// `locks` is the voters' response to a request to list the locks.
 pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) -> Vec<Finding> {
     if voters.is_empty() {
         return Vec::new();
@@ -23,7 +23,7 @@ pub(crate) fn check_voters<T>(voters: &[VoterRow], locks: &Result<T, String>) ->
             "at their first start, all voters must run, and be given the same names of voters";
         return vec![problem("voters", text, remedy)];
     }
-    // Without a majority nobody can be replaced or added, and the last finding names them all.
+    // Without a majority, no voter can be replaced or added, and the last finding lists them all.
     let lacking_majority = VoterRow::lacking_majority(voters);
     let has_own_remedy = |voter: &&VoterRow| {
         use VoterState::{LostDirectory, Missing, NoVote};

@@ -1,4 +1,4 @@
-//! Checks what the nodes say of themselves.
+//! Checks the warnings that nodes report about themselves.
 
 use std::collections::BTreeSet;
 
@@ -12,26 +12,27 @@ use crate::survey::{Survey, reports};
 pub(super) const START_A_RELAY: &str = "start a relay that all nodes reach: nodes behind NATs cannot connect to each other without one";
 const SAME_SECRET: &str = "give the node there the realm and cookie of this cluster, or stop it";
 
-/// The seconds without an occurrence after which a lasting incident has ended.
+/// Seconds without an occurrence after which an ongoing incident counts as over.
 const LASTS: u64 = 5;
-/// A warning is shown for so many seconds after it has ended.
+/// Seconds for which a warning is still shown after it is over.
 const SHOWN: u64 = 300;
 
-/// How the warnings of one kind are judged.
+/// How warnings of one kind are classified.
 struct WarningRule {
     check: &'static str,
-    /// For how many seconds after the last time it is a problem, if ever, and for how many it is shown.
+    /// Seconds after the last occurrence for which the warning is a problem, if ever, and for which
+    /// it is shown.
     problem_for: Option<u64>,
     shown_for: u64,
     remedy: &'static str,
 }
 
-/// `None` for what is no warning, or has a check of its own.
+/// `None` for incidents that are not warnings or have their own check.
 fn rule(kind: IncidentKind) -> Option<WarningRule> {
     let correct_seed = "correct or remove the seed, start the node there, or open its UDP port. Until then, a node \
                         that is restarted may not find the cluster, or may form one of its own";
     let (check, problem_for, shown_for, remedy) = match kind {
-        // A node that is refused tries again within 18 s.
+        // A rejected node retries within 18 s.
         IncidentKind::Refused => ("cookies", Some(40), SHOWN, SAME_SECRET),
         IncidentKind::NotAdmitted => (
             "refusals",
@@ -42,7 +43,7 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
         IncidentKind::NoSeed => ("seeds", Some(LASTS), LASTS, correct_seed),
         IncidentKind::SilentSeed => ("seeds", None, LASTS, correct_seed),
         IncidentKind::NoRelay => ("relays", Some(LASTS), LASTS, START_A_RELAY),
-        // Through a relay, it is noticed once a minute.
+        // Through a relay, a duplicate node key is detected once a minute.
         IncidentKind::SameKey => (
             "keys",
             Some(70),
@@ -56,7 +57,7 @@ fn rule(kind: IncidentKind) -> Option<WarningRule> {
             "serve it on more nodes, raise its `max_concurrent` or `queue`, or call it less: `nebula top` shows who \
              fails",
         ),
-        // On a busy machine, any handler may.
+        // On a busy machine, any handler may appear to block its thread.
         IncidentKind::HeldThread => (
             "handlers",
             None,
@@ -100,12 +101,12 @@ fn judge(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     let (first, last) = (incident.first_ms / 1000, incident.last_ms / 1000);
     let rule = rule(incident.kind).filter(|rule| last <= rule.shown_for)?;
     let is_excused = match incident.kind {
-        // A burst is what the limits are for.
+        // Shedding load during a burst is expected.
         IncidentKind::Overloaded => {
             let lasted = first.saturating_sub(last);
             lasted < 2 || incident.count < lasted / 4
         }
-        // That node is listed as lost or left.
+        // The seed's node is already listed as lost or left.
         IncidentKind::NoSeed => survey.departures.iter().any(|gone| {
             !gone.is_forgotten && gone.addr.is_some_and(|addr| addr.to_string() == incident.subject)
         }),
@@ -120,7 +121,7 @@ fn judge(incident: &IncidentRow, survey: &Survey) -> Option<Finding> {
     Some(Finding { is_problem, ..finding })
 }
 
-/// Nodes of 0.1.0-beta do not say when they have refused somebody.
+/// Nodes of 0.1.0-beta do not report when they rejected a peer.
 fn refusals_without_time(survey: &Survey) -> Option<Finding> {
     let reports = reports(&survey.answers);
     let old = reports.iter().filter(|(_, report)| report.incidents.is_none());

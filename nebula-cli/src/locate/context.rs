@@ -1,7 +1,7 @@
-//! Keeps realm, seeds and cookie of clusters by name.
+//! Named contexts, which store the realm, seeds and cluster secret of a cluster.
 //!
-//! Each context is a file `contexts/<name>.json` beside the cookies, which only its user may read. `contexts/current` has
-//! the name of the one in use.
+//! Each context is a file `contexts/<name>.json` next to the stored cluster secrets, readable only
+//! by its owner. `contexts/current` holds the name of the active context.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -18,7 +18,7 @@ use crate::output::{self, Output, some_of};
 
 const IN_USE: &str = "current";
 
-/// The realm, seeds and cookie of one cluster.
+/// The realm, seeds and cluster secret of one cluster.
 #[derive(Deserialize, Serialize)]
 pub(super) struct Context {
     pub(super) realm: String,
@@ -38,7 +38,7 @@ impl ContextDir {
         Ok(Self(dir.ok_or_else(nowhere)?.join("contexts")))
     }
 
-    /// The context that `nebula context use` has chosen.
+    /// The context selected with `nebula context use`.
     pub(super) fn in_use() -> Result<Option<(String, Context)>, CommandError> {
         let Ok(contexts) = Self::open() else { return Ok(None) };
         contexts.name_in_use().map(|name| contexts.read(&name).map(|it| (name, it))).transpose()
@@ -84,7 +84,7 @@ impl ContextDir {
         })
     }
 
-    /// Replaces a file as a whole.
+    /// Replaces a file atomically.
     fn write(&self, path: &Path, content: &str) -> CommandResult {
         let (mut dirs, mut options) = (fs::DirBuilder::new(), File::options());
         #[cfg(unix)]
@@ -107,7 +107,7 @@ impl ContextDir {
     }
 }
 
-/// The text of a file, without the mark that some editors begin it with.
+/// Reads a file, stripping the byte order mark that some editors add.
 fn read_text(path: &Path) -> io::Result<String> {
     let not_text = |_| io::Error::other("it is not in UTF-8: save it in that encoding");
     let text = String::from_utf8(fs::read(path)?).map_err(not_text)?;
@@ -118,7 +118,7 @@ fn failed(path: &Path, error: &io::Error) -> CommandError {
     CommandError::NotRun(format!("{}: {error}", path.display()))
 }
 
-/// Runs the command `context`.
+/// Runs the `context` command.
 pub(crate) fn run(
     command: Option<&ContextCommand>,
     options: &ClusterOptions,
@@ -158,7 +158,7 @@ fn new_context(
     cookie_file: Option<&Path>,
 ) -> Result<Context, CommandError> {
     let cookie = match cookie_file {
-        // As for nodes, a mark at the beginning is part of the cookie.
+        // A leading byte order mark is part of the cluster secret, as it is for nodes.
         Some(path) => Some(fs::read_to_string(path).map_err(|error| failed(path, &error))?),
         None => std::env::var(COOKIE).ok(),
     };
@@ -178,7 +178,7 @@ fn new_context(
     })
 }
 
-/// Never prints a cookie.
+/// Never prints a cluster secret.
 fn list(contexts: &ContextDir, output: Output) -> CommandResult {
     let (mut values, mut rows, in_use) = (Vec::new(), Vec::new(), contexts.name_in_use());
     for name in contexts.names() {

@@ -1,4 +1,4 @@
-//! Finds out which cluster is meant.
+//! Resolves which cluster a command targets.
 
 pub(crate) mod context;
 mod processes;
@@ -13,31 +13,31 @@ use crate::cli::ClusterOptions;
 use crate::error::CommandError;
 use crate::output::some_of;
 
-/// The variables with seeds and with the cookie, which all nodes read.
+/// The environment variables for the seeds and the cluster secret, which all nodes read.
 const SEEDS: &str = "MACULA_SEEDS";
 pub(crate) const COOKIE: &str = "MACULA_COOKIE";
 const DEFAULT_REALM: &str = "default";
 
-/// A cluster, and how to get into it.
+/// A cluster, and how to connect to it.
 #[derive(Clone)]
 pub(crate) struct TargetCluster {
     pub(crate) realm: String,
     pub(crate) seeds: Vec<String>,
-    /// `None` if it is in the environment or in the file of the realm.
+    /// The cluster secret. `None` if it comes from the environment or from the realm's file.
     pub(crate) cookie: Option<String>,
-    /// Whether nothing but `seeds` may be dialled: another cluster may have the same realm.
+    /// Whether only `seeds` may be dialled, because another cluster may have the same realm.
     pub(crate) only_seeds: bool,
-    /// Whether the realm is more than a guess.
+    /// Whether the realm is known rather than guessed.
     pub(crate) is_named: bool,
-    /// The name of the context that it is from.
+    /// The name of the context that supplied these settings.
     pub(crate) context: Option<String>,
     /// How long to look for nodes.
     pub(crate) wait: Duration,
 }
 
 impl TargetCluster {
-    /// The first of these counts: the context that is named, seeds, the context in use, the nodes of this user on this
-    /// machine, and the other processes that run a node here.
+    /// Resolves the target, in order of precedence: the named context, seeds, the active context,
+    /// this user's local nodes, and other local processes that run a node.
     pub(crate) fn find(options: &ClusterOptions) -> Result<Self, CommandError> {
         let plain = Self {
             realm: options.realm.clone().unwrap_or_else(|| DEFAULT_REALM.to_owned()),
@@ -53,7 +53,7 @@ impl TargetCluster {
         }
         let is_wanted = |realm: &str| options.realm.as_ref().is_none_or(|wanted| wanted == realm);
         if plain.has_seeds() {
-            // In a container, the tool has the variables of the node.
+            // In a container, the CLI shares the node's environment variables.
             let own =
                 processes::own().filter(|own| is_wanted(&own.realm) && options.seeds.is_empty());
             return Ok(plain.beside(own.as_slice()));
@@ -67,7 +67,7 @@ impl TargetCluster {
         local.retain(|realm| is_wanted(realm));
         let mut others = processes::find();
         if let Some(realm) = one_realm(local)? {
-            // A node may have its cookie from a variable that this shell lacks.
+            // A node may read its cluster secret from a variable that this shell lacks.
             let node = others.into_iter().find(|node| node.realm == realm && node.is_of_this_user);
             let cookie =
                 node.and_then(|node| node.cookie).filter(|_| env::var_os(COOKIE).is_none());
@@ -78,7 +78,7 @@ impl TargetCluster {
         Ok(plain.beside(&others))
     }
 
-    /// Options go before what the context says.
+    /// Command-line options override the context.
     fn in_context(self, name: String, context: Context) -> Self {
         let realm = if self.is_named { self.realm } else { context.realm };
         let seeds = if self.seeds.is_empty() { context.seeds } else { self.seeds };
@@ -94,10 +94,10 @@ impl TargetCluster {
         }
     }
 
-    /// The cluster of the first of these nodes.
+    /// Targets the cluster of the first of `nodes`.
     fn beside(self, nodes: &[NodeProcess]) -> Self {
         let Some(first) = nodes.first() else { return self };
-        // Another node must not learn anything about this cookie.
+        // A node with a different cluster secret must not learn anything about this secret.
         let same = nodes.iter().filter(|node| node.cookie == first.cookie);
         let seeds = BTreeSet::from_iter(same.map(|node| node.addr.to_string()));
         let (realm, cookie) = (first.realm.clone(), first.cookie.clone());
@@ -109,7 +109,7 @@ impl TargetCluster {
     }
 }
 
-/// The realm, if all of these are the same.
+/// Returns the realm, if all `realms` are equal.
 fn one_realm(realms: impl IntoIterator<Item = String>) -> Result<Option<String>, CommandError> {
     let mut realms = Vec::from_iter(BTreeSet::from_iter(realms));
     if realms.len() > 1 {

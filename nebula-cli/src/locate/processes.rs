@@ -1,7 +1,8 @@
-//! Finds the nodes on this machine that local discovery does not show: those of system services and of containers.
+//! Finds nodes on this machine that local discovery misses: nodes in system services and
+//! containers.
 //!
-//! Linux lets root and the user of a process read its variables and its open files in `/proc`. Other systems have no such
-//! folder, and only the variables of the tool itself count there.
+//! On Linux, root and the owner of a process can read its environment and open files in `/proc`.
+//! Other systems have no `/proc`, so only the CLI's own environment is used there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -12,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::{COOKIE, DEFAULT_REALM};
 
-/// The most bytes that are read of the variables of a process, and of its files.
+/// Maximum number of bytes read from the environment of a process, and from its files.
 const MAX_ENVIRONMENT: u64 = 1 << 20;
 #[cfg(unix)]
 const MAX_FILE: u64 = 8 << 10;
@@ -23,12 +24,13 @@ type EnvVars = BTreeMap<String, String>;
 pub(super) struct NodeProcess {
     pub(super) realm: String,
     pub(super) addr: SocketAddr,
-    /// `None` only for the variables of the tool itself, which finds its cookie as a node would.
+    /// The cluster secret. `None` only for the CLI's own environment, where it is resolved as a
+    /// node would.
     pub(super) cookie: Option<String>,
     pub(super) is_of_this_user: bool,
 }
 
-/// The node that the variables of this process set up.
+/// The node that the environment of this process configures.
 pub(super) fn own() -> Option<NodeProcess> {
     let text = |text: OsString| text.into_string().ok();
     let variables = std::env::vars_os().filter_map(|(name, value)| text(name).zip(text(value)));
@@ -36,7 +38,8 @@ pub(super) fn own() -> Option<NodeProcess> {
     Some(NodeProcess { realm, addr, cookie: None, is_of_this_user: true })
 }
 
-/// The nodes in the network of this process. If `MACULA_RUNTIME_DIR` is set, only those that use this directory.
+/// The nodes in the network namespace of this process. If `MACULA_RUNTIME_DIR` is set, only nodes
+/// that use that directory.
 pub(super) fn find() -> Vec<NodeProcess> {
     let only = std::env::var_os("MACULA_RUNTIME_DIR").filter(|dir| !dir.is_empty());
     let only = only.map(|dir| fs::canonicalize(&dir).unwrap_or_else(|_| dir.into()));
@@ -61,7 +64,7 @@ pub(super) fn find() -> Vec<NodeProcess> {
         }
         configured.extend(configured_node(&variables).filter(|_| only.is_none()).and_then(node));
     }
-    // Variables alone do not show that a node runs.
+    // Environment variables alone do not prove that a node is running.
     match (published.is_empty(), own()) {
         (false, _) => published,
         (true, Some(own)) => vec![own],
@@ -69,7 +72,7 @@ pub(super) fn find() -> Vec<NodeProcess> {
     }
 }
 
-/// The ids of the processes that hold a lock on a file, as each node does on the one with its address.
+/// The PIDs that hold a file lock, as each node does on its address file.
 fn lock_holders() -> BTreeSet<String> {
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
     // 1: FLOCK  ADVISORY  WRITE 4711 00:19:92 0 EOF
@@ -85,7 +88,7 @@ fn variables(process: &Path) -> Option<EnvVars> {
     Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
-/// The realm and the address that variables such as `NODE__LISTEN` give to a node.
+/// The realm and address that variables such as `NODE__LISTEN` configure.
 fn configured_node(variables: &EnvVars) -> Option<(String, SocketAddr)> {
     variables.iter().find_map(|(name, value)| {
         let prefix = name.strip_suffix("__LISTEN")?;
@@ -125,7 +128,7 @@ fn cookie_in_file(process: &Path, variables: &EnvVars, realm: &str) -> Option<St
     read_own_file(process, &dir.join(format!("{realm}.cookie")))
 }
 
-/// The real user of a process, whatever program it runs.
+/// The real user id of a process, whatever program it runs.
 fn user(process: &Path) -> Option<u32> {
     let status = fs::read_to_string(process.join("status")).ok()?;
     status
@@ -133,12 +136,13 @@ fn user(process: &Path) -> Option<u32> {
         .find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok())
 }
 
-/// Reads a file if it belongs to the user of the process: root must not be led to a file that this user may not read.
+/// Reads a file only if the user of the process owns it, so that root cannot be tricked into
+/// reading a file that this user may not read.
 #[cfg(unix)]
 fn read_own_file(process: &Path, path: &Path) -> Option<String> {
     use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 
-    // A pipe would never open.
+    // Opening a FIFO would block forever.
     let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let file = File::options().read(true).custom_flags(flags).open(path).ok()?;
     let user = user(process)?;

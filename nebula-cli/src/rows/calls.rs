@@ -1,4 +1,4 @@
-//! The calls that methods have served, and those that have failed.
+//! Rows for per-method call statistics and for failed calls.
 
 use std::collections::BTreeMap;
 
@@ -8,40 +8,40 @@ use serde::Serialize;
 use super::{NamedReport, micros, millis};
 use crate::output::cut;
 
-/// The number of methods and of causes that are shown.
+/// Maximum number of methods, and of failure causes, to show.
 const MAX_ROWS: usize = 200;
 
-/// The calls of a method in the last minute.
+/// Call statistics of a method over the last minute.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct MethodRow {
     pub(crate) service: String,
     pub(crate) method: String,
     pub(crate) per_second: f64,
     pub(crate) failed_per_second: f64,
-    /// With those that were refused.
+    /// Includes rejected calls.
     pub(crate) failed: u64,
     pub(crate) refused: u64,
     pub(crate) p99_us: u64,
 }
 
-/// The calls of a method that have failed for one cause.
+/// The failed calls of a method that share one cause.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct FailureRow {
-    /// Of the last one.
+    /// Age of the latest failure.
     pub(crate) age_ms: u64,
     pub(crate) count: u64,
     pub(crate) service: String,
-    /// With the service.
+    /// Qualified with the service name.
     pub(crate) method: String,
     pub(crate) cause: String,
-    /// The callers, and the first of them.
+    /// All calling nodes, and the first of them.
     pub(crate) nodes: Vec<String>,
     pub(crate) node: String,
-    /// The whole error of the last one.
+    /// The full error message of the latest failure.
     pub(crate) error: String,
 }
 
-/// The busiest methods of these nodes together, of one service or of all.
+/// The busiest methods, aggregated over `reports`, optionally for one service only.
 pub(crate) fn method_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<MethodRow> {
     let mut rows = BTreeMap::<(&str, &str), MethodRow>::new();
     for (_, report) in reports {
@@ -66,17 +66,17 @@ pub(crate) fn method_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Ve
     rows
 }
 
-/// The last failed calls that these nodes have made, of one service or of all, the newest first.
+/// The latest failed outgoing calls in `reports`, newest first, optionally for one service only.
 pub(crate) fn failure_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<FailureRow> {
     let mut rows = BTreeMap::<_, FailureRow>::new();
     for (node, report) in reports {
         let is_shown = |service| only.map_or(!is_internal_service(service), |only| only == service);
         for failed in report.failed_calls.iter().filter(|failed| is_shown(&failed.service)) {
             let method = format!("{}.{}", failed.service, failed.method);
-            // The method has a column of its own.
+            // The method has its own column.
             let error =
                 failed.error.strip_prefix(&format!("`{method}`: ")).unwrap_or(&failed.error);
-            // Older releases do not name the cause.
+            // Older releases do not report the cause.
             let (cause, text) = match &*failed.cause {
                 "" => ("failed".to_owned(), error.replace(char::is_numeric, "")),
                 cause => (cause.replace('_', " "), String::new()),

@@ -9,31 +9,32 @@ use serde::Serialize;
 use super::{NamedReport, millis};
 use crate::output::some_of;
 
-/// Equal incidents of several nodes within these milliseconds are one row.
+/// Window, in milliseconds, within which equal incidents from several nodes merge into one row.
 const SAME_TIME: u64 = 60_000;
-/// Seeds and relays may be silent for this time while nodes start.
+/// How long seeds and relays may be unresponsive during startup.
 const START_TIME: Duration = Duration::from_secs(5);
 
-/// An incident that one node or several have noted.
+/// An incident recorded by one or more nodes.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct IncidentRow {
     pub(crate) kind: IncidentKind,
     pub(crate) subject: String,
-    /// A whole sentence.
+    /// A complete sentence.
     pub(crate) text: String,
-    /// Who has noted it. Empty if it is about members, which all note.
+    /// The nodes that recorded the incident. Empty for membership incidents, which every node
+    /// records.
     pub(crate) nodes: Vec<String>,
-    /// The times since it began and since it last happened.
+    /// Time since the first and since the last occurrence.
     pub(crate) first_ms: u64,
     pub(crate) last_ms: u64,
-    /// How often it has happened. 1 for what lasts.
+    /// Number of occurrences. 1 for an ongoing condition.
     pub(crate) count: u64,
     pub(crate) is_warning: bool,
     #[serde(skip)]
     pub(crate) detail: String,
 }
 
-/// The incidents of these nodes and those about members, the newest first.
+/// The incidents in `reports` and the membership incidents, newest first.
 pub(crate) fn incident_rows(
     reports: &[NamedReport<'_>],
     history: &ClusterHistory,
@@ -77,7 +78,8 @@ pub(crate) fn incident_rows(
     rows
 }
 
-/// Nodes that have started since a departure know of it, and have no incident.
+/// Includes departures: a node that started after a departure knows of it, but has no incident for
+/// it.
 fn member_rows(history: &ClusterHistory) -> Vec<IncidentRow> {
     let mut rows: Vec<_> = history.incidents.iter().map(IncidentRow::of).collect();
     for gone in &history.departures {
@@ -105,7 +107,7 @@ fn is_part_of_start(incident: &Incident) -> bool {
         && incident.first.saturating_sub(incident.last) < START_TIME
 }
 
-/// Whether incidents of this kind are noted again and again while they last.
+/// Whether incidents of this kind are recorded periodically while the condition persists.
 fn lasts(kind: IncidentKind) -> bool {
     use IncidentKind::{
         MissingImport, NoRelay, NoSeed, SameKey, ServiceFailed, SilentSeed, Storage, VoterStopped,
@@ -146,14 +148,14 @@ impl IncidentRow {
         Self { first_ms: millis(*first), count: if lasts(*kind) { 1 } else { *count }, ..once }
     }
 
-    /// Whether it is about the node or service of this name, or about one of its methods.
+    /// Whether the incident concerns the node or service `name`, or a method of that service.
     pub(crate) fn is_about(&self, name: &str) -> bool {
         let is_of_method = matches!(self.kind, IncidentKind::Overloaded | IncidentKind::HeldThread);
         let service = self.subject.rsplit_once('.').filter(|_| is_of_method).map(|(name, _)| name);
         self.subject == name || service == Some(name)
     }
 
-    /// Adds an incident that has ended earlier.
+    /// Merges in an incident that ended earlier.
     fn add(&mut self, node: &str, incident: &Incident) {
         self.nodes.push(node.to_owned());
         self.first_ms = self.first_ms.max(millis(incident.first));

@@ -1,4 +1,5 @@
-//! What the commands and the dashboard show: one row for each node, service, method, cause of failure, incident and voter.
+//! View models for the commands and the dashboard: one row per node, service, method, failure
+//! cause, incident and voter.
 
 mod calls;
 mod incidents;
@@ -20,7 +21,7 @@ pub(crate) use self::services::{
     ServiceHealth, ServiceRow, instance_rows, served_rows, service_rows,
 };
 
-/// The report of a node, with its name.
+/// A node's name and report.
 pub(crate) type NamedReport<'r> = (&'r str, &'r nebula::diagnostics::NodeReport);
 
 fn millis(time: std::time::Duration) -> u64 {
@@ -31,13 +32,13 @@ fn micros(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// A voter, or a node that would be one.
+/// A Raft voter, or a prospective one.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct VoterRow {
     pub(crate) name: String,
     #[serde(serialize_with = "as_text")]
     pub(crate) state: VoterState,
-    /// In entries of the log.
+    /// Replication lag, in log entries.
     pub(crate) behind: Option<u64>,
     pub(crate) file_bytes: Option<u64>,
     pub(crate) free_bytes: Option<u64>,
@@ -48,7 +49,7 @@ fn as_text<S: Serializer>(state: &VoterState, to: S) -> Result<S::Ok, S::Error> 
     to.collect_str(state)
 }
 
-/// Asks the voters how they are. Empty if none runs.
+/// Queries the status of the voters. Empty if no voter is running.
 pub(crate) async fn voter_rows(node: &Node) -> Vec<VoterRow> {
     let voters = Voters::of(node).status().await.into_iter();
     let rows = voters.map(|voter| VoterRow {
@@ -68,7 +69,7 @@ impl VoterRow {
         Self { name, state, behind: None, file_bytes: None, free_bytes: None, problem: None }
     }
 
-    /// Why the voters cannot decide, if too few of them vote.
+    /// Explains why the voters have no majority, if too few are voting.
     pub(crate) fn lacking_majority(voters: &[Self]) -> Option<String> {
         let members = voters.iter().filter(|voter| voter.state.has_vote());
         let (count, voting) =
@@ -81,7 +82,7 @@ impl VoterRow {
         })
     }
 
-    /// What it does, or why it does not vote.
+    /// Describes the voter's state, or why it is not voting.
     pub(crate) fn sentence(&self) -> String {
         let name = &self.name;
         match (self.state, &self.problem) {

@@ -1,4 +1,4 @@
-//! The nodes of the cluster, and those that are gone.
+//! Rows for live and departed nodes.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,10 +12,10 @@ use tokio::time::{sleep, timeout};
 use super::micros;
 use crate::output::{age, latency, natural_order};
 
-/// The time in which the figures of all nodes have come.
+/// How long to wait for the metrics of all nodes.
 const FIGURES_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// A node with its latest figures. Those that have not come are `None`.
+/// A node with its latest metrics, which are `None` until they arrive.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct NodeRow {
     pub(crate) name: String,
@@ -23,32 +23,32 @@ pub(crate) struct NodeRow {
     pub(crate) state: MemberState,
     pub(crate) tags: Vec<String>,
     pub(crate) services: Vec<String>,
-    /// Behind a NAT, the one in its own network.
+    /// For a node behind a NAT, its private address.
     pub(crate) address: Option<SocketAddr>,
     pub(crate) machine: Option<String>,
     pub(crate) reach: NodeAccess,
     pub(crate) roles: Vec<ClusterRole>,
-    /// The time since it was lost or has left.
+    /// Time since the node was lost or left.
     pub(crate) gone_seconds: Option<u64>,
     #[serde(flatten)]
     pub(crate) figures: Option<NodeFigures>,
 }
 
-/// The states of a node, the worst first.
+/// The state of a node, ordered worst first.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum MemberState {
     Lost,
     Silent,
-    /// It shuts down.
+    /// Shutting down.
     Draining,
-    /// An operator has taken it out of use.
+    /// Taken out of service by an operator.
     Drained,
     Up,
     Left,
 }
 
-/// How others first reach a node.
+/// How other nodes initially reach a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum NodeAccess {
@@ -56,7 +56,7 @@ pub(crate) enum NodeAccess {
     Relayed,
 }
 
-/// What a node does for the cluster itself.
+/// An infrastructure role of a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ClusterRole {
@@ -64,13 +64,13 @@ pub(crate) enum ClusterRole {
     Voter,
 }
 
-/// The figures that a node sends each second.
+/// The metrics that a node sends every second.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct NodeFigures {
     pub(crate) cpu_permille: u16,
     pub(crate) memory_permille: u32,
     pub(crate) process_memory: u64,
-    /// The calls of other nodes that run or wait there.
+    /// Calls from other nodes that are running or queued on this node.
     pub(crate) running: u32,
     pub(crate) queued: u32,
     pub(crate) calls_per_second: u32,
@@ -81,12 +81,12 @@ pub(crate) struct NodeFigures {
     pub(crate) version: String,
 }
 
-/// All living nodes but this one, by name.
+/// All live nodes except this one, sorted by name.
 pub(crate) fn others(node: &Node) -> Vec<NodeInfo> {
     node.nodes().iter().filter(|other| !other.is_self()).collect()
 }
 
-/// Waits until the figures of all nodes have come, or for a moment.
+/// Waits briefly for the metrics of all nodes.
 pub(crate) async fn wait_for_figures(node: &Node) {
     let have_figures = async {
         let is_missing = |other: &NodeInfo| other.connected() && other.runtime().is_none();
@@ -94,11 +94,11 @@ pub(crate) async fn wait_for_figures(node: &Node) {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    // Without them, the other columns are still worth reading.
+    // The other columns are useful even without metrics.
     let _ = timeout(FIGURES_TIMEOUT, have_figures).await;
 }
 
-/// The living nodes and those that are gone, by name.
+/// Live and departed nodes, sorted by name.
 pub(crate) fn node_rows(node: &Node, departures: &[Departure]) -> Vec<NodeRow> {
     let living = node.nodes();
     let gone = departures.iter().filter(|gone| living.by_name(&gone.name).is_none());
@@ -110,7 +110,7 @@ pub(crate) fn node_rows(node: &Node, departures: &[Departure]) -> Vec<NodeRow> {
 
 impl NodeRow {
     fn living(node: &NodeInfo) -> Self {
-        // Those of a silent node are old.
+        // The metrics of an unresponsive node are stale.
         let figures = node.runtime().filter(|_| node.connected()).map(|runtime| NodeFigures {
             cpu_permille: runtime.cpu_permille,
             memory_permille: runtime.memory_permille().unwrap_or_default(),
@@ -150,7 +150,7 @@ impl NodeRow {
         Self {
             name: node.name.clone(),
             id: node.id.to_string(),
-            // Nobody waits for one that is forgotten.
+            // A forgotten node is not expected back.
             state: if node.has_left || node.is_forgotten {
                 MemberState::Left
             } else {
@@ -179,7 +179,7 @@ impl NodeRow {
         self.reach == NodeAccess::Relayed
     }
 
-    /// The text in the column with this heading; `-` if it is not known.
+    /// The cell for the column `heading`, or `-` if unknown.
     pub(crate) fn cell(&self, heading: &str) -> String {
         let figure = self.figure(heading);
         let text = match heading {
@@ -198,12 +198,12 @@ impl NodeRow {
         text.unwrap_or_else(|| "-".to_owned())
     }
 
-    /// The number in the column with this heading, if it has numbers and this one is known.
+    /// The value for the column `heading`, if the column is numeric and the value is known.
     pub(crate) fn figure(&self, heading: &str) -> Option<u64> {
         let figures = self.figures.as_ref()?;
         Some(match heading {
             "CPU" => figures.cpu_permille.into(),
-            // Only Linux tells it.
+            // Only reported on Linux.
             "MEMORY" => Some(figures.process_memory).filter(|bytes| *bytes > 0)?,
             "CALLS/S" => figures.calls_per_second.into(),
             "FAILED/S" => figures.failed_per_second.into(),
@@ -238,7 +238,7 @@ impl NodeRow {
         }
     }
 
-    /// What tells its machine from others: the name, or else the IP address.
+    /// Identifies the node's machine: by host name, falling back to the IP address.
     pub(crate) fn host(&self) -> String {
         match (&self.machine, self.address) {
             (Some(machine), Some(address)) => format!("{machine} ({})", address.ip()),
@@ -265,7 +265,7 @@ impl fmt::Display for MemberState {
 
 #[cfg(test)]
 impl NodeRow {
-    /// A node that is up, on a machine whose name is a number.
+    /// A sample node that is up, on a numbered machine.
     pub(crate) fn sample(name: &str, machine: u8) -> Self {
         Self {
             name: name.to_owned(),

@@ -1,11 +1,11 @@
-//! The objects of keyed services.
+//! Rows for the actors of keyed services.
 
 use nebula::keyed::ObjectReport;
 use serde::Serialize;
 
 use super::{NamedReport, millis};
 
-/// The number of objects that are shown.
+/// Maximum number of actors to show.
 const MAX_ROWS: usize = 50;
 
 #[derive(Clone, Debug, Serialize)]
@@ -13,9 +13,9 @@ pub(crate) struct ObjectRow {
     pub(crate) service: String,
     pub(crate) key: String,
     pub(crate) node: String,
-    /// In the last 10 to 20 seconds.
+    /// Call rate over the last 10 to 20 seconds.
     pub(crate) per_second: f64,
-    /// The calls that run or wait.
+    /// Number of running or queued calls.
     pub(crate) load: u32,
     pub(crate) idle_ms: u64,
 }
@@ -33,7 +33,7 @@ impl ObjectRow {
     }
 }
 
-/// The busiest objects of these nodes, of one service or of all.
+/// The busiest actors in `reports`, optionally for one service only.
 pub(crate) fn object_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Vec<ObjectRow> {
     let mut rows = Vec::new();
     for (node, report) in reports {
@@ -46,7 +46,7 @@ pub(crate) fn object_rows(reports: &[NamedReport<'_>], only: Option<&str>) -> Ve
     rows
 }
 
-/// Keeps so many, the busiest first.
+/// Sorts busiest first and keeps at most `most` rows.
 pub(crate) fn sort_objects(rows: &mut Vec<ObjectRow>, most: usize) {
     rows.sort_by(|a, b| b.per_second.total_cmp(&a.per_second).then(a.idle_ms.cmp(&b.idle_ms)));
     rows.truncate(most);

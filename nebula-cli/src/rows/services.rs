@@ -1,4 +1,4 @@
-//! The services of the cluster, also those that no node serves now.
+//! Rows for the services of the cluster, including services without a provider.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use serde::Serialize;
 use super::NamedReport;
 use crate::output::{age, natural_order, some_of};
 
-/// A call that has failed, or an overload, counts for this time.
+/// How long a failed call, or an overload, affects the health of a service.
 const RECENT: Duration = Duration::from_secs(30);
 const JUST_NOW: Duration = Duration::from_secs(5);
-/// A service may be without a node for this time while it starts or moves.
+/// How long a service may lack a provider while it starts or moves.
 const MOVE_TIME: Duration = Duration::from_secs(10);
-/// A service fails if this share of its calls does.
+/// The error rate at which a service counts as failing.
 const FAILING_SHARE: f64 = 0.01;
 
-/// A service in one version, with the nodes that serve it.
+/// One version of a service, with its providers.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ServiceRow {
     pub(crate) service: String,
@@ -26,20 +26,20 @@ pub(crate) struct ServiceRow {
     pub(crate) methods: Vec<String>,
     pub(crate) nodes: Vec<String>,
     pub(crate) state: ServiceHealth,
-    /// What is wrong with it.
+    /// What is wrong with the service.
     pub(crate) problem: Option<String>,
-    /// Of all versions, in the last minute.
+    /// Across all versions, over the last minute.
     pub(crate) calls_per_second: f64,
     pub(crate) failed_per_second: f64,
-    /// Whether it has no node, and nobody has meant that.
+    /// Whether the service unexpectedly has no provider.
     #[serde(skip)]
     pub(crate) is_missed: bool,
-    /// Whether only nodes that have left in order have served it, and nobody calls it.
+    /// Whether all providers left gracefully and the service has no callers.
     #[serde(skip)]
     pub(crate) is_retired: bool,
 }
 
-/// The states of a service, the worst first.
+/// The health of a service, ordered worst first.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ServiceHealth {
@@ -63,7 +63,7 @@ pub(crate) struct InstanceRow {
     pub(crate) queued: u32,
     pub(crate) max_concurrent: u32,
     pub(crate) queue: u32,
-    /// How many objects it has and may have, if it is keyed.
+    /// The current and maximum number of actors, if the service is keyed.
     pub(crate) objects: Option<(u64, u64)>,
 }
 
@@ -89,7 +89,7 @@ fn instances<'r>(
     reports.iter().flat_map(|(node, report)| report.services.iter().map(|one| (*node, one)))
 }
 
-/// The services that nodes serve now, as the directory has them.
+/// The services that currently have a provider, according to the directory.
 pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
     let mut services = BTreeMap::<_, ServiceRow>::new();
     for name in node.cluster().services().into_iter().filter(|name| !is_internal_service(name)) {
@@ -109,19 +109,20 @@ pub(crate) fn served_rows(node: &Node) -> Vec<ServiceRow> {
     services.into_values().collect()
 }
 
-/// What the reports and departures say of one service.
+/// The data about one service from reports and departures.
 #[derive(Default)]
 struct ServiceFacts<'r> {
     calls: f64,
     failed: f64,
     overloaded: Vec<String>,
-    /// The nodes whose calls have found no node.
+    /// The nodes whose calls found no provider.
     callers: Vec<String>,
     instances: Vec<(&'r str, &'r ServiceReport)>,
     gone: Vec<&'r Departure>,
 }
 
-/// Adds how the services are, and those that have no node. Those with problems come first.
+/// Adds health to `rows`, and appends services without a provider. Services with problems sort
+/// first.
 pub(crate) fn service_rows(
     mut rows: Vec<ServiceRow>,
     reports: &[NamedReport<'_>],
@@ -190,7 +191,8 @@ fn gather<'r>(
     all
 }
 
-/// The row of a service that the directory does not have. `None` if that is only late, or nobody knows of the service.
+/// The row of a service that is missing from the directory. `None` if the directory only lags, or
+/// if the service is unknown.
 fn without_node(name: &str, known: &ServiceFacts<'_>) -> Option<ServiceRow> {
     if known.instances.iter().any(|(_, instance)| instance.takes_calls) {
         return None;

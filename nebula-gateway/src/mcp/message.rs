@@ -1,4 +1,4 @@
-//! Reads a message of JSON-RPC 2.0, and checks it against the version of MCP that it names.
+//! Parses a JSON-RPC 2.0 message and validates it against the MCP version that it declares.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 
 use crate::response::json_response;
 
-/// The version in which each request stands alone.
+/// The stateless protocol version, in which each request is self-contained.
 const VERSION: &str = "2026-07-28";
-/// The versions in which a client begins with `initialize`, the newest first.
+/// The protocol versions with an `initialize` handshake, newest first.
 pub(super) const HANDSHAKE_VERSIONS: [&str; 3] = ["2025-11-25", "2025-06-18", "2025-03-26"];
 
 const META_VERSION: &str = "io.modelcontextprotocol/protocolVersion";
@@ -27,21 +27,21 @@ const INVALID_PARAMS: i32 = -32602;
 const HEADER_MISMATCH: i32 = -32020;
 const UNSUPPORTED_VERSION: i32 = -32022;
 
-/// All versions that the gateway speaks, the newest first.
+/// All supported protocol versions, newest first.
 pub(super) fn versions() -> Vec<&'static str> {
     [VERSION].into_iter().chain(HANDSHAKE_VERSIONS).collect()
 }
 
-/// The two kinds of versions of the protocol.
+/// The two families of protocol versions.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Era {
     /// A client begins with `initialize`.
     Handshake,
-    /// Each request names its version.
+    /// Each request declares its version.
     Stateless,
 }
 
-/// The fields of an object, as they were written.
+/// The fields of a JSON object, as raw JSON.
 #[derive(Default)]
 pub(super) struct Fields<'j>(BTreeMap<String, &'j RawValue>);
 
@@ -59,7 +59,8 @@ impl<'j> Fields<'j> {
         serde_json::from_str(self.get(name)?.get()).ok()
     }
 
-    /// The fields of a field, which has none if it is missing. `None` if it is no object.
+    /// The fields of a nested object: empty if it is missing, and `None` if the value is not an
+    /// object.
     fn object(&self, name: &str) -> Option<Self> {
         self.get(name).map_or_else(|| Some(Self::default()), Self::of)
     }
@@ -67,7 +68,7 @@ impl<'j> Fields<'j> {
 
 /// A request or a notification.
 pub(super) struct Message<'j> {
-    /// A text or an integer. A notification has none.
+    /// A string or an integer. `None` for a notification.
     pub(super) id: Option<&'j RawValue>,
     pub(super) method: String,
     pub(super) params: Fields<'j>,
@@ -96,7 +97,7 @@ impl<'j> Message<'j> {
         Ok(Self { id, method, params, meta })
     }
 
-    /// Checks the version of a request, and what that version demands of it.
+    /// Validates the protocol version of a request, and the requirements of that version.
     pub(super) fn era(&self, headers: &HeaderMap) -> Result<Era, RpcError> {
         const VERSION_HEADER: &str = "mcp-protocol-version";
         let stated = self.meta.text(META_VERSION);
@@ -122,7 +123,7 @@ impl<'j> Message<'j> {
         }
         check_header(headers, "mcp-method", Some(&self.method))?;
         if self.method == "tools/call" {
-            // Clients use Base64 here only for characters that the name of no tool has.
+            // Clients use Base64 here only for characters that no tool name contains.
             check_header(headers, "mcp-name", self.params.text("name").as_deref())?;
         }
         Ok(Era::Stateless)
@@ -137,7 +138,8 @@ impl<'j> Message<'j> {
     }
 }
 
-/// Demands that a header repeats a part of the body, since a proxy may have decided by the header.
+/// Requires a header to match its counterpart in the body, since a proxy may have acted on the
+/// header.
 fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Result<(), RpcError> {
     let values = headers.get_all(name).into_iter().map(|value| value.as_bytes());
     match values.eq(in_body.map(str::as_bytes)) {
@@ -149,7 +151,7 @@ fn check_header(headers: &HeaderMap, name: &str, in_body: Option<&str>) -> Resul
     }
 }
 
-/// An error of the protocol. The failure of a tool is a result instead.
+/// A protocol error. A tool failure is reported as a result instead.
 #[derive(Debug, Serialize)]
 pub(super) struct RpcError {
     #[serde(skip)]
@@ -170,12 +172,12 @@ impl RpcError {
     }
 
     pub(super) fn unknown_method(era: Era) -> Self {
-        // After a handshake, 404 would say that the session has ended.
+        // After a handshake, 404 would mean that the session has ended.
         let http = if era == Era::Stateless { 404 } else { 200 };
         Self::new(http, METHOD_NOT_FOUND, "The gateway has no such method: it offers only tools")
     }
 
-    /// The response to the request with this id, if that could be read.
+    /// The error response for request `id`, which is `None` if it could not be parsed.
     pub(super) fn response(&self, id: Option<&RawValue>) -> Response {
         let id = id.map_or_else(String::new, |id| format!(r#""id":{id},"#));
         json_response(self.http, format!(r#"{{"jsonrpc":"2.0",{id}"error":{}}}"#, json!(self)))

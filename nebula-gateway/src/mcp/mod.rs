@@ -1,7 +1,7 @@
-//! Offers methods as tools of the Model Context Protocol (MCP), over its transport Streamable HTTP.
+//! Exposes methods as Model Context Protocol (MCP) tools, over the Streamable HTTP transport.
 //!
-//! Each request gets one JSON response, and nothing is kept between requests. So any gateway behind
-//! a load balancer can answer, also for the versions of the protocol that begin with `initialize`.
+//! The server is stateless, and each request gets one JSON response. Any gateway behind a load
+//! balancer can therefore respond, even for protocol versions that begin with `initialize`.
 
 mod message;
 mod tool;
@@ -26,7 +26,7 @@ use crate::response::{CallFailure, json_response};
 
 /// The tools of a gateway.
 pub(crate) struct McpServer {
-    /// Its name and version.
+    /// The server's name and version.
     info: Value,
     tools: BTreeMap<String, ExposedMethod>,
     reader: RequestReader,
@@ -36,10 +36,10 @@ pub(crate) struct McpServer {
 /// The result of a request.
 #[derive(Serialize)]
 struct RpcResult {
-    /// An object.
+    /// A JSON object.
     #[serde(flatten)]
     fields: Value,
-    /// It stays text, so that numbers keep their digits.
+    /// Kept as raw JSON, so that numbers keep their full precision.
     #[serde(rename = "structuredContent", skip_serializing_if = "Option::is_none")]
     structured: Option<Box<RawValue>>,
 }
@@ -60,7 +60,7 @@ pub(crate) async fn handle(
         Ok(message) => message,
         Err(error) => return Ok(error.response(None)),
     };
-    // A notification has no answer, and none means anything without a session.
+    // Notifications get no response, and have no meaning without a session.
     let Some(id) = message.id else { return Ok(StatusCode::ACCEPTED.into_response()) };
     Ok(match server.answer(&message, request).await {
         Ok(result) => {
@@ -85,8 +85,8 @@ impl McpServer {
         Self { info, tools, reader, origins }
     }
 
-    /// Refuses pages of other origins than the listed ones. That the origin equals the host proves
-    /// nothing: a site can give its own name the address of the gateway (DNS rebinding).
+    /// Rejects requests from unlisted origins. An origin equal to the host proves nothing, because
+    /// a site can resolve its own name to the gateway's address (DNS rebinding).
     fn check_origin(&self, headers: &HeaderMap) -> Result<(), Status> {
         let is_listed =
             |origin: &HeaderValue| origin.to_str().is_ok_and(|it| self.origins.contains(it));
@@ -140,7 +140,7 @@ impl McpServer {
         if message.params.get("cursor").is_some() {
             return Err(RpcError::invalid_params("The list of tools has one page, and no cursor"));
         }
-        // Each service that does not run takes its time, so all are asked at once.
+        // Query all services concurrently, since each one that is not running adds a delay.
         let services: BTreeMap<_, _> =
             self.tools.values().map(|tool| (&*tool.service, &tool.descriptions)).collect();
         let asked = services.into_iter().map(|(service, descriptions)| async move {
@@ -176,7 +176,7 @@ impl McpServer {
         let (text, structured) =
             match tool::call(tool, arguments, &mut request, self.reader.max_body).await {
                 Ok(result) => (result.get().to_owned(), Some(result)),
-                // The model reads this, and can mend its arguments or try again.
+                // The model reads this error, and can fix its arguments or retry.
                 Err(failure) => {
                     let (executed, error) = (failure.executed(), failure.to_json());
                     (format!(r#"{{"executed":"{executed}","error":{error}}}"#), None)
@@ -188,7 +188,8 @@ impl McpServer {
     }
 }
 
-/// Says for how long the client may keep a result. Other clients may not be allowed to see it.
+/// Sets how long the client may cache a result. The scope is private, since other clients may not
+/// be allowed to see it.
 fn cached(mut result: Value, is_lasting: bool) -> Value {
     result["ttlMs"] = if is_lasting { MAX_AGE.as_secs() * 1000 } else { 0 }.into();
     result["cacheScope"] = "private".into();

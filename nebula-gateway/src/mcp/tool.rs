@@ -1,4 +1,4 @@
-//! A method as a tool: its name, its definition and its result.
+//! Maps a method to an MCP tool: name, definition and result.
 
 use nebula::nodes::{MethodDescription, ServiceDescription};
 use nebula::{Executed, Status, Streaming};
@@ -11,11 +11,11 @@ use crate::keyed::{add_key_argument, take_key_argument};
 use crate::openapi::{arguments_schema, result_schema};
 use crate::response::CallFailure;
 
-/// The longest name of a tool. MCP allows longer ones and dots, but the APIs of many models do not.
+/// Maximum length of a tool name. MCP allows longer names and dots, but many model APIs do not.
 const MAX_NAME: usize = 64;
 
-/// The names of the tools for these services and methods. A name that is too long, or would be
-/// that of two tools, ends with a hash.
+/// The tool names for these methods. A name that is too long, or that collides with another, gets a
+/// hash suffix.
 pub(super) fn names(methods: &[(&str, &str)]) -> Vec<String> {
     let allowed = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
     let plain = |(service, method): &(&str, &str)| -> String {
@@ -34,7 +34,7 @@ pub(super) fn names(methods: &[(&str, &str)]) -> Vec<String> {
     plain.iter().zip(methods).map(unique).collect()
 }
 
-/// The entry in the list of tools. Without a description, the tool takes any arguments.
+/// The entry in the tool list. Without a method description, the tool accepts any arguments.
 pub(super) fn definition(
     name: &str,
     tool: &ExposedMethod,
@@ -50,7 +50,7 @@ pub(super) fn definition(
             "inputSchema": { "type": "object" },
         });
     };
-    // Before 2026, a result had to be an object. References begin at the root of the schema.
+    // Before 2026, a result had to be an object. References are relative to the schema root.
     let mut result = result_schema(service, method);
     let definitions = result.as_object_mut().and_then(|schema| schema.remove("$defs"));
     if method.returns_stream {
@@ -75,7 +75,7 @@ pub(super) fn definition(
     })
 }
 
-/// Calls a tool, and returns `{"result": ..}`. The items of a stream may have `max_bytes` in all.
+/// Calls a tool, and returns `{"result": ..}`. The items of a stream may total at most `max_bytes`.
 pub(super) async fn call(
     tool: &ExposedMethod,
     arguments: Box<RawValue>,
@@ -98,7 +98,7 @@ pub(super) async fn call(
         .map_err(|_| CallFailure::Failed(Status::internal_error(""), Executed::Yes))
 }
 
-/// The items as a JSON array.
+/// Collects the items into a JSON array.
 async fn collect(
     mut items: Streaming<Box<RawValue>, Box<RawValue>>,
     max_bytes: usize,
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(all[..2], ["Users_find", "shop_Users_look-up"]);
         assert_eq!(BTreeSet::from_iter(&all).len(), methods.len());
         assert!(all.iter().all(|name| name.is_ascii() && name.len() <= MAX_NAME), "{all:?}");
-        // A name that one of them had alone does not lead to the other.
+        // After a collision, the plain name must not resolve to the other method.
         assert_eq!(names(&methods[2..3]), ["a_b_c"]);
         assert!(!all.iter().any(|name| name == "a_b_c"), "{all:?}");
     }

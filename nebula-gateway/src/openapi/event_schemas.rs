@@ -1,4 +1,4 @@
-//! The last known schemas of the exposed events.
+//! Cache of the schemas of exposed events.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tokio::time::{Instant, timeout};
 
 use crate::descriptions::{DESCRIBE_TIMEOUT, SCHEMAS_TIMEOUT};
 
-/// A schema is asked for again after this time, since the publishers may have been replaced.
+/// A schema is refreshed after this time, since the publishers may have been replaced.
 const MAX_AGE: Duration = Duration::from_secs(30);
-/// The pause after a type that no node knows.
+/// Retry delay for an event type that no node knows.
 const PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct EventSchemas {
     node: Node,
-    /// Each with the time from which on it is asked for again.
+    /// Each schema, with the time at which it is due for a refresh.
     known: Mutex<BTreeMap<String, (Option<Value>, Instant)>>,
 }
 

@@ -1,4 +1,4 @@
-//! The OpenAPI document of what is exposed.
+//! The OpenAPI document of the exposed methods and events.
 
 mod event_schemas;
 mod operation;
@@ -21,14 +21,14 @@ use crate::descriptions::DescriptionCache;
 use crate::keyed::key_parameter;
 use crate::response::json_response;
 
-/// What is exposed, and what the cluster says about it.
+/// The exposed methods and events, and their descriptions from the cluster.
 pub(crate) struct OpenApiDocument {
     title: String,
     methods: BTreeMap<String, BTreeSet<String>>,
     events: BTreeSet<String>,
     descriptions: Arc<DescriptionCache>,
     event_schemas: EventSchemas,
-    /// The gateway has a `caller`, which may return the key of an object.
+    /// Whether the gateway has a `caller` hook, which may return an actor key.
     may_choose_key: bool,
 }
 
@@ -70,7 +70,8 @@ impl OpenApiDocument {
         }
     }
 
-    /// `services` and `events` are what is known of those that are exposed, in their order.
+    /// `services` and `events` hold the known descriptions of the exposed services and events, in
+    /// the same order.
     fn write(
         &self,
         base: &str,
@@ -85,7 +86,7 @@ impl OpenApiDocument {
             tags.push(json!({ "name": name, "description": docs }));
             let mut own = operations(name, methods, service.as_deref(), self.may_choose_key);
             if let Some(service) = service {
-                // Types that only other methods have stay unknown.
+                // Types used only by unexposed methods are not disclosed.
                 own = definitions.add(service.definitions.standalone(&own));
             }
             paths.extend(own.as_object_mut().map(std::mem::take).unwrap_or_default());
@@ -110,7 +111,7 @@ impl OpenApiDocument {
     }
 }
 
-/// The paths of those exposed methods of a service that HTTP can call.
+/// The path items of a service's exposed methods that are callable over HTTP.
 fn operations(
     name: &str,
     exposed: &BTreeSet<String>,
@@ -132,7 +133,8 @@ fn operations(
     paths.into()
 }
 
-/// Moves the response with the own error of a method into the components, so that generators name it well.
+/// Moves the response for a method's application error into `components`, so that client generators
+/// name it well.
 fn name_own_error(path_item: &mut Value, schemas: &mut Map<String, Value>) {
     let id = path_item["post"]["operationId"].as_str().unwrap_or_default();
     let words =
@@ -169,17 +171,17 @@ fn refer_to_components(value: &mut Value) {
     }
 }
 
-/// The path of a method or of events. Braces, which mean something in routes, are encoded.
+/// The path of a method or an event stream. Braces, which are route syntax, are percent-encoded.
 pub(crate) fn path(group: &str, name: &str) -> String {
     format!("/{}/{}", encode(group), encode(name))
 }
 
-/// Encodes a name as a segment of a path.
+/// Percent-encodes a name as a path segment.
 fn encode(name: &str) -> String {
     let mut encoded = String::new();
     for byte in name.bytes() {
         match byte {
-            // A segment of a route cannot begin with it.
+            // A route segment cannot begin with a colon.
             b':' if encoded.is_empty() => encoded.push_str("%3A"),
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b':' | b'@' => {
                 encoded.push(byte.into());

@@ -1,4 +1,4 @@
-//! The operations of the document: calls of methods, and streams of events.
+//! OpenAPI operations: method calls and event streams.
 
 use std::collections::BTreeMap;
 
@@ -7,11 +7,11 @@ use serde_json::{Map, Value, json};
 
 use super::rust_types::{is_optional, schema_of, value_type};
 
-/// How references to definitions begin: in the descriptions of services, and in the document.
+/// `$ref` prefixes: in service descriptions, and in the OpenAPI document.
 pub(super) const DEFINITIONS: &str = "#/$defs/";
 pub(super) const COMPONENTS: &str = "#/components/schemas/";
 
-/// The schema of the object with the arguments of a method, with its definitions in `$defs`.
+/// The schema of a method's argument object, with its definitions in `$defs`.
 pub(crate) fn arguments_schema(service: &ServiceDescription, method: &MethodDescription) -> Value {
     service.definitions.standalone(&arguments(method))
 }
@@ -42,7 +42,7 @@ fn result(method: &MethodDescription) -> Value {
     }
 }
 
-/// The operation of a method. Without a description, it takes and returns anything.
+/// The operation for a method. Without a description, it accepts and returns any value.
 pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>) -> Value {
     let unknown = || json!({ "description": "Not described: no node has this method" });
     let returns = method.map_or_else(unknown, result);
@@ -68,7 +68,7 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
         "summary": docs.lines().next().unwrap_or_default(),
         "description": format!("{docs}{gaps}").trim_start(),
         "requestBody": {
-            // Without a body, clients would not send its type, which is required.
+            // Without a body, clients would omit the content type, which is required.
             "required": true,
             "content": { "application/json": { "schema": method.map_or_else(unknown, arguments) } },
         },
@@ -76,7 +76,7 @@ pub(super) fn call(service: &str, name: &str, method: Option<&MethodDescription>
     })
 }
 
-/// The responses of a method that has failed, by their HTTP status codes.
+/// The error responses of a method, by HTTP status code.
 fn failures(method: Option<&MethodDescription>) -> Map<String, Value> {
     let mut all = Map::from_iter([("default".to_owned(), status("The call failed"))]);
     let schemas = method.and_then(|method| method.schemas.as_ref());
@@ -112,7 +112,7 @@ fn own_error(error: &Value) -> Value {
     response("The method returned an error of its own", "application/json", schema)
 }
 
-/// The operation of the events with this name, and with this schema if it is known.
+/// The operation for the event stream `name`, with the event schema if known.
 pub(super) fn events(name: &str, schema: Option<Value>) -> Value {
     let unknown = "Not described: no node has published such an event or subscribed to it";
     let schema = schema.unwrap_or_else(|| json!({ "description": unknown }));
@@ -142,7 +142,7 @@ fn status(description: &str) -> Value {
     response(description, "application/json", json!({ "$ref": format!("{COMPONENTS}Status") }))
 }
 
-/// The schema of the body of a failure, with its definition.
+/// The schema of an error response body, with its definition.
 pub(super) fn status_schema() -> Value {
     let status = json!({
         "type": "object",
@@ -152,7 +152,8 @@ pub(super) fn status_schema() -> Value {
             "message": { "type": "string" },
             "data": { "type": "object", "additionalProperties": { "type": "string" } },
             "reference": { "type": "string" },
-            // Without a type, it would hide that of an own error from generated clients.
+            // If untyped, this field would hide the type of an application error from generated
+            // clients.
             "error": { "type": "null", "description": "A status has none" },
         },
         "required": ["code", "http", "message"],

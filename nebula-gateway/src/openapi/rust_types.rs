@@ -1,11 +1,11 @@
-//! Converts Rust types, as they are written, into JSON schemas: for nodes that send no schemas.
+//! Converts Rust type names into JSON schemas, as a fallback for nodes that send no schemas.
 //!
-//! Only types of the standard library are known. Any other type is described by its name, and accepts every value: the
-//! service checks it.
+//! Only standard library types are recognized. Any other type is described by its name and accepts
+//! any value, which the service validates.
 
 use serde_json::{Value, json};
 
-/// How deep types are followed, so that a long name cannot overflow the stack.
+/// Recursion limit, so that a long type name cannot overflow the stack.
 const MAX_DEPTH: usize = 16;
 
 /// The schema of a type such as `Option<Vec<u64>>`.
@@ -13,12 +13,12 @@ pub(super) fn schema_of(ty: &str) -> Value {
     schema(ty.trim(), MAX_DEPTH)
 }
 
-/// Whether an argument of this type may be left out.
+/// Whether an argument of this type may be omitted.
 pub(super) fn is_optional(ty: &str) -> bool {
     parse(ty).0 == "Option"
 }
 
-/// The type of what a method sends when it succeeds: `T` of `Result<T, E>` and of `impl Stream<Item = T>`.
+/// The success type of a method: `T` of `Result<T, E>` and of `impl Stream<Item = T>`.
 pub(super) fn value_type(returns: &str) -> &str {
     let item = |ty| match parse(ty) {
         ("Stream", arguments) => arguments.first()?.split_once('=').map(|(_, item)| item.trim()),
@@ -51,7 +51,7 @@ fn schema(ty: &str, depth: usize) -> Value {
     let (name, arguments) = parse(ty);
     match (name, &arguments[..]) {
         ("bool", []) => json!({ "type": "boolean" }),
-        // The format tells generators of clients that a `number` of JavaScript may be too small.
+        // The format tells client generators that a JavaScript `number` may be too small.
         ("u8" | "u16" | "u32" | "u64" | "u128" | "usize", []) => {
             json!({ "type": "integer", "format": format!("uint{}", bits(name)), "minimum": 0 })
         }
@@ -73,7 +73,7 @@ fn schema(ty: &str, depth: usize) -> Value {
     }
 }
 
-/// The name of a type without its path, and its arguments.
+/// Splits a type into its unqualified name and its generic arguments.
 fn parse(ty: &str) -> (&str, Vec<&str>) {
     let (path, arguments) = match ty.split_once('<') {
         Some((path, rest)) => (path, rest.rsplit_once('>').map_or("", |(within, _)| within)),
@@ -88,7 +88,7 @@ fn bits(name: &str) -> &str {
     if name.ends_with("size") { "64" } else { &name[1..] }
 }
 
-/// Splits a list of types at its commas, but not within other types.
+/// Splits a list of types at its top-level commas.
 fn split(list: &str) -> Vec<&str> {
     let (mut parts, mut level, mut start) = (Vec::new(), 0_usize, 0);
     for (at, c) in list.char_indices() {

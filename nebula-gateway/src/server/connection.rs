@@ -1,4 +1,4 @@
-//! One connection of a client: its bytes, and the limits of its requests.
+//! A client connection: its byte stream and its timeouts.
 
 use std::future::Future;
 use std::io::{self, IoSlice};
@@ -12,35 +12,35 @@ use hyper::rt::{Sleep, Timer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// How long the head of a request may take from its first byte to its last.
+/// Timeout for a request head, from its first byte to its last.
 const HEAD: Duration = Duration::from_secs(30);
-/// The time for which a client may read nothing of a response that waits for it.
+/// Write timeout: how long a client may read nothing of a pending response.
 const UNREAD: Duration = Duration::from_secs(60);
 
-/// What the parts of a connection tell each other.
+/// Flags shared between the parts of a connection.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionFlags {
-    /// Something has arrived since the connection has begun to wait for a request.
+    /// Data has arrived since the connection began waiting for a request.
     has_received: AtomicBool,
     resets_on_failure: AtomicBool,
 }
 
 impl ConnectionFlags {
-    /// Sets whether the connection is reset if it ends within a response. HTTP/1.0 has no other sign for that: the end
-    /// of the connection is the end of the response.
+    /// Sets whether the connection is reset if it ends mid-response. HTTP/1.0 has no other way to
+    /// signal truncation, because closing the connection ends the response.
     pub(super) fn resets_on_failure(&self, resets: bool) {
         self.resets_on_failure.store(resets, Ordering::Relaxed);
     }
 }
 
-/// The bytes of a connection.
+/// The byte stream of a connection.
 #[derive(Debug)]
 pub(super) struct ConnectionStream {
     stream: TcpStream,
     connection: Arc<ConnectionFlags>,
     /// The last response was sent completely, or there was none.
     is_shut_down: bool,
-    /// Runs while nothing can be written.
+    /// Timer that runs while writes are blocked.
     unread: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
@@ -51,7 +51,7 @@ impl ConnectionStream {
         (Self { stream, connection: shared, is_shut_down: false, unread: None }, connection)
     }
 
-    /// Fails a write that has waited for [`UNREAD`].
+    /// Fails a write that has been blocked for [`UNREAD`].
     fn limit(
         &mut self,
         written: Poll<io::Result<usize>>,
@@ -123,7 +123,8 @@ impl AsyncWrite for ConnectionStream {
     }
 }
 
-/// Ends a connection that waits too long for a request. From the first byte on, that is [`HEAD`].
+/// Times out a connection that waits too long for a request. Once the first byte arrives, the
+/// timeout is [`HEAD`].
 pub(super) struct RequestTimer(Arc<ConnectionFlags>);
 
 impl RequestTimer {

@@ -1,4 +1,4 @@
-//! Serves HTTP behind a proxy, and stops without losing a request: [`serve`].
+//! HTTP server for use behind a proxy, with a graceful shutdown that loses no request: [`serve`].
 
 mod connection;
 mod normalize;
@@ -33,31 +33,33 @@ use self::connection::{ConnectionStream, RequestTimer};
 use self::normalize::normalize;
 use self::syn_filter::{close, ignore_new};
 
-/// How long a connection may wait for its next request. Proxies close theirs earlier, so that they do not send a request
-/// on a connection that is being closed.
+/// Keep-alive timeout. Proxies close idle connections earlier, so they do not send a request on a
+/// connection that is being closed.
 const IDLE: Duration = Duration::from_secs(120);
-/// How long connections without a request stay open after the stop, for the same reason.
+/// How long idle connections stay open during shutdown, for the same reason.
 const LINGER: Duration = Duration::from_secs(1);
-/// How long a connection whose opening has begun may take to be open.
+/// How long to wait for a TCP handshake in progress to complete.
 const HANDSHAKE: Duration = Duration::from_millis(50);
-/// The longest time for taking the connections that wait after the stop.
+/// Deadline for draining the accept backlog at shutdown.
 const BACKLOG: Duration = Duration::from_secs(1);
-/// The time that requests have to end, unless another one is set.
+/// Default grace period for in-flight requests.
 const GRACE: Duration = Duration::from_secs(10);
-/// The pause after the process could not take a connection, for example because it has too many open files.
+/// Backoff after `accept` fails, for example because the process has too many open files.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Serves `app` until `stop` is ready, then stops so that no request is lost, also behind a proxy, and returns what `stop`
-/// has returned:
+/// Serves `app` until `stop` resolves, then shuts down gracefully and returns the output of `stop`.
 ///
-/// 1. `/ready` of the [probes](crate::probes()) fails, and the server goes on for the [delay](Serve::delay).
-/// 2. Connections that already wait are taken, and then no new ones.
-/// 3. Running requests end, at most for the [grace period](Serve::grace). Server-sent events of all `GET` routes end
-///    at once: browsers connect again.
-/// 4. Connections are closed after their response. Those without a request stay open for a second, since a proxy may
-///    just be sending one.
+/// The shutdown loses no request, even behind a proxy:
 ///
-/// Shut the node down after that, because requests need it:
+/// 1. `/ready` of the [probes](crate::probes()) fails, and the server keeps serving for the
+///    [delay](Serve::delay).
+/// 2. The accept backlog is drained, and then no new connections are accepted.
+/// 3. In-flight requests get up to the [grace period](Serve::grace) to finish. Server-sent event
+///    streams of all `GET` routes close immediately, and browsers reconnect.
+/// 4. Connections are closed after their response. Idle connections stay open for a second, since a
+///    proxy may be sending a request just then.
+///
+/// Shut the node down afterwards, because in-flight requests need it:
 ///
 /// ```no_run
 /// use nebula::Node;
@@ -72,14 +74,14 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// # }
 /// ```
 ///
-/// It also does this for all routes of `app`:
+/// For all routes of `app`, the server also does the following:
 ///
-/// - It closes connections on which half a request has arrived for 30 s, or none for two minutes, and those whose client
-///   reads nothing of a response for a minute.
-/// - A response that fails is seen as such by HTTP/1.0 clients, such as nginx with its default settings: their connection
-///   is reset.
-/// - Paths that differ only in needless escapes, such as `/f%69nd` and `/find`, are the same.
-/// - A 404 without a body gets a status in JSON, like other errors.
+/// - It closes a connection if a request head stays incomplete for 30 s, if no request arrives for
+///   two minutes, or if the client reads nothing of a response for a minute.
+/// - It resets the connection of an HTTP/1.0 client, such as nginx with default settings, when a
+///   response fails, so that the client sees the failure.
+/// - It normalizes unnecessary percent-encoding, so that `/f%69nd` and `/find` are the same path.
+/// - It adds a JSON status to a 404 without a body, as for other errors.
 pub fn serve<'a, T>(
     listener: TcpListener,
     app: Router,
@@ -88,7 +90,7 @@ pub fn serve<'a, T>(
     Serve { listener, app, stop: Box::pin(stop), delay: Duration::ZERO, grace: GRACE }
 }
 
-/// A server that has not begun: see [`serve`].
+/// A server that starts when awaited. Created by [`serve`].
 #[must_use = "it serves nothing until it is awaited"]
 pub struct Serve<'a, T> {
     listener: TcpListener,
@@ -99,15 +101,18 @@ pub struct Serve<'a, T> {
 }
 
 impl<T> Serve<'_, T> {
-    /// Sets how long new connections are still served after the stop, while `/ready` fails: no time unless set. It is for
-    /// load balancers that do not try another server when a connection is refused, and need this time to notice the stop.
+    /// Sets how long new connections are still served after `stop` resolves, while `/ready` fails.
+    /// Defaults to zero.
+    ///
+    /// Use this for load balancers that do not try another server when a connection is refused, and
+    /// so need time to notice the shutdown.
     pub fn delay(mut self, delay: Duration) -> Self {
         self.delay = delay;
         self
     }
 
-    /// Sets how long running requests may take after the delay: 10 s unless set. Then they are cut off, with a
-    /// warning in the log.
+    /// Sets how long in-flight requests may run after the delay. Defaults to 10 s. Remaining
+    /// requests are then aborted, and a warning is logged.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
@@ -133,8 +138,8 @@ impl<T> Serve<'_, T> {
             }
         };
         phase.send_replace(StopPhase::Stopping);
-        // The system resets connections that wait in a listener when it is closed, and a proxy cannot tell whether their
-        // requests have run.
+        // Closing a listener resets the connections in its backlog, and a proxy cannot tell whether
+        // their requests ran.
         let wait = if ignore_new(&listener) { HANDSHAKE } else { Duration::ZERO };
         let until = Instant::now() + BACKLOG;
         while Instant::now() < until
@@ -180,35 +185,35 @@ impl<T> fmt::Debug for Serve<'_, T> {
     }
 }
 
-/// How far the server has stopped.
+/// The phase of a graceful shutdown.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum StopPhase {
     Serving,
     /// `/ready` fails, and each connection is closed after its response.
     Delaying,
-    /// No new connections are taken, and events end.
+    /// No new connections are accepted, and event streams close.
     Stopping,
-    /// Connections without a request are closed too.
+    /// Idle connections are closed too.
     Closing,
 }
 
-/// In the extensions of each request that [`serve`] has received.
+/// An extension on every request that [`serve`] receives.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerState(watch::Receiver<StopPhase>);
 
 impl ServerState {
-    /// Whether the server has been told to stop.
+    /// Whether shutdown has begun.
     pub(crate) fn is_stopping(&self) -> bool {
         *self.0.borrow() > StopPhase::Serving
     }
 
-    /// Waits until the server takes no more connections.
+    /// Waits until the server stops accepting connections.
     async fn stops(mut self) {
-        // Without a sender, it has stopped too.
+        // A dropped sender also means that the server has stopped.
         let _ = self.0.wait_for(|phase| *phase >= StopPhase::Stopping).await;
     }
 
-    /// Adds to a response of the app what the server promises.
+    /// Applies the server's guarantees to a response of the app.
     fn complete(self, method: &Method, mut response: Response) -> Response {
         if response.status() == StatusCode::NOT_FOUND && is_bare(&response) {
             let status = Status::not_found("Nothing is offered at this path").into_response();
@@ -222,7 +227,7 @@ impl ServerState {
         }
         let kind = response.headers().get(CONTENT_TYPE);
         let has_events = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
-        // Nobody asks again for those that answer a `POST`.
+        // Clients do not reconnect to an event stream that responds to a `POST`.
         match has_events && method == Method::GET {
             true => response.map(|events| {
                 Body::from_stream(events.into_data_stream().take_until(self.stops()))
@@ -241,7 +246,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
-            // The client has gone.
+            // The client has disconnected.
             Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
                 tracing::warn!(
@@ -256,9 +261,9 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 }
 
 async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Receiver<StopPhase>) {
-    // Events are small, and nobody should wait for them.
+    // Disable Nagle's algorithm: events are small and should not be delayed.
     let _ = stream.set_nodelay(true);
-    // Otherwise a slow client must read megabytes before the next write shows that it reads.
+    // Otherwise a slow client must read megabytes before the next write shows progress.
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(128 << 10);
     let (stream, connection) = ConnectionStream::new(stream);
@@ -278,7 +283,7 @@ async fn serve_connection(stream: TcpStream, app: Router, mut phases: watch::Rec
     let served = http.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut served = pin!(served);
     tokio::select! {
-        // A request that has arrived is read first.
+        // Read a request that has already arrived first.
         biased;
         _ = &mut served => return,
         _ = phases.wait_for(|phase| *phase == StopPhase::Closing) => {}

@@ -1,11 +1,11 @@
-//! Gives equal paths one spelling (RFC 3986, section 6.2.2), since routes are compared byte by byte.
+//! Path normalization (RFC 3986, section 6.2.2), since routes are compared byte by byte.
 //!
-//! The server does it and not the router, so that each layer of an app, such as one that checks rights by the path, sees
-//! the path that is routed.
+//! Normalization happens in the server rather than the router, so that every layer of an app, such
+//! as path-based authorization, sees the path that is routed.
 
 use axum::http::Uri;
 
-/// Decodes the escapes of letters, digits and `-._~`, and writes the others with capitals.
+/// Decodes percent-encoded letters, digits and `-._~`, and uppercases the remaining escapes.
 pub(super) fn normalize(uri: &mut Uri) {
     if uri.path().contains('%')
         && let Some(normal) = normalized(uri)
@@ -14,7 +14,7 @@ pub(super) fn normalize(uri: &mut Uri) {
     }
 }
 
-/// `None` if the path has a `%` that is no escape.
+/// `None` if the path has a `%` that is not a valid escape.
 fn normalized(uri: &Uri) -> Option<Uri> {
     let mut pieces = uri.path().split('%');
     let mut target = pieces.next()?.to_owned();

@@ -1,10 +1,12 @@
-//! Keeps new connections away from a listener that is about to be closed.
+//! A socket filter that drops SYN packets for a listener that is about to close.
 
 use tokio::net::TcpListener;
 
-/// Lets the system ignore new connections from now on, and returns whether it does. Whoever opens one tries again a second
-/// later and finds nobody, so a proxy takes another server. Thus none arrives between the last `accept` and the end of
-/// the listener.
+/// Makes the kernel ignore new connections, and returns whether that succeeded.
+///
+/// A client retransmits its SYN a second later and finds no listener, so a proxy fails over to
+/// another server. No connection therefore arrives between the last `accept` and the closing of the
+/// listener.
 #[cfg(target_os = "linux")]
 pub(super) fn ignore_new(listener: &TcpListener) -> bool {
     use socket2::{SockFilter, SockRef};
@@ -34,7 +36,8 @@ pub(super) fn ignore_new(listener: &TcpListener) -> bool {
     SockRef::from(listener).attach_filter(&program).is_ok()
 }
 
-/// Closes a listener that ignores new connections. Another process may have it too, and goes on with it.
+/// Detaches the filter and closes the listener. Another process may share the socket and keep using
+/// it.
 #[cfg(target_os = "linux")]
 pub(super) fn close(listener: TcpListener) {
     // An error means that there was no filter.
