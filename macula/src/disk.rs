@@ -1,18 +1,19 @@
-//! What differs between systems when a file gets its name and must keep it after a power failure.
+//! Platform differences in durable renames: renaming a file and syncing its directory to survive a
+//! power failure.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
-/// How often a rename is tried again, and the pause before each try.
+/// Maximum number of retries of a rename, and the delay before each.
 const RETRIES: usize = 50;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Renames a file, and replaces the file that has the new name.
+/// Renames a file, replacing the destination if it exists.
 ///
-/// Windows refuses that while another program, such as a virus scanner, has one of them open. So there it blocks the thread
-/// for up to a second, and tries again.
+/// On Windows, a rename fails while another program, such as a virus scanner, has either file open.
+/// There, this function retries for up to a second, blocking the thread.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     const ERROR_ACCESS_DENIED: i32 = 5;
     const ERROR_SHARING_VIOLATION: i32 = 32;
@@ -37,12 +38,12 @@ fn retry(
     action()
 }
 
-/// Returns when the names in a directory are on the disk. On a file system that cannot sync directories, such as a
-/// network share, it does nothing.
+/// Fsyncs a directory, so that its entries are durable. Does nothing on a file system that cannot
+/// sync directories, such as a network share.
 pub fn sync_directory(directory: &Path) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.read(true);
-    // Windows opens a directory only with this flag, and syncs only what is open for writing.
+    // Windows needs this flag to open a directory, and write access to sync it.
     #[cfg(windows)]
     {
         const FILE_FLAG_BACKUP_SEMANTICS: u32 = 0x0200_0000;
@@ -58,7 +59,8 @@ pub fn sync_directory(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether an error of this system means that the directory cannot be synced at all, and not that the disk has failed.
+/// Whether an error on this OS means that directory sync is unsupported, as opposed to a disk
+/// failure.
 fn is_unsupported(error: &io::Error, system: &str) -> bool {
     let codes: &[i32] = match system {
         // ERROR_INVALID_FUNCTION, ERROR_ACCESS_DENIED, ERROR_SHARING_VIOLATION, ERROR_NOT_SUPPORTED
@@ -101,7 +103,7 @@ mod tests {
 
     #[test]
     fn code_of_an_error_is_judged_by_its_system() {
-        // Access is denied on Windows, and elsewhere the disk has failed.
+        // Code 5 means access denied on Windows, and a disk failure elsewhere.
         let error = io::Error::from_raw_os_error(5);
         let is_ignored = ["windows", "macos", "linux"].map(|system| is_unsupported(&error, system));
         assert_eq!(is_ignored, [true, false, false]);

@@ -6,11 +6,11 @@ use crate::identity::{CookieError, KeyError, RealmNameError};
 use crate::join::{LocalError, SeedError};
 use crate::text::Safe;
 
-/// The reasons for which a node does not start. No part of the node is left running.
+/// An error starting a node. No part of the node is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The address to listen on is taken or not of this machine.
+    /// The listen address is in use or not local.
     #[error("cannot listen on {addr}: {source}; choose another address, or port 0 for any")]
     Bind {
         /// The address.
@@ -18,7 +18,8 @@ pub enum StartError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The [TCP port of a relay](crate::MeshBuilder::relay_tcp) is taken, not allowed or not of this machine.
+    /// The [TCP port of a relay](crate::MeshBuilder::relay_tcp) is in use, not permitted or not
+    /// local.
     #[error("cannot listen on {addr} for TCP: {source}; {}", tcp_remedy(source))]
     BindTcp {
         /// The address.
@@ -26,7 +27,7 @@ pub enum StartError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The address that other nodes are told is not one of a node.
+    /// The advertised address is not a valid node address.
     #[error(
         "nobody can reach a node at {addr}: leave `advertise` out, or give the address and the port at which other \
          nodes reach this one"
@@ -35,19 +36,19 @@ pub enum StartError {
         /// The address.
         addr: SocketAddr,
     },
-    /// The identity file.
+    /// The identity file cannot be used.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The cookie.
+    /// The cluster secret (`cookie`) cannot be used.
     #[error(transparent)]
     Cookie(#[from] CookieError),
-    /// The realm's name.
+    /// The realm name is invalid.
     #[error(transparent)]
     Realm(#[from] RealmNameError),
-    /// The runtime directory.
+    /// The runtime directory cannot be used.
     #[error(transparent)]
     Local(#[from] LocalError),
-    /// The record of the node.
+    /// The node's record is invalid.
     #[error(transparent)]
     Record(#[from] RecordError),
     /// TLS could not be set up.
@@ -56,10 +57,10 @@ pub enum StartError {
         /// The error of the TLS library.
         reason: String,
     },
-    /// The services.
+    /// The services cannot be served.
     #[error(transparent)]
     Serve(#[from] ServeError),
-    /// The I/O thread of the node, see [`Io::Thread`](crate::Io::Thread).
+    /// The I/O thread cannot be started. See [`Io::Thread`](crate::Io::Thread).
     #[error(
         "cannot start a thread for I/O: {source}; raise the limits of this process, or share the runtime"
     )]
@@ -67,7 +68,7 @@ pub enum StartError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// The seeds.
+    /// The seeds cannot be read or are invalid.
     #[error(transparent)]
     Seed(#[from] SeedError),
 }
@@ -81,15 +82,14 @@ fn tcp_remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// The reasons for which a node does not offer a service or does not change it. Nothing has changed
-/// then.
+/// An error offering or changing a service. No state has changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// Two services have one name.
+    /// Two services have the same name.
     #[error("two services named `{0}` on one node: give one of them another name")]
     DuplicateService(String),
-    /// Two methods have one wire id.
+    /// Two methods have the same wire id.
     #[error("`{0}` and `{1}` have the same wire id: rename one of them")]
     MethodCollision(String, String),
     /// The node is [hidden](crate::MeshBuilder::hidden).

@@ -1,5 +1,5 @@
-//! Gives every decoder of the mesh the same form, for the fuzzer and for the tests that replay its
-//! corpus. Programs must not use this module. It is not stable.
+//! Fuzz targets: a uniform entry point to every decoder of the mesh, for the fuzzer and the corpus
+//! replay tests. This module is unstable, and applications must not use it.
 
 use bytes::Bytes;
 
@@ -21,7 +21,7 @@ use crate::transport::tunnel::proxy::Proxy;
 use crate::transport::tunnel::{TunnelId, http};
 use crate::wire::{FrameDecoder, Hello, Introduction, Message, ReplyStatus, Welcome, put_frame};
 
-/// A decoder that takes any bytes, checks the decoded value as far as possible, and panics if a
+/// A fuzz target: decodes arbitrary bytes, validates the result as far as possible, and panics if a
 /// check fails.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
@@ -31,8 +31,7 @@ pub struct Target {
     pub run: fn(&[u8]),
     /// Returns valid inputs, which the fuzzer mutates.
     pub samples: fn() -> Vec<Vec<u8>>,
-    /// The most bytes that may be allocated for an input of `n` bytes: a factor of `n`, and a
-    /// constant.
+    /// The allocation limit for an input of `n` bytes: a multiplier of `n`, and a constant.
     pub memory: (usize, usize),
 }
 
@@ -74,7 +73,7 @@ fn encoded(message: &Message) -> Vec<u8> {
     out
 }
 
-/// Decodes a relay frame, and encodes it again.
+/// Round-trips a relay frame.
 fn relay(bytes: &[u8]) {
     if let Some(frame) = RelayFrame::decode(bytes) {
         let encoded = frame.encode();
@@ -92,7 +91,7 @@ fn relay_frames() -> Vec<Vec<u8>> {
     frames.iter().map(RelayFrame::encode).collect()
 }
 
-/// Reads the bytes as the datagrams of a tunnel, as the HTTP before them, and as the settings of a proxy.
+/// Parses the bytes as tunnel datagrams, as the preceding HTTP handshake, and as proxy settings.
 fn tunnel(bytes: &[u8]) {
     if let Some(complete) = complete_len(bytes) {
         let (mut left, mut again) = (&bytes[..complete], Vec::new());
@@ -107,7 +106,7 @@ fn tunnel(bytes: &[u8]) {
         assert_eq!(http::requested_tunnel(&http::upgrade_request("relay:443", id)), Some(id));
     }
     let _ = http::status(&text);
-    // No peer sets it, and each look at the environment copies it.
+    // Peers do not control this value, and each environment lookup copies it.
     let variable: String = text.chars().take(256).collect();
     for host in ["relay", "10.0.0.1", "::1"] {
         let _ = Proxy::for_host(host, &|_| Some(variable.clone()));
@@ -282,7 +281,7 @@ fn records() -> Vec<Vec<u8>> {
         let sealed = SignedRecord::seal(record, REALM, |bytes| key().sign(bytes));
         sealed.map(|sealed| sealed.bytes().to_vec()).unwrap_or_default()
     };
-    // The most entries that fit into few bytes.
+    // The maximum number of entries in a small encoding.
     let pair = |n: u8| (char::from(b'a' + n).to_string(), "");
     let terse = ServiceRecord {
         name: "s".into(),

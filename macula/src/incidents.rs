@@ -1,4 +1,4 @@
-//! The log of incidents of a node: warnings, and nodes that came or went.
+//! A node's incident log: warnings and membership changes.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -9,39 +9,39 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// The age at which an incident is dropped, from its last occurrence.
+/// How long an incident is retained after its last occurrence.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
-/// The longest pause between two occurrences of one incident.
+/// Maximum gap between two occurrences that count as one incident.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
-/// The number of incidents of one kind that are kept, so that a flood of one kind hides no other.
+/// Incidents retained per kind, so that a flood of one kind cannot evict the others.
 const KEPT: usize = 32;
-/// The number of incidents that are kept of each kind that is about members.
+/// Incidents retained per kind of membership change.
 const KEPT_OF_MEMBERS: usize = 128;
-/// The longest subject and detail, in bytes.
+/// Maximum length of a subject or detail, in bytes.
 const MAX_TEXT: usize = 512;
 
-/// Something that has happened on a node: once, again and again, or for a while. See
+/// A one-off, recurring or ongoing occurrence on a node. See
 /// [`Mesh::incidents`](crate::Mesh::incidents).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Incident {
     /// The kind of the incident.
     pub kind: IncidentKind,
-    /// To whom or what. Each kind says what that is.
+    /// What the incident is about. The meaning depends on the kind.
     pub subject: String,
-    /// The reason or the circumstances of the last time, for people. It may be empty.
+    /// Human-readable reason or context of the latest occurrence. May be empty.
     pub detail: String,
-    /// The time since it began.
+    /// Time since the first occurrence.
     pub first: Duration,
-    /// The time since it last happened. What lasts is noted again each second.
+    /// Time since the latest occurrence. An ongoing condition is recorded again every second.
     pub last: Duration,
-    /// The number of its occurrences.
+    /// The number of occurrences.
     pub count: u64,
 }
 
 macro_rules! incident_kinds {
     ($($(#[$doc:meta])* $kind:ident = $name:literal,)*) => {
-        /// The kinds of [incidents](Incident). They are sent as their [names](Self::name).
+        /// The kind of an [incident](Incident). Serialized as its [name](Self::name).
         #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
         #[serde(from = "String", into = "String")]
         #[non_exhaustive]
@@ -53,7 +53,7 @@ macro_rules! incident_kinds {
             /// All kinds.
             pub const ALL: &[Self] = &[$(Self::$kind),*];
 
-            /// Its name, such as `silent_seed`.
+            /// Returns the name of the kind, such as `silent_seed`.
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => $name,)*
@@ -64,55 +64,56 @@ macro_rules! incident_kinds {
 }
 
 incident_kinds! {
-    /// The node of this name has joined.
+    /// The named node joined.
     Came = "came",
-    /// The node of this name has shut down in order.
+    /// The named node shut down gracefully.
     Left = "left",
-    /// The node of this name has crashed or is cut off.
+    /// The named node crashed or is partitioned.
     Lost = "lost",
-    /// The singleton or job of this name has moved to this node.
+    /// The named singleton or job moved to this node.
     Moved = "moved",
-    /// An operator has taken this node out of use.
+    /// An operator drained this node.
     Drained = "drained",
-    /// An operator has put this node back into use.
+    /// An operator put this node back into service.
     Resumed = "resumed",
-    /// A node at this address has another realm, cookie or protocol.
+    /// A node at this address has a different realm, cluster secret or protocol.
     Refused = "refused",
     /// A peer at this address was not admitted for another reason, or is only a tool.
     NotAdmitted = "not_admitted",
-    /// This seed does not answer, but another one does.
+    /// This seed is unresponsive, but another seed responds.
     SilentSeed = "silent_seed",
-    /// This seed does not answer, and no other one does.
+    /// This seed is unresponsive, and so are all others.
     NoSeed = "no_seed",
-    /// This node is behind a NAT, and no relay answers.
+    /// This node is behind a NAT, and no relay responds.
     NoRelay = "no_relay",
-    /// The node at this address has the key of this one.
+    /// The node at this address has the same identity key as this node.
     SameKey = "same_key",
-    /// This method, such as `Users.find`, has refused calls because it had too many. Each call is counted.
+    /// This method, such as `Users.find`, shed load because it had too many calls. Each rejected
+    /// call is counted.
     Overloaded = "overloaded",
-    /// A handler of this method has held its thread for 200 ms or more, while other calls waited.
+    /// A handler of this method blocked its thread for 200 ms or more while other calls waited.
     HeldThread = "held_thread",
     /// A file cannot be written.
     Storage = "storage",
-    /// The service of this name has failed.
+    /// The named service failed.
     ServiceFailed = "service_failed",
-    /// The voter of this node has stopped voting.
+    /// This node's Raft voter has stopped voting.
     VoterStopped = "voter_stopped",
-    /// The voter of this node grants no locks, until somebody or something comes.
+    /// This node's Raft voter grants no locks until an obstacle clears.
     VoterWaits = "voter_waits",
     /// The bridge of this node cannot offer this import, such as `Stock@hq`, or this export.
     MissingImport = "missing_import",
-    /// A kind of a later release.
+    /// A kind introduced by a later release.
     Other = "other",
 }
 
 impl IncidentKind {
-    /// Whether it is about a member that came or went, which all nodes note alike.
+    /// Whether this kind is a membership change, which all nodes record alike.
     pub const fn is_about_members(self) -> bool {
         matches!(self, Self::Came | Self::Left | Self::Lost)
     }
 
-    /// Whether something is wrong with the node that notes it, or around it.
+    /// Whether this kind indicates a problem with the recording node or its environment.
     pub const fn is_warning(self) -> bool {
         !self.is_about_members() && !matches!(self, Self::Moved | Self::Drained | Self::Resumed)
     }
@@ -136,7 +137,7 @@ impl From<IncidentKind> for String {
     }
 }
 
-/// The incidents of a node, in the order in which they have last happened.
+/// The incidents of a node, ordered by latest occurrence.
 #[derive(Debug, Default)]
 pub(crate) struct IncidentLog(VecDeque<LoggedIncident>);
 
@@ -151,7 +152,7 @@ struct LoggedIncident {
 }
 
 impl IncidentLog {
-    /// Notes that something has happened `count` times.
+    /// Records `count` occurrences of an incident.
     pub(crate) fn note(
         &mut self,
         (kind, subject, detail): (IncidentKind, &str, &str),
@@ -161,7 +162,7 @@ impl IncidentLog {
         let [subject, detail] =
             [subject, detail].map(|text| &text[..text.floor_char_boundary(MAX_TEXT)]);
         let goes_on = |known: &LoggedIncident| {
-            // Nodes of one machine may be refused for different reasons.
+            // Nodes on one machine may be rejected for different reasons.
             let is_same_reason = kind != IncidentKind::Refused || known.detail == detail;
             let is_recent = now.saturating_duration_since(known.last) <= MAX_PAUSE;
             known.kind == kind && known.subject == subject && is_same_reason && is_recent
@@ -179,7 +180,8 @@ impl IncidentLog {
         self.0.push_back(incident);
     }
 
-    /// Returns whether there is room. Overloads that go on stay, or none of many would be seen to last.
+    /// Returns whether there is capacity. Ongoing overloads are not evicted, or with many of them
+    /// none would show as ongoing.
     fn make_room(&mut self, kind: IncidentKind, now: Instant) -> bool {
         let most = if kind.is_about_members() { KEPT_OF_MEMBERS } else { KEPT };
         if self.0.iter().filter(|known| known.kind == kind).count() >= most
@@ -195,7 +197,7 @@ impl IncidentLog {
         true
     }
 
-    /// The incidents of the last day, the newest first.
+    /// Returns the incidents of the last day, newest first.
     pub(crate) fn read(&self, now: Instant) -> Vec<Incident> {
         let aged = self.0.iter().rev().map(|known| Incident {
             kind: known.kind,

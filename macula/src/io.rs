@@ -1,10 +1,10 @@
-//! Runs the I/O of a node on the runtime that starts it, or on a separate thread.
+//! Runs a node's I/O on the runtime that starts it, or on a dedicated thread.
 //!
-//! The separate thread runs everything that a node does by itself: its socket, its connections with
-//! their readers and writers, and gossip. Handlers run on the runtime that started the node. The
-//! first poll of a handler takes place on the I/O thread, but within the context of that runtime,
-//! so that the tasks and timers that it creates belong to that runtime. A handler that is not ready
-//! after the first poll is spawned there.
+//! The dedicated thread runs all of the node's background work: its socket, its connections with
+//! their readers and writers, and gossip. Handlers run on the runtime that started the node. A
+//! handler's first poll happens on the I/O thread, but inside that runtime's context, so the tasks
+//! and timers it creates belong to that runtime. A handler that is still pending after the first
+//! poll is spawned there.
 
 use std::io;
 use std::thread::JoinHandle;
@@ -17,15 +17,15 @@ use tokio_util::sync::CancellationToken;
 use crate::sync::Mutex;
 use crate::util::on_drop::OnDrop;
 
-/// The place where the I/O of a node runs: its socket, its connections and its gossip.
+/// Where a node runs its I/O: its socket, connections and gossip.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Io {
     /// On the runtime on which the node is started.
     #[default]
     Shared,
-    /// On a separate thread with its own runtime. The thread ends with the node, and at the latest
-    /// with the runtime on which the node was started. The node answers calls and gossip however
-    /// busy that runtime is. Handlers still run there, except for their first poll: a handler that
+    /// On a dedicated thread with its own runtime. The thread exits with the node, or at the latest
+    /// with the runtime that started the node. The node responds to calls and gossip however busy
+    /// that runtime is. Handlers still run there, except for their first poll: a handler that
     /// computes for a long time before its first await delays all peers once. A handler of a method
     /// marked `spawn` never does.
     ///
@@ -35,7 +35,7 @@ pub enum Io {
     Thread,
 }
 
-/// The I/O thread of a node. It ends when this value is dropped or when `quit` is cancelled.
+/// A node's I/O thread. It exits when this value is dropped or `quit` is cancelled.
 #[derive(Debug)]
 pub(crate) struct IoThread {
     /// The runtime of the thread.
@@ -52,7 +52,7 @@ impl IoThread {
     /// Must be called within a runtime.
     ///
     /// # Errors
-    /// The system refuses to create the thread, or the resources of its runtime.
+    /// The OS cannot create the thread or the resources of its runtime.
     pub(crate) fn start() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
@@ -72,13 +72,13 @@ impl IoThread {
         &self.handle
     }
 
-    /// Calls `stop` if the caller's runtime ends before `stopped` is cancelled.
+    /// Calls `stop` if the caller's runtime shuts down before `stopped` is cancelled.
     pub(crate) fn on_end_of_caller(
         &self,
         stopped: CancellationToken,
         stop: impl FnOnce() + Send + 'static,
     ) {
-        // A runtime that ends drops all of its tasks.
+        // A runtime drops all its tasks on shutdown.
         let end = OnDrop::new(stop);
         self.caller.spawn(
             async move {
@@ -89,7 +89,7 @@ impl IoThread {
         );
     }
 
-    /// Lets the thread end after `last` has completed.
+    /// Makes the thread exit after `last` completes.
     pub(crate) fn quit_after(&self, last: impl Future<Output = ()> + Send + 'static) {
         let quit = self.quit.clone().drop_guard();
         self.handle.spawn(
@@ -101,7 +101,7 @@ impl IoThread {
         );
     }
 
-    /// Ends the thread with all tasks that still run on it. Waits for that, at most for `max_wait`.
+    /// Stops the thread and its remaining tasks, waiting at most `max_wait` for it to exit.
     pub(crate) async fn end(&self, max_wait: Duration) {
         self.quit.cancel();
         if tokio::time::timeout(max_wait, self.ended.cancelled()).await.is_ok()
@@ -120,8 +120,7 @@ impl Drop for IoThread {
     }
 }
 
-/// Spawns the tasks of calls: those that do I/O and those that run handlers, which may belong to
-/// different runtimes.
+/// Spawns the I/O tasks and handler tasks of calls, which may run on different runtimes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CallSpawner {
     io: Option<Handle>,
@@ -152,8 +151,7 @@ impl CallSpawner {
         }
     }
 
-    /// Runs a part of a handler on the current thread, within the context of the runtime of
-    /// handlers.
+    /// Runs part of a handler on the current thread, inside the context of the handler runtime.
     pub(crate) fn as_handler<T>(&self, piece: impl FnOnce() -> T) -> T {
         let _entered = self.handlers.as_ref().map(Handle::enter);
         piece()

@@ -1,14 +1,15 @@
-//! An encrypted, self-assembling mesh over QUIC. It contains membership, a directory of services,
-//! and calls between nodes. It needs no broker, no database and no control plane.
+//! An encrypted, self-assembling mesh over QUIC, with membership, service discovery and RPC. It
+//! needs no broker, database or control plane.
 //!
-//! A [`Mesh`] is one node. Its Ed25519 key is its identity. It admits only peers that prove that
-//! they know the cookie of its realm. It learns by gossip (SWIM) which nodes are alive, and from a
-//! replicated directory what each node serves. It carries calls. Each call has a deadline, and its
-//! error says whether the method ran.
+//! A [`Mesh`] is one node, identified by its Ed25519 key. It admits only peers that prove knowledge
+//! of the realm's cluster secret (`cookie` in the API). It learns which nodes are alive by gossip
+//! (SWIM), and what each node serves from a replicated directory. Every call has a deadline, and
+//! its error says whether the method ran.
 //!
-//! **Goals**: a cluster that assembles itself from one seed address, or with none on one machine;
-//! every byte encrypted and authenticated; bounded memory whatever a peer sends.
-//! **Not goals**: consistent membership, exactly-once calls, a broker that keeps messages.
+//! **Goals**: a cluster that assembles itself from one seed address, or from none on a single
+//! machine; every byte encrypted and authenticated; bounded memory whatever a peer sends.
+//! **Non-goals**: strongly consistent membership, exactly-once calls, a broker that stores
+//! messages.
 //!
 //! The crate `nebula` builds typed services on top of this crate.
 

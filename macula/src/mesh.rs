@@ -1,5 +1,5 @@
-//! Contains the public type of a node and the tasks that run it: start and shutdown, connections,
-//! joining, and the published view. Only this module depends on all others.
+//! The public node handle and the tasks behind it: startup and shutdown, connections, joining, and
+//! the published view. Only this module depends on all the others.
 
 mod builder;
 mod calls;
@@ -67,17 +67,17 @@ use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
 
 /// A handle to a node of the mesh. It is cheap to clone, and all clones refer to the same node.
 ///
-/// The node lives until [`shutdown`](Self::shutdown), or until its process ends; dropping the
-/// handles does not stop it.
+/// The node runs until [`shutdown`](Self::shutdown) or process exit. Dropping the handles does not
+/// stop it.
 #[derive(Clone)]
 pub struct Mesh(pub(crate) Arc<MeshInner>);
 
 pub(crate) struct MeshInner {
     pub(crate) name: String,
     pub(crate) key: SecretKey,
-    /// It is no member of the cluster: see [`MeshBuilder::hidden`].
+    /// The node is not a cluster member: see [`MeshBuilder::hidden`].
     pub(crate) is_hidden: bool,
-    /// The places for hidden nodes that connect to this one.
+    /// Permits for hidden nodes that connect to this node.
     hidden_peers: Arc<Semaphore>,
     /// Locked as long as the node runs.
     key_lock: Mutex<Option<File>>,
@@ -96,7 +96,7 @@ pub(crate) struct MeshInner {
     pub(crate) membership: MembershipHandle,
     /// Runs the calls of other nodes.
     pub(crate) server: Arc<RpcServer>,
-    /// Locked from reading the table of services until the changed one is in its place.
+    /// Held across each read-modify-write of the service table.
     changing_services: Mutex<()>,
     /// While this is not zero, changes of the services are not published to other nodes.
     service_holds: AtomicUsize,
@@ -123,7 +123,7 @@ pub(crate) struct MeshInner {
     pub(crate) tasks: TaskTracker,
     refusals: Mutex<VecDeque<(Instant, Refusal)>>,
     incidents: Mutex<IncidentLog>,
-    /// Limits the log lines about peers.
+    /// Rate-limits log lines about peers.
     log: Arc<LogThrottle>,
     pub(crate) traffic: ControlTrafficCounters,
     /// The entry of this node in the runtime directory.
@@ -131,8 +131,8 @@ pub(crate) struct MeshInner {
 }
 
 impl Mesh {
-    /// Returns a builder for a node with this name. People and selectors use the name, as `name` or
-    /// `name@host`. It need not be unique, but ambiguous names are of little use.
+    /// Returns a builder for a node with this name. Operators and selectors refer to the node as
+    /// `name` or `name@host`. The name need not be unique, but ambiguous names are of little use.
     pub fn builder(name: impl Into<String>) -> MeshBuilder {
         MeshBuilder::new(name.into())
     }
@@ -152,7 +152,7 @@ impl Mesh {
         self.0.is_hidden
     }
 
-    /// Whether another node of this process has the same realm name or the same cookie.
+    /// Whether another node in this process has the same realm name or cluster secret.
     pub fn shares_realm_or_cookie(&self, other: &Self) -> bool {
         self.0.realm.shares_name_or_cookie(&other.0.realm)
     }
@@ -162,8 +162,8 @@ impl Mesh {
         self.0.me().addr
     }
 
-    /// Returns the live nodes that this node knows, and their services. It contains this node, unless that is
-    /// [hidden](MeshBuilder::hidden). Takes no lock.
+    /// Returns the known live nodes and their services, including this node unless it is
+    /// [hidden](MeshBuilder::hidden). Lock-free.
     pub fn view(&self) -> Arc<View> {
         self.0.view.load_full()
     }
@@ -174,8 +174,8 @@ impl Mesh {
         look(&self.0.view.load())
     }
 
-    /// Returns the last known record of a node. It is kept for half a minute after the node has
-    /// gone.
+    /// Returns the last known record of a node. The record is kept for half a minute after the node
+    /// is gone.
     pub fn record(&self, node: &NodeId) -> Option<Arc<NodeRecord>> {
         self.0.state().replica.get(node).map(|sealed| sealed.record().clone())
     }
@@ -191,8 +191,8 @@ impl Mesh {
         *self.0.changed_at.lock()
     }
 
-    /// Returns the membership events from now on. A receiver that falls 1024 events behind receives
-    /// an error with the number of missed events.
+    /// Subscribes to membership events. A receiver that lags 1024 events behind gets an error with
+    /// the number of missed events.
     pub fn watch_members(&self) -> broadcast::Receiver<MemberEvent> {
         self.0.events.subscribe()
     }
@@ -213,7 +213,7 @@ impl Mesh {
         }
     }
 
-    /// Returns the traffic that this node has sent so far to keep up with its cluster.
+    /// Returns the control traffic that this node has sent so far.
     pub fn traffic(&self) -> Traffic {
         let mut traffic = self.0.traffic.read();
         if let Some(socket) = &self.0.endpoint.relays {
@@ -227,12 +227,12 @@ impl Mesh {
         self.0.pool().all().count()
     }
 
-    /// Shares a small fact about this node, such as its load, with all other nodes: at most 192
-    /// bytes. It reaches them within seconds and replaces the previous fact.
+    /// Gossips a small fact about this node, such as its load, to all other nodes. The fact is at
+    /// most 192 bytes, reaches them within seconds, and replaces the previous fact.
     ///
     /// # Errors
     ///
-    /// Returns the bytes if there are too many.
+    /// Returns the bytes if they exceed the limit.
     pub fn share_fact(&self, fact: Bytes) -> Result<(), Bytes> {
         let now = Instant::now().into_std();
         self.0.state().facts.set_own(fact, now)
@@ -256,7 +256,7 @@ impl Mesh {
     /// the node's record. Must be called within a Tokio runtime.
     ///
     /// # Errors
-    /// The record would exceed its limit: nothing has changed then.
+    /// The record would exceed its size limit. Nothing is changed.
     pub fn set_topology(&self, hash: Option<[u8; 8]>) -> Result<(), RecordError> {
         if self.0.state().own.record().topology == hash {
             return Ok(());
@@ -293,7 +293,7 @@ impl MeshInner {
         self.pool().channels().cloned().collect()
     }
 
-    /// Returns the channels in use and those that only finish their calls.
+    /// Returns the active and the draining channels.
     pub(crate) fn all_channels(&self) -> Vec<Arc<Channel>> {
         self.pool().all().cloned().collect()
     }
@@ -304,8 +304,7 @@ impl MeshInner {
     }
 }
 
-/// The state of a node that one lock protects: its own record, and the known state of the other
-/// nodes.
+/// Node state behind a single lock: the local record, and the known state of other nodes.
 pub(crate) struct ClusterState {
     pub(crate) own: SignedRecord,
     pub(crate) replica: DirectoryReplica,

@@ -1,4 +1,4 @@
-//! What a node reports about other nodes, and about its traffic with them.
+//! Membership events, peer state and traffic metrics that a node reports.
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::identity::NodeId;
 
-/// A change of the membership.
+/// A membership change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum MemberEvent {
@@ -22,16 +22,16 @@ pub enum MemberEvent {
 pub struct PeerState {
     /// There is a connection.
     pub connected: bool,
-    /// The peer does not answer, or the last dials failed. It should be chosen last.
+    /// The peer is unresponsive, or the last dials failed. It should be chosen last.
     pub suspect: bool,
-    /// Calls of this node that wait for a reply of the peer.
+    /// This node's calls that are waiting for a reply from the peer.
     pub in_flight: usize,
     /// Replies and deadline extensions that arrived after their callers had gone.
     pub late_replies: u64,
-    /// The load that the peer reported with a reply within the last two seconds, else 0. It is the
-    /// number of calls of other nodes that run or wait there, without the answered call.
+    /// The load that the peer reported with a reply in the last two seconds, else 0: its running or
+    /// queued remote calls, excluding the answered call.
     pub load: u16,
-    /// The part of `load` that other nodes than this one cause.
+    /// The part of `load` caused by nodes other than this one.
     pub foreign_load: u16,
     /// The smoothed round-trip time; `None` without a connection.
     pub round_trip: Option<Duration>,
@@ -42,37 +42,37 @@ pub struct PeerState {
 pub struct Refusal {
     /// The address of the peer.
     pub addr: SocketAddr,
-    /// The reason for the refusal. It is never sent to the peer.
+    /// Why the peer was rejected. This is never sent to the peer.
     pub reason: String,
 }
 
-/// A number of messages and their bytes.
+/// A message count and its total size.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct TrafficCount {
-    /// Messages.
+    /// The number of messages.
     pub messages: u64,
-    /// Bytes in them.
+    /// Their total size in bytes.
     pub bytes: u64,
 }
 
-/// The traffic that a node has sent since its start to keep up with its cluster. It counts the
-/// messages without the overhead of QUIC.
+/// The control traffic that a node has sent since it started, excluding QUIC overhead.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Traffic {
     /// Probes, their answers, and membership updates.
     pub membership: TrafficCount,
-    /// Records of nodes, and messages that compare directories.
+    /// Node records and anti-entropy messages.
     pub directory: TrafficCount,
     /// Facts such as machine samples, see [`share_fact`](crate::Mesh::share_fact).
     pub facts: TrafficCount,
-    /// The number of dials that this node began.
+    /// The number of dials that this node started.
     pub dials: u64,
     /// The number of connections that this node closed because no calls used them.
     pub unused: u64,
-    /// Packets that this node has passed on as a relay.
+    /// Packets that this node forwarded as a relay.
     pub relayed: TrafficCount,
-    /// Packets that it did not pass on, because a node sent more than its share, or the other one was not there.
+    /// Packets that the relay dropped, because the sender exceeded its rate limit or the
+    /// destination was absent.
     pub not_relayed: u64,
 }
 

@@ -1,5 +1,5 @@
-//! Encodes the metadata and the lists of the directory. What a peer announces is compared with a
-//! limit before memory is reserved.
+//! Wire encoding of directory metadata and lists. A length declared by a peer is checked against a
+//! limit before allocating.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -13,15 +13,15 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::record::{MAX_METADATA, MAX_TAGS};
 
-/// Information about a service from its operator, as pairs of key and value: `zone`, `eu-1`.
+/// Operator-defined key-value pairs that describe a service, such as `zone` = `eu-1`.
 ///
-/// All texts are in one allocation. Otherwise, as a tree of many small texts, a record of a peer
-/// could take many times its encoded size in memory.
+/// All strings share one allocation. As a tree of many small strings, a peer's record could take
+/// many times its encoded size in memory.
 #[derive(Clone, Default, Eq, PartialEq)]
 pub struct Metadata {
-    /// Keys and values alternate, in the order of the keys.
+    /// Alternating keys and values, sorted by key.
     text: Box<str>,
-    /// The end of each text.
+    /// The end offset of each string.
     ends: Box<[u32]>,
 }
 
@@ -31,7 +31,7 @@ impl Metadata {
         self.iter().find(|(known, _)| *known == key).map(|(_, value)| value)
     }
 
-    /// Returns all keys and values, in the order of the keys.
+    /// Iterates over the pairs, sorted by key.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         let (pairs, _) = self.ends.as_chunks::<2>();
         let mut from = 0;
@@ -54,7 +54,7 @@ impl Metadata {
     }
 }
 
-/// Builds the metadata from texts.
+/// Builds `Metadata` from strings.
 #[derive(Default)]
 struct MetadataBuilder {
     text: String,
@@ -141,7 +141,7 @@ impl<'de> Visitor<'de> for MetadataVisitor {
     }
 }
 
-/// The reasons for which a list was not encoded or not decoded. Nothing has changed then.
+/// An error encoding or decoding a list. No state has changed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 pub(crate) enum ListCodecError {
     /// The list has more entries than its limit.
@@ -187,9 +187,9 @@ pub(crate) fn decode_list<T: DeserializeOwned>(
     if rest.is_empty() { Ok(list) } else { Err(ListCodecError::Malformed) }
 }
 
-/// Decodes a list that announces at most `MAX` entries. Memory for the announced entries is
-/// reserved at once. A list that ends too early ends the decoding, so that at most one list of each
-/// kind (256 services and 256 methods: 44 KiB) is reserved in vain.
+/// Decodes a list whose declared length is at most `MAX`, preallocating that many entries. A
+/// truncated list aborts decoding, so at most one preallocation of each kind (256 services and 256
+/// methods: 44 KiB) is wasted.
 pub(super) fn at_most<'de, D: Deserializer<'de>, T: Deserialize<'de>, const MAX: usize>(
     from: D,
 ) -> Result<Vec<T>, D::Error> {

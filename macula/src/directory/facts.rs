@@ -1,12 +1,11 @@
-//! Replicates facts: one small opaque blob per node, such as samples of its processor and memory.
-//! It changes every second and must never delay a record.
+//! Gossip of facts (load reports): one small opaque blob per node, such as CPU and memory samples.
+//! A fact changes every second and must never delay a record.
 //!
-//! Facts spread by gossip. Each node regularly sends a batch to a random peer: its own fact first,
-//! then the youngest facts that it knows. Each fact carries its age, and every node that forwards
-//! it adds the time for which it kept the fact, so that no clocks are compared. Only the time on
-//! the wire is missing from the age. Of two facts of a node, the one with the greater
-//! `(incarnation, seq)` is kept. After [`MAX_AGE`] a fact is neither sent nor accepted, and any
-//! younger one replaces it. So a forged sequence number does no lasting harm.
+//! Each node periodically sends a batch to a random peer: its own fact first, then the freshest
+//! facts it knows. Each fact carries its age, to which every forwarding node adds the time it held
+//! the fact, so clocks are never compared. The age omits only network transit time. Of two facts of
+//! a node, the greater `(incarnation, seq)` wins. A fact older than [`MAX_AGE`] is neither sent nor
+//! accepted, and any fresher fact replaces it, so a forged sequence number does no lasting harm.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -20,13 +19,13 @@ use serde::{Deserialize, Serialize};
 use super::encoding::{ListCodecError, decode_list, encode_list};
 use crate::identity::NodeId;
 
-/// The most bytes of one fact.
+/// Maximum size of a fact, in bytes.
 pub(crate) const MAX_FACT_BYTES: usize = 192;
-/// The most nodes whose facts are kept, without the own fact.
+/// Maximum number of remote nodes whose facts are stored.
 pub(crate) const MAX_NODES: usize = 16_384;
-/// The most entries of one batch.
+/// Maximum number of entries in a batch.
 pub(crate) const MAX_BATCH_ENTRIES: usize = 1024;
-/// The highest age at which a fact is still sent and accepted.
+/// Maximum age at which a fact is still sent and accepted.
 pub(crate) const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// The smallest entry: an id, three integers and the length of the blob.
@@ -56,7 +55,7 @@ struct StoredLoadReport {
 pub(crate) struct LoadReport {
     /// The content, at most [`MAX_FACT_BYTES`].
     pub(crate) bytes: Bytes,
-    /// The time since the node published the fact, without the time on the wire.
+    /// Time since the node published the fact, excluding network transit time.
     pub(crate) age: Duration,
 }
 
@@ -73,16 +72,16 @@ pub(crate) struct LoadReportBatchEntry {
 }
 
 impl LoadReportTable {
-    /// Creates an empty table. `incarnation` is that of the own record. It increases with every
-    /// start of the node, so that the facts of this run replace those of the previous one.
+    /// Creates an empty table. `incarnation` is that of the local record. It increases at every
+    /// node start, so facts from this run supersede those from the previous run.
     pub(crate) fn new(node: NodeId, incarnation: u64) -> Self {
         Self { node, incarnation, own: None, others: BTreeMap::new() }
     }
 
-    /// Replaces the own fact.
+    /// Replaces the local node's fact.
     ///
     /// # Errors
-    /// Returns the bytes if they are more than [`MAX_FACT_BYTES`]. The previous fact is kept.
+    /// Returns the bytes if they exceed [`MAX_FACT_BYTES`]. The previous fact is kept.
     pub(crate) fn set_own(&mut self, bytes: Bytes, now: Instant) -> Result<(), Bytes> {
         if bytes.len() > MAX_FACT_BYTES {
             return Err(bytes);
@@ -94,9 +93,9 @@ impl LoadReportTable {
         Ok(())
     }
 
-    /// Stores the entries that are newer than the known facts. Ignores facts about this node, and
-    /// those that are too old or too long. When [`MAX_NODES`] are known, facts of further nodes are
-    /// ignored too.
+    /// Stores the entries that are newer than the known facts. Ignores facts that are about this
+    /// node, expired or oversized. Once [`MAX_NODES`] are known, facts of new nodes are ignored
+    /// too.
     pub(crate) fn merge(&mut self, entries: Vec<LoadReportBatchEntry>, now: Instant) {
         let mut purged = false;
         for entry in entries {
@@ -111,7 +110,7 @@ impl LoadReportTable {
                 continue;
             }
             if self.others.len() >= MAX_NODES && !purged {
-                // This happens at most once per batch, because it visits every row.
+                // At most once per batch, because this scans every row.
                 self.others.retain(|_, row| row.is_fresh(now));
                 purged = true;
             }
@@ -121,10 +120,10 @@ impl LoadReportTable {
         }
     }
 
-    /// Returns a batch for a peer: the own fact, then those of other nodes, youngest first. The
-    /// order of facts with equal age is random. No fact is older than [`MAX_AGE`], there are at
-    /// most [`MAX_BATCH_ENTRIES`], and [`encode_batch`] encodes them in at most `budget_bytes`. An
-    /// entry that does not fit is skipped, and smaller ones may follow.
+    /// Returns a batch for a peer: the local fact, then those of other nodes, freshest first, with
+    /// ties in random order. No fact is older than [`MAX_AGE`], there are at most
+    /// [`MAX_BATCH_ENTRIES`], and [`encode_batch`] encodes them in at most `budget_bytes`. An entry
+    /// that does not fit is skipped, and smaller ones may follow.
     pub(crate) fn batch(
         &self,
         budget_bytes: usize,
@@ -159,13 +158,13 @@ impl LoadReportTable {
         batch
     }
 
-    /// Returns the latest fact of `node`, whatever its age. This includes the own fact.
+    /// Returns the latest fact of `node`, regardless of age. `node` may be the local node.
     pub(crate) fn get(&self, node: &NodeId, now: Instant) -> Option<LoadReport> {
         let row = if *node == self.node { self.own.as_ref()? } else { self.others.get(node)? };
         Some(LoadReport { bytes: row.bytes.clone(), age: row.age(now) })
     }
 
-    /// Removes the facts of nodes that are not alive. The own fact is kept.
+    /// Removes the facts of nodes that are not alive. The local fact is kept.
     pub(crate) fn retain(&mut self, alive: impl Fn(&NodeId) -> bool) {
         self.others.retain(|node, _| alive(node));
     }
@@ -227,7 +226,7 @@ pub(crate) fn encode_batch(batch: &[LoadReportBatchEntry]) -> Result<Vec<u8>, Li
     encode_list(batch, MAX_BATCH_ENTRIES)
 }
 
-/// Decodes a batch of a peer, of at most [`MAX_BATCH_ENTRIES`] with at most [`MAX_FACT_BYTES`]
+/// Decodes a peer's batch: at most [`MAX_BATCH_ENTRIES`] entries of at most [`MAX_FACT_BYTES`]
 /// each.
 ///
 /// # Errors
@@ -236,7 +235,7 @@ pub(crate) fn decode_batch(bytes: &[u8]) -> Result<Vec<LoadReportBatchEntry>, Li
     decode_list(bytes, MIN_ENTRY_BYTES, MAX_BATCH_ENTRIES)
 }
 
-/// Encodes a blob as its length and its bytes.
+/// Length-prefixed encoding of a blob.
 mod blob {
     use bytes::Bytes;
     use serde::de::Error;
@@ -265,7 +264,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns any time, from which the tests count.
+    /// Returns an arbitrary base time for the tests.
     #[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source")]
     fn origin() -> Instant {
         Instant::now()

@@ -1,9 +1,9 @@
-//! Contains the record of a node, and its sealed form: the bytes that the node signed.
+//! A node's directory record, and its sealed (signed) encoding.
 //!
-//! A sealed record is `postcard(record) ‖ signature`, 64 bytes of Ed25519 over `"macula directory
-//! record v2" ‖ realm tag ‖ postcard(record)`. The first 32 bytes are the key that must have signed
-//! it. So a record is authenticated before the rest of it is decoded, and it remains authentic
-//! however many nodes forward it.
+//! A sealed record is `postcard(record) ‖ signature`, where the signature is 64 bytes of Ed25519
+//! over `"macula directory record v2" ‖ realm tag ‖ postcard(record)`. The first 32 bytes are the
+//! signer's public key, so a record is authenticated before the rest is decoded, and stays
+//! verifiable however many nodes forward it.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -19,31 +19,31 @@ use super::encoding::{Metadata, at_most, tags};
 use crate::identity::NodeId;
 use crate::text::is_hidden;
 
-/// The most bytes of a sealed record, including its signature.
+/// Maximum size of a sealed record in bytes, including its signature.
 pub const MAX_RECORD_BYTES: usize = 64 * 1024;
-/// The most bytes of the name of a node. It has at least one.
+/// Maximum length of a node name, in bytes. The name must not be empty.
 pub const MAX_NODE_NAME_BYTES: usize = 255;
-/// The most tags of a node.
+/// Maximum number of tags per node.
 pub const MAX_TAGS: usize = 64;
-/// The most bytes of one tag. It has at least one.
+/// Maximum length of a tag, in bytes. A tag must not be empty.
 pub const MAX_TAG_BYTES: usize = 64;
-/// The most addresses of a node.
+/// Maximum number of addresses per node.
 pub const MAX_ADDRS: usize = 8;
-/// The most services of a node.
+/// Maximum number of services per node.
 pub const MAX_SERVICES: usize = 256;
-/// The most methods of one service.
+/// Maximum number of methods per service.
 pub const MAX_METHODS: usize = 256;
-/// The most bytes of the name of a service or of a method. It has at least one.
+/// Maximum length of a service or method name, in bytes. The name must not be empty.
 pub const MAX_NAME_BYTES: usize = 128;
-/// The most bytes of the version of a service. It may be empty.
+/// Maximum length of a service version, in bytes. The version may be empty.
 pub const MAX_VERSION_BYTES: usize = 32;
-/// The most bytes of the class of a service. It may be empty.
+/// Maximum length of a service class, in bytes. The class may be empty.
 pub const MAX_CLASS_BYTES: usize = 64;
-/// The most pairs in the metadata of one service.
+/// Maximum number of metadata pairs per service.
 pub const MAX_METADATA: usize = 16;
-/// The most bytes of a key of the metadata. It has at least one.
+/// Maximum length of a metadata key, in bytes. A key must not be empty.
 pub const MAX_METADATA_KEY_BYTES: usize = 64;
-/// The most bytes of a value of the metadata. It may be empty.
+/// Maximum length of a metadata value, in bytes. A value may be empty.
 pub const MAX_METADATA_VALUE_BYTES: usize = 256;
 
 const DOMAIN: &[u8] = b"macula directory record v2";
@@ -51,20 +51,20 @@ const SIGNATURE_BYTES: usize = 64;
 
 /// The record of a node: its addresses, its status and its services.
 ///
-/// Only the node itself writes it. Of two records of a node, the one with the greater
-/// `(incarnation, version)` is valid. A node never gives the same pair to two different records.
+/// Only the node itself writes its record. Of two records of a node, the greater
+/// `(incarnation, version)` wins. A node never uses the same pair for two different records.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodeRecord {
-    /// The key that signs this record. It is the first field on the wire, so that it is known
+    /// The public key that verifies this record. It is the first field on the wire, so it is known
     /// before the rest is decoded.
     pub node: NodeId,
-    /// The generation of the node, which increases with every start. It is not the incarnation that
-    /// membership counts.
+    /// The node's generation, which increases at every start. Distinct from the membership
+    /// incarnation.
     pub incarnation: u64,
     /// Increases with every change of the record within one run of the node.
     pub version: u64,
-    /// The configured name of the node, 1 to [`MAX_NODE_NAME_BYTES`] bytes. Not unique. No text of
-    /// a record contains a [hidden character](crate::text::is_hidden).
+    /// The configured node name, 1 to [`MAX_NODE_NAME_BYTES`] bytes. Not unique. No string in a
+    /// record contains a [hidden character](crate::text::is_hidden).
     pub name: String,
     /// The tags that selectors match, at most [`MAX_TAGS`] of 1 to [`MAX_TAG_BYTES`] bytes.
     #[serde(deserialize_with = "tags")]
@@ -85,11 +85,11 @@ pub struct NodeRecord {
 /// Whether a node accepts new calls.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum NodeStatus {
-    /// It accepts new calls.
+    /// The node accepts new calls.
     Serving,
-    /// It refuses new calls and finishes the running ones.
+    /// The node rejects new calls and finishes those in flight.
     Draining,
-    /// It has left the cluster. This is the last record of this run.
+    /// The node has left the cluster. This is the final record of this run.
     Left,
 }
 
@@ -98,17 +98,16 @@ pub enum NodeStatus {
 pub struct ServiceRecord {
     /// The name of the service, 1 to [`MAX_NAME_BYTES`] bytes.
     pub name: String,
-    /// The version from its author, at most [`MAX_VERSION_BYTES`] bytes, may be empty.
+    /// The version set by the service's author: at most [`MAX_VERSION_BYTES`] bytes, may be empty.
     pub version: String,
     /// The methods of the service, at most [`MAX_METHODS`].
     #[serde(deserialize_with = "at_most::<_, _, MAX_METHODS>")]
     pub methods: Vec<MethodRecord>,
-    /// The class of the service, which its operator chooses: at most [`MAX_CLASS_BYTES`] bytes, may
-    /// be empty.
+    /// The operator-defined class of the service: at most [`MAX_CLASS_BYTES`] bytes, may be empty.
     pub class: String,
-    /// The start time, in milliseconds since the Unix epoch by the clock of its node.
+    /// The start time, in milliseconds since the Unix epoch on the node's wall clock.
     pub started: u64,
-    /// Further information from its operator: at most [`MAX_METADATA`] pairs, with keys of 1 to
+    /// Operator-defined metadata: at most [`MAX_METADATA`] pairs, with keys of 1 to
     /// [`MAX_METADATA_KEY_BYTES`] bytes and values of at most [`MAX_METADATA_VALUE_BYTES`].
     pub metadata: Metadata,
 }
@@ -120,8 +119,7 @@ pub struct MethodRecord {
     pub name: String,
     /// The hash of `service/method`, which identifies the method in calls.
     pub id: u64,
-    /// The hash of the types of its arguments and results. Callers with another hash are
-    /// incompatible.
+    /// The hash of the argument and result types. Callers with a different hash are incompatible.
     pub key: [u8; 8],
 }
 
@@ -131,13 +129,13 @@ impl NodeRecord {
         (self.incarnation, self.version)
     }
 
-    /// Returns a copy with other services.
+    /// Returns a copy with the services replaced.
     pub(crate) fn with_services(&self, services: Vec<ServiceRecord>) -> Self {
         let (name, tags, addrs) = (self.name.clone(), self.tags.clone(), self.addrs.clone());
         Self { name, tags, addrs, services, ..*self }
     }
 
-    /// Encodes the part that is signed, if it is within the limits of this module.
+    /// Checks the limits of this module and encodes the signed payload.
     pub(crate) fn encode(&self) -> Result<Vec<u8>, RecordError> {
         self.check()?;
         let bytes = postcard::to_stdvec(self).map_err(|_| RecordError::Malformed)?;
@@ -185,7 +183,7 @@ impl ServiceRecord {
     }
 }
 
-/// A record together with the signed bytes. Cheap to clone, and within every limit.
+/// A record and its signed encoding. Cheap to clone, and within every limit.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct SignedRecord {
     record: Arc<NodeRecord>,
@@ -197,7 +195,7 @@ impl SignedRecord {
     /// `record.node`.
     ///
     /// # Errors
-    /// The record exceeds a limit of this module. `sign` has not been called then.
+    /// The record exceeds a limit of this module. In that case `sign` is not called.
     pub(crate) fn seal(
         record: NodeRecord,
         realm: [u8; 8],
@@ -250,7 +248,7 @@ impl SignedRecord {
     }
 }
 
-/// The reasons for which a record was not sealed or not opened. Nothing has changed then.
+/// An error signing, verifying or decoding a record. No state has changed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum RecordError {
     /// The whole record is too large.
@@ -269,30 +267,30 @@ pub enum RecordError {
         field: Field,
         /// The number of entries.
         count: usize,
-        /// The highest number allowed.
+        /// The maximum allowed.
         most: usize,
     },
-    /// A text is empty or too long.
+    /// A string is empty or too long.
     #[error("a {field} takes {bytes} bytes: give it {least} to {most}")]
     Length {
-        /// The kind of the text.
+        /// The offending field.
         field: Field,
-        /// The length of the text in UTF-8.
+        /// The length of the string, in UTF-8 bytes.
         bytes: usize,
-        /// The smallest length allowed.
+        /// The minimum length.
         least: usize,
-        /// The greatest length allowed.
+        /// The maximum length.
         most: usize,
     },
-    /// A text has an invisible character.
+    /// A string contains an invisible character.
     #[error("a {field} has the character {}, which is not seen: leave it out", character.escape_default())]
     Hidden {
-        /// The kind of the text.
+        /// The offending field.
         field: Field,
         /// The first such character.
         character: char,
     },
-    /// The signature was not made by the node in the record for this realm.
+    /// The signature is not valid for the record's node and this realm.
     #[error(
         "the record of node {node:?} is not signed by it for this realm: check that the node \
          which passed it on belongs to the same realm"
@@ -325,9 +323,9 @@ pub enum Field {
     ServiceClass,
     /// The metadata of a service.
     Metadata,
-    /// A key of the metadata of a service.
+    /// A service metadata key.
     MetadataKey,
-    /// A value of the metadata of a service.
+    /// A service metadata value.
     MetadataValue,
 }
 
@@ -360,7 +358,7 @@ fn count(field: Field, count: usize, most: usize) -> Result<(), RecordError> {
     if count > most { Err(RecordError::TooMany { field, count, most }) } else { Ok(()) }
 }
 
-/// Checks the length of a text, and that it has no invisible characters.
+/// Checks the length of a string, and that it has no invisible characters.
 fn text(field: Field, text: &str, least: usize, most: usize) -> Result<(), RecordError> {
     let bytes = text.len();
     if !(least..=most).contains(&bytes) {

@@ -1,11 +1,11 @@
-//! Contains a node's copy of the records of all nodes.
+//! A node's replica of the directory.
 //!
-//! Merging keeps the record with the highest `(incarnation, version)`. So records may arrive in any
-//! order and any number of times: replicas that received the same records are equal.
+//! Merging keeps the record with the highest `(incarnation, version)`, so it is commutative and
+//! idempotent: replicas that received the same records are equal.
 //!
-//! A removed record leaves a tombstone for [`TOMBSTONE_TIME`], so that a late copy does not bring
-//! it back. Only a newer record does, or [`DirectoryReplica::readmit`] for a member that was unreachable and
-//! has no newer record.
+//! A removed record leaves a tombstone for [`TOMBSTONE_TIME`], so that a late copy cannot resurrect
+//! it. Only a newer record can, or [`DirectoryReplica::readmit`] for a member that was unreachable
+//! and has no newer record.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -21,11 +21,11 @@ use super::encoding::{ListCodecError, decode_list, encode_list};
 use super::record::{NodeRecord, NodeStatus, SignedRecord};
 use crate::identity::NodeId;
 
-/// The most records in a replica. There may be as many tombstones in addition.
+/// Maximum number of records in a replica. Tombstones have a separate limit of the same size.
 pub(crate) const MAX_RECORDS: usize = 16_384;
-/// The time for which a copy of a removed record is refused.
+/// How long copies of a removed record are rejected.
 pub(crate) const TOMBSTONE_TIME: Duration = Duration::from_secs(600);
-/// The time for which the record of a node that is not a member is kept.
+/// How long the record of a non-member is kept.
 pub(crate) const ABSENCE_TIME: Duration = Duration::from_secs(30);
 
 /// The smallest entry: an id, and two integers of at least a byte.
@@ -57,7 +57,7 @@ pub(crate) enum RecordInsertResult {
     Updated,
     /// The record is known, or older than a known or removed one. Nothing changed.
     Stale,
-    /// There is no room for the record. Nothing changed.
+    /// The replica is at capacity. Nothing changed.
     Full,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct NodeRecordVersion {
     pub(crate) version: u64,
 }
 
-/// The records that two replicas must exchange to become equal.
+/// The records that two replicas must exchange to converge.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct ReplicaDiff {
     /// Nodes whose records to request, because the other replica has a newer one or the only one.
@@ -119,15 +119,16 @@ impl DirectoryReplica {
         self.rows.get(node).map(|row| &row.sealed)
     }
 
-    /// Returns whether these are the bytes of a known record, which then need not be checked or
-    /// stored. Peers send their records on each new connection, and usually gossip was faster.
+    /// Returns whether these bytes encode a known record, so that verifying and storing it can be
+    /// skipped. Peers send their records on each new connection, and gossip has usually delivered
+    /// them already.
     pub(crate) fn has(&self, sealed: &[u8]) -> bool {
         let node = sealed.first_chunk::<32>().map(|node| NodeId::from_bytes(*node));
         node.and_then(|node| self.get(&node)).is_some_and(|known| known.bytes() == sealed)
     }
 
-    /// Removes and returns the record of a node that left. Refuses copies of it, and older records,
-    /// for [`TOMBSTONE_TIME`].
+    /// Removes and returns the record of a node that left. Copies of it, and older records, are
+    /// rejected for [`TOMBSTONE_TIME`].
     pub(crate) fn remove(&mut self, node: &NodeId, now: Instant) -> Option<SignedRecord> {
         let row = self.rows.remove(node)?;
         self.summary.set(None);
@@ -143,8 +144,8 @@ impl DirectoryReplica {
     }
 
     /// Removes the records of nodes that have not been members for [`ABSENCE_TIME`] and returns
-    /// those nodes. The time starts at the first call that finds a node not alive, and starts again
-    /// after a call finds it alive. `alive` must return true for the own node.
+    /// those nodes. The timer starts at the first call that finds a node not alive, and resets when
+    /// a call finds it alive. `alive` must return true for the local node.
     pub(crate) fn expire(&mut self, alive: impl Fn(&NodeId) -> bool, now: Instant) -> Vec<NodeId> {
         self.tombstones.purge(now);
         let mut gone = Vec::new();
@@ -164,8 +165,8 @@ impl DirectoryReplica {
         gone
     }
 
-    /// Returns the records of nodes that serve, but have not become members within this time. The news of them may have
-    /// been missed. Call [`expire`](Self::expire) regularly.
+    /// Returns the records of serving nodes that have not become members within `time`, and whose
+    /// membership updates may have been missed. Call [`expire`](Self::expire) periodically.
     pub(crate) fn missed(&self, time: Duration, now: Instant) -> impl Iterator<Item = &NodeRecord> {
         let is_missed = move |row: &&ReplicaEntry| {
             let absent = row.absent_since.map(|since| now.saturating_duration_since(since));
@@ -175,7 +176,7 @@ impl DirectoryReplica {
         records.filter(|record| record.status == NodeStatus::Serving)
     }
 
-    /// Returns all records, in the order of their nodes.
+    /// Iterates over all records, sorted by node.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &SignedRecord> {
         self.rows.values().map(|row| &row.sealed)
     }
@@ -212,9 +213,9 @@ impl DirectoryReplica {
     /// Returns the records to request from the node with the digest `theirs`, and those to send to
     /// it.
     ///
-    /// `theirs` may be in any order and contain a node several times. Then the newest entry is
-    /// used. Records that [`DirectoryReplica::insert`] would refuse are not requested: those behind a
-    /// tombstone, and those of unknown nodes beyond [`MAX_RECORDS`].
+    /// `theirs` may be unsorted and contain a node several times, in which case the newest entry
+    /// wins. Records that [`DirectoryReplica::insert`] would reject are not requested: tombstoned
+    /// records, and those of unknown nodes beyond [`MAX_RECORDS`].
     pub(crate) fn compare(&self, theirs: &[NodeRecordVersion]) -> ReplicaDiff {
         let mut newest = BTreeMap::new();
         for entry in theirs {
@@ -254,7 +255,7 @@ impl NodeRecordVersion {
     }
 }
 
-/// Encodes a digest, in at most 52 bytes per entry and 3 for their number.
+/// Encodes a digest, in at most 52 bytes per entry plus 3 for the length prefix.
 ///
 /// # Errors
 /// The digest has more than [`MAX_RECORDS`] entries.
@@ -270,8 +271,8 @@ pub(crate) fn decode_digest(bytes: &[u8]) -> Result<Vec<NodeRecordVersion>, List
     decode_list(bytes, MIN_DIGEST_ENTRY_BYTES, MAX_RECORDS)
 }
 
-/// The versions of removed records, until they expire. If there are too many, those that expire
-/// next are removed.
+/// The versions of removed records, until they expire. At capacity, those closest to expiry are
+/// evicted.
 #[derive(Debug, Default)]
 struct Tombstones {
     by_node: BTreeMap<NodeId, Tombstone>,
@@ -326,7 +327,7 @@ mod tests {
     use super::super::record::{NodeRecord, NodeStatus};
     use super::*;
 
-    /// Returns any time, from which the tests count.
+    /// Returns an arbitrary base time for the tests.
     #[expect(clippy::disallowed_methods, reason = "an `Instant` has no other source")]
     fn origin() -> Instant {
         Instant::now()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::record::{NodeRecord, NodeStatus};
 use crate::identity::NodeId;
 
-/// A snapshot of the cluster as one node knows it: the live members and their records.
+/// One node's snapshot of the cluster: the live members and their records.
 ///
 /// A view is immutable. After a change the node publishes a new one, which shares all unchanged
 /// parts with the previous view.
@@ -18,7 +18,7 @@ pub struct View {
     lacking: usize,
 }
 
-/// The nodes that have changed since a view, with `None` for those that have gone.
+/// The nodes that changed since a view, with `None` for removed nodes.
 pub type Changes = BTreeMap<NodeId, Option<NodeView>>;
 
 /// A live node.
@@ -37,7 +37,7 @@ pub struct NodeView {
 pub struct Provider {
     /// The id of the node.
     pub node: NodeId,
-    /// The hash of the types of the method there.
+    /// The hash of the method's types on that node.
     pub key: [u8; 8],
 }
 
@@ -122,9 +122,9 @@ impl View {
         self.provider_list(method).map_or(&[], |list| list)
     }
 
-    /// Returns the same list as it is shared between views. It is replaced ([`Arc::ptr_eq`]) when
-    /// the record of a node that serves or served the method changes in any part, and only then.
-    /// Returns `None` if no node serves the method.
+    /// Returns the provider list as the `Arc` shared between views. It is replaced
+    /// ([`Arc::ptr_eq`]) if and only if any part of the record of a current or former provider
+    /// changes. Returns `None` if no node serves the method.
     pub fn provider_list(&self, method: u64) -> Option<&Arc<[Provider]>> {
         self.providers.get(&method)
     }

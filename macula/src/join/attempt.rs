@@ -1,4 +1,4 @@
-//! Decides when a seed or a local node is dialled.
+//! Retry schedule for dialling seeds and local nodes.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -11,20 +11,19 @@ use tokio::time::Instant;
 
 use crate::identity::NodeId;
 
-/// The first and the longest pause between attempts for a seed at which no member is known.
+/// Initial and maximum backoff for a seed at which no member is known.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
-/// The shortest interval at which a name with a known member is looked up again, and its other
-/// addresses are dialled.
+/// Minimum interval for re-resolving a name with a known member and dialling its other addresses.
 const RECHECK: Duration = Duration::from_secs(30);
 
 /// The addresses of one seed or local node, with the node that last answered at each.
 pub(crate) type KnownAddrs = BTreeMap<SocketAddr, Option<NodeId>>;
 
-/// The state of the attempts for a seed or a local node.
+/// The retry state of a seed or a local node.
 #[derive(Debug)]
 pub(crate) struct JoinRetries {
     name: String,
-    /// The only node that counts, if its id is known.
+    /// The expected node, if its id is known. No other node counts.
     expected: Option<NodeId>,
     /// The addresses may change.
     is_name: bool,
@@ -37,8 +36,8 @@ pub(crate) struct JoinRetries {
     outcome: Option<String>,
     /// The failure has been logged.
     is_logged: bool,
-    /// A member was known there before. After a restart it usually answers the next attempt, so its
-    /// first failure is not logged.
+    /// A member was known at this seed before. After a restart it usually answers the next attempt,
+    /// so the first failure is not logged.
     was_member: bool,
     in_progress: bool,
 }
@@ -51,7 +50,7 @@ pub(crate) struct JoinAttemptResult {
     pub(crate) answered: Vec<(SocketAddr, NodeId)>,
     /// The addresses at which no node answered.
     pub(crate) silent: Vec<SocketAddr>,
-    /// The reason of the failure, for people.
+    /// Human-readable reason for the failure.
     pub(crate) reason: Option<String>,
 }
 
@@ -124,30 +123,31 @@ impl JoinRetries {
         self.outcome.as_deref()
     }
 
-    /// Notes that this node is part of a cluster, so that a member was there whichever side
+    /// Records that this node is part of a cluster, so a member was at this seed, whichever side
     /// dialled.
     pub(crate) fn expect_member(&mut self) {
         self.was_member = true;
     }
 
-    /// Returns the [outcome](Self::outcome), or that an attempt is in progress while no member is
-    /// known there.
+    /// Returns the [outcome](Self::outcome), or a placeholder while an attempt is in flight and no
+    /// member is known at this seed.
     pub(crate) fn progress(&self, live_nodes: &KnownMembers) -> Option<&str> {
         let is_tried = self.in_progress && self.coverage(live_nodes) == MemberCoverage::None;
         self.outcome().or(is_tried.then_some("no answer yet"))
     }
 
-    /// Returns the reason of the last failure, while no member is known there. One that has dialled this node since is.
+    /// Returns the reason for the last failure, while no member is known at this seed. A member
+    /// that has since dialled this node counts as known.
     pub(crate) fn silence(&self, live_nodes: &KnownMembers) -> Option<&str> {
         self.outcome().filter(|_| self.coverage(live_nodes) == MemberCoverage::None)
     }
 
-    /// Returns whether this node itself is at all of the addresses.
+    /// Returns whether all the addresses belong to this node.
     pub(crate) fn is_only(&self, me: NodeId) -> bool {
         !self.known_addrs.is_empty() && self.known_addrs.values().all(|node| *node == Some(me))
     }
 
-    /// Returns the time since which an attempt is due, if one is due.
+    /// Returns when the next attempt became due, if it is due.
     pub(crate) fn due(&self, live_nodes: &KnownMembers, now: Instant) -> Option<Instant> {
         let at = match self.coverage(live_nodes) {
             MemberCoverage::None => self.retry,
@@ -204,7 +204,7 @@ impl JoinRetries {
         should_log && !std::mem::replace(&mut self.is_logged, true)
     }
 
-    /// If this node itself is at all of the addresses, there is no other node to find.
+    /// If all the addresses belong to this node, there is no other node to find.
     fn coverage(&self, live_nodes: &KnownMembers) -> MemberCoverage {
         if let Some(node) = &self.expected {
             return if live_nodes.knows(node) { MemberCoverage::All } else { MemberCoverage::None };
@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(seed.outcome(), Some("1 is silent"));
         seed.finish(result(&[1], &[], &[1]), &nobody, now, 0.0);
         assert_eq!(wait(&seed, &nobody, now), Some(8), "spread over the second half");
-        // An answer resets the pauses, and a loss is detected at once.
+        // An answer resets the backoff, and a loss is detected immediately.
         assert!(!seed.finish(result(&[1], &[(1, 1)], &[]), &nobody, now, 1.0));
         assert_eq!((seed.outcome(), wait(&seed, &nobody, now)), (None, Some(1)));
         assert_eq!(seed.progress(&nobody), None);
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!((wait(&seed, &half, now), seed.outcome()), (Some(15), None));
         // Members are known at all addresses, and the name may get more addresses.
         assert_eq!(wait(&seed, &live_nodes(&[1], &[2]), now), Some(15));
-        // No member is known at any address, so the attempt is due at once.
+        // No member is known at any address, so the attempt is due immediately.
         assert_eq!(wait(&seed, &live_nodes(&[], &[]), now + SECOND * 2), Some(0));
     }
 

@@ -1,4 +1,4 @@
-//! Looks up SRV records on the name servers of the system, with the crate `hickory-resolver`.
+//! SRV lookups on the system's name servers, using `hickory-resolver`.
 
 use std::io;
 
@@ -14,7 +14,7 @@ pub(super) async fn services(name: &str) -> io::Result<Vec<SrvRecord>> {
     let mut builder = TokioResolver::builder_tokio().map_err(io::Error::other)?;
     let options = builder.options_mut();
     options.cache_size = 0;
-    // The time is sufficient for one retry after a lost packet.
+    // Leaves time for one retry after a lost packet.
     options.timeout = SRV_TIMEOUT / 2;
     options.attempts = 2;
     ask(&builder.build().map_err(io::Error::other)?, name).await

@@ -1,7 +1,8 @@
-//! Finds nodes of the realm in the local network, by multicast DNS (RFC 6762 and 6763): [`LanDiscovery`].
+//! LAN discovery of the realm's nodes over multicast DNS (RFC 6762 and 6763): [`LanDiscovery`].
 //!
-//! A node announces the port on which it listens, and a mark from which only nodes with the cookie see that it is of
-//! their realm. The mark changes each day. What is found is a seed and nothing more: admission decides.
+//! A node announces its listening port and a mark that only holders of the cluster secret can
+//! recognize as their realm's. The mark rotates daily. A discovered node is only a seed, and must
+//! still pass admission.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -16,15 +17,15 @@ use crate::sync::Mutex;
 const SERVICE: &str = "_macula._udp.local.";
 /// The key of the mark in the TXT record.
 const MARK: &str = "m";
-/// The most nodes whose addresses are remembered, and the most addresses of one.
+/// Maximum number of discovered nodes, and of addresses per node.
 const MAX_NODES: usize = 64;
 const MAX_ADDRS: usize = 4;
 const SECONDS_PER_DAY: u64 = 24 * 3600;
 
-/// The nodes of the realm in the local network, by the names of their announcements.
+/// The realm's nodes on the LAN, by announcement name.
 type FoundNodes = Arc<Mutex<BTreeMap<String, Vec<SocketAddr>>>>;
 
-/// Announces this node in the local network, and finds others. It ends when this is dropped.
+/// Announces this node on the LAN and discovers others, until dropped.
 pub(crate) struct LanDiscovery {
     daemon: ServiceDaemon,
     realm: Realm,
@@ -46,7 +47,7 @@ impl LanDiscovery {
         let found = FoundNodes::default();
         let name = format!("{:016x}", rand::random::<u64>());
         let (nodes, own, of_realm) = (Arc::clone(&found), name.clone(), realm.clone());
-        // It ends with the daemon.
+        // The task exits with the daemon.
         tokio::spawn(async move {
             while let Ok(event) = events.recv_async().await {
                 match event {
@@ -67,7 +68,7 @@ impl LanDiscovery {
         Ok(Self { daemon, realm, port, name, announced_on: None, found })
     }
 
-    /// The addresses of the nodes that were found. Announces this one anew on each day.
+    /// Returns the addresses of the discovered nodes. Re-announces this node once a day.
     pub(crate) fn addrs(&mut self) -> Vec<SocketAddr> {
         let today = today();
         if self.announced_on != Some(today) {
@@ -94,7 +95,7 @@ impl LanDiscovery {
 
 impl Drop for LanDiscovery {
     fn drop(&mut self) {
-        // The daemon says goodbye. It may have stopped by itself.
+        // The daemon sends an mDNS goodbye, unless it has already stopped.
         let _ = self.daemon.unregister(&format!("{}.{SERVICE}", self.name));
         let _ = self.daemon.shutdown();
     }
@@ -111,10 +112,10 @@ fn today() -> u64 {
     now.as_secs() / SECONDS_PER_DAY
 }
 
-/// The addresses of an announced node, if it is of the realm.
+/// Returns the addresses of an announced node, if it belongs to the realm.
 fn addrs_of(node: &ResolvedService, realm: &Realm) -> Vec<SocketAddr> {
     let mark = node.txt_properties.get_property_val_str(MARK).unwrap_or_default();
-    // Clocks may differ.
+    // Allow for clock skew.
     let today = today();
     let is_of_realm = (today.saturating_sub(1)..=today + 1).any(|day| realm.lan_mark(day) == mark);
     if !is_of_realm {
@@ -122,7 +123,7 @@ fn addrs_of(node: &ResolvedService, realm: &Realm) -> Vec<SocketAddr> {
     }
     let is_usable = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
-        // An address that is valid on one interface only says nothing without it.
+        // A link-local address is useless without its interface.
         IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
     };
     let ips = node.addresses.iter().map(mdns_sd::ScopedIp::to_ip_addr).filter(is_usable);

@@ -1,5 +1,5 @@
-//! Reads the seeds of a node from its code, the environment and files. The files are read again
-//! while the node runs.
+//! Reads a node's seeds from code, the environment and files. The files are reloaded while the node
+//! runs.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -22,8 +22,8 @@ pub(crate) struct SeedLists {
 }
 
 impl SeedLists {
-    /// Reads the seeds of the code, of the variable and of the files. Any invalid entry is an
-    /// error, because at the start an operator can correct it.
+    /// Reads the seeds from code, the environment variable and the files. Any invalid entry is an
+    /// error, because an operator can fix it at startup.
     pub(crate) fn read(
         named: &[String],
         variable: Option<OsString>,
@@ -92,7 +92,7 @@ fn in_file(path: &Path) -> Result<Vec<Seed>, SeedError> {
     in_lines(&decode(&bytes).map_err(no_text)?, &at)
 }
 
-/// Parses seeds that are separated by line ends or commas. A `#` begins a comment.
+/// Parses seeds separated by newlines or commas. A `#` starts a comment.
 fn in_lines(text: &str, at: &str) -> Result<Vec<Seed>, SeedError> {
     let lines = (1..).zip(text.lines()).flat_map(|(number, line): (usize, _)| {
         let seeds = line.split('#').next().unwrap_or_default().split(',').map(str::trim);

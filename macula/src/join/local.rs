@@ -1,17 +1,17 @@
-//! Finds the nodes of a realm that one user runs on one machine.
+//! Local discovery: finds the nodes of a realm that one user runs on one machine.
 //!
-//! Each node writes a file with its address into a directory that only the user may access, and
-//! holds a lock on the file while it runs. The kernel releases the lock however the process ends.
-//! So a file without a lock belongs to a dead node, and any reader removes it.
+//! Each node writes its address to a file in a directory private to the user, and holds a file lock
+//! while it runs. The kernel releases the lock however the process exits, so an unlocked file
+//! belongs to a dead node, and any reader removes it.
 //!
-//! Files are named `<node id>.<random>.<address>.addr`, with `_` for each `:`. No name is used twice,
-//! so removing the file of a dead node cannot remove the new file of the same node. A file gets that
-//! name after it is locked and written. Before that, its name ends in `.tmp`.
+//! Files are named `<node id>.<random>.<address>.addr`, with `_` for each `:`. Names are never
+//! reused, so removing a dead node's file cannot remove the new file of the same node. A file is
+//! created with the suffix `.tmp`, and renamed once it is locked and written.
 //!
-//! The address is the content of the file. It is in the name too, because Windows lets nobody else
-//! read a locked file. Names of earlier releases do not have it.
+//! The file contains the address. The name repeats it because Windows does not let other processes
+//! read a locked file. Names written by earlier releases lack the address.
 //!
-//! Limits: at most 4096 files are read. An address is a hint, because the node may have ended
+//! Limits: at most 4096 files are read. An address is only a hint, because the node may have exited
 //! since.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ use crate::identity::realm::{DEFAULT_REALM, RealmNameError, check_name};
 use crate::identity::{FileError, NodeId};
 use crate::sync::Mutex;
 
-/// The number of files that are read.
+/// Maximum number of files read.
 const ENTRY_LIMIT: usize = 4096;
 /// The longest address, with a scope of ten digits, has 59 characters.
 const FILE_LIMIT: u64 = 64;
@@ -41,12 +41,12 @@ const ATTEMPTS: usize = 16;
 pub(crate) struct RealmDir {
     path: PathBuf,
     published: Mutex<BTreeSet<NodeId>>,
-    /// The node and the address in each file, by its name. No file changes, and no name is used twice.
+    /// Cache of each file's node and address, by file name. Files are immutable, and names are
+    /// never reused.
     read: Mutex<BTreeMap<OsString, (NodeId, SocketAddr)>>,
 }
 
-/// The address file of a node. It is removed when this value is dropped, and so is the program file
-/// beside it.
+/// A node's address file. Dropping this value removes the file and the program file beside it.
 #[derive(Debug)]
 pub(crate) struct AddressFile {
     path: PathBuf,
@@ -54,10 +54,10 @@ pub(crate) struct AddressFile {
     _file: File,
 }
 
-/// The directory cannot be used, so local nodes are not found. The rest of the mesh works.
+/// The runtime directory is unusable, so local discovery fails. The rest of the mesh still works.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
-    /// The name of the realm is invalid. It is the name of the directory.
+    /// The realm name, which is also the directory name, is invalid.
     #[error(transparent)]
     Realm(#[from] RealmNameError),
     /// The operating system returned an error. Nothing is published.
@@ -71,7 +71,7 @@ pub enum LocalError {
     Unsafe {
         /// The directory.
         path: PathBuf,
-        /// The reason why it is unsafe.
+        /// Why the directory is unsafe.
         reason: &'static str,
     },
 }
@@ -107,7 +107,7 @@ impl RealmDir {
     }
 
     /// Publishes that `id` can be dialled at `addr`, until the returned value is dropped or the
-    /// process ends.
+    /// process exits.
     pub(crate) fn publish(&self, id: NodeId, addr: SocketAddr) -> Result<AddressFile, LocalError> {
         self.published.lock().insert(id);
         for _ in 0..ATTEMPTS {
@@ -124,7 +124,7 @@ impl RealmDir {
         self.peers_beside(|_, _| false)
     }
 
-    /// Like [`peers`](Self::peers), but does not open the files of members again. `is_member` returns
+    /// Like [`peers`](Self::peers), but does not reopen the files of members. `is_member` returns
     /// whether a node is a member at this address.
     pub(crate) fn peers_beside(
         &self,
@@ -221,12 +221,11 @@ pub(crate) struct RuntimeDir {
 
 impl RuntimeDir {
     /// Returns the directory `given`, else `MACULA_RUNTIME_DIR`, else both `macula` in
-    /// `XDG_RUNTIME_DIR` and `macula-<user id>` in the directory for temporary files. System
-    /// services and jobs have no `XDG_RUNTIME_DIR`, and that of a login session ends with the
-    /// session.
+    /// `XDG_RUNTIME_DIR` and `macula-<user id>` in the temporary directory. System services and
+    /// jobs have no `XDG_RUNTIME_DIR`, and a login session's is removed when the session ends.
     ///
-    /// On Windows it is `macula\run` in `LOCALAPPDATA`, which only the user may access, since shells
-    /// and remote sessions have directories of their own for temporary files.
+    /// On Windows it is `macula\run` in `LOCALAPPDATA`, which is private to the user, because
+    /// shells and remote sessions each have their own temporary directory.
     pub(crate) fn all(given: Option<PathBuf>) -> Result<Vec<Self>, LocalError> {
         let var = |name: &str| env::var_os(name);
         Ok(Self::find(given, var, &env::temp_dir(), user_id()?, cfg!(windows)))
@@ -255,8 +254,9 @@ impl RuntimeDir {
     }
 }
 
-/// Returns the realms of which this user runs nodes on this machine, sorted. A directory that cannot be read counts as
-/// empty. `runtime_dir` is that of [`MeshBuilder::runtime_dir`](crate::MeshBuilder::runtime_dir).
+/// Returns the realms in which this user runs nodes on this machine, sorted. An unreadable
+/// directory counts as empty. `runtime_dir` is as in
+/// [`MeshBuilder::runtime_dir`](crate::MeshBuilder::runtime_dir).
 ///
 /// ```
 /// for realm in macula::local_realms(None) {
@@ -278,8 +278,8 @@ pub fn local_realms(runtime_dir: Option<PathBuf>) -> Vec<String> {
     names.into_iter().collect()
 }
 
-/// Returns the live node that owns this file. Returns `None` if the node has ended, or if this is
-/// not an address file.
+/// Returns the live node that owns this file, or `None` if the node has exited or this is not an
+/// address file.
 fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
     let (stem, kind) = path.file_name()?.to_str()?.rsplit_once('.')?;
     let mut parts = stem.splitn(3, '.');
@@ -288,7 +288,7 @@ fn read_or_remove(path: &Path) -> Option<(NodeId, SocketAddr)> {
         return None;
     }
     let file = File::open(path).ok()?;
-    // The lock is shared, so that a reader does not take another reader for the owner.
+    // Take a shared lock, so that a reader does not mistake another reader for the owner.
     match file.try_lock_shared() {
         Ok(()) => {
             let _ = fs::remove_file(path);
@@ -426,7 +426,7 @@ mod tests {
                     scope.spawn(move || {
                         let directory = open(base);
                         let publish = |_| directory.publish(id(n), addr(n.into())).unwrap();
-                        // All but the last are dropped at once.
+                        // All but the last are dropped immediately.
                         (0..50).map(publish).last().unwrap()
                     })
                 })
@@ -522,7 +522,7 @@ mod tests {
     fn file_of_a_member_is_read_once() {
         let temp = tempfile::tempdir().unwrap();
         let b = open(temp.path());
-        // As an earlier release names it.
+        // The file name format of an earlier release.
         let path = b.path.join(format!("{}.0123.addr", id(1)));
         fs::write(&path, "127.0.0.1:1\n").unwrap();
         let locked = File::open(&path).unwrap();

@@ -1,8 +1,7 @@
 //! Finds the other nodes on this machine through the runtime directories.
 //!
-//! If no directory can be used, a node finds no other node on its machine, and everything else
-//! works. A directory may be removed, for example at the end of a login session, and created again.
-//! Then the node publishes its address there again.
+//! If no directory is usable, only local discovery fails. If a directory is removed, for example at
+//! the end of a login session, and then recreated, the node publishes its address there again.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -19,7 +18,7 @@ use crate::identity::{FileError, NodeId};
 use crate::sync::Mutex;
 use crate::text::Safe;
 
-/// The number of tries to make a directory that another node removes at the same time.
+/// Maximum attempts to create a directory that another node is concurrently removing.
 const ATTEMPTS: usize = 8;
 
 /// The files of a node in the runtime directories, which are removed when it stops.
@@ -60,7 +59,7 @@ pub(crate) struct LocalDiscovery {
     itself: Option<(NodeId, SocketAddr)>,
     place: Arc<OwnAddressFiles>,
     directories: BTreeMap<RuntimeDir, RealmDir>,
-    /// The reason why no directory can be used, after it was logged.
+    /// Why no directory is usable, once that has been logged.
     fault: Option<String>,
     /// The realm is the default one, and no node of another program has been found in it yet.
     checks_programs: bool,
@@ -78,13 +77,13 @@ impl LocalDiscovery {
         Self { given, realm, itself, place, directories, fault: None, checks_programs }
     }
 
-    /// Lists the living nodes, by id; none while no directory can be used. The files of members are not
-    /// read again.
+    /// Lists the live nodes by id, or none while no directory is usable. The files of members are
+    /// not reread.
     pub(crate) fn live_peers(
         &mut self,
         is_member: impl Fn(&NodeId, SocketAddr) -> bool,
     ) -> Vec<(NodeId, SocketAddr)> {
-        // Its directory may be gone.
+        // After this node has stopped, its directory may be gone.
         if self.place.has_left.load(SeqCst) {
             return Vec::new();
         }

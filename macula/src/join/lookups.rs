@@ -1,9 +1,8 @@
-//! Runs host lookups that continue after all callers have gone. There is one lookup per host at a
-//! time, and all callers for the host share it. A result that no caller received is kept for the
-//! next caller.
+//! Single-flight host lookups that outlive their callers. All callers for a host share one lookup,
+//! and a result that no caller received is cached for the next caller.
 //!
-//! The system resolver blocks a thread that cannot be stopped. With a new lookup for each late
-//! answer, a name server that does not answer would take more and more threads.
+//! The system resolver blocks a thread and cannot be cancelled. If each timeout started a new
+//! lookup, an unresponsive name server would tie up more and more threads.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
 
@@ -20,13 +19,13 @@ use tokio::time::Instant;
 use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::sync::Mutex;
 
-/// The time for which a result is kept that no caller received. It is longer than the pause of a
-/// seed and than the lookups of the seeds before it.
+/// How long an unreceived result is cached. Longer than a seed's backoff and than the lookups of
+/// the seeds before it.
 const RESULT_LIFETIME: Duration = Duration::from_secs(60);
-/// A result is only kept if there are at most this many hosts.
+/// A result is cached only if there are at most this many hosts.
 const MAX_HOSTS: usize = 1024;
 
-/// The lookups in progress, and the results that are kept.
+/// In-flight lookups and cached results.
 #[derive(Debug)]
 pub(crate) struct HostLookups<T: Clone> {
     hosts: Arc<DnsLookups<T>>,
@@ -50,8 +49,8 @@ enum LookupStage {
 }
 
 impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
-    /// Runs `lookup` for the host, or returns the kept result if there is one. The lookup runs to
-    /// its end, also if the caller is dropped. 64 lookups run at once, and further ones wait.
+    /// Runs `lookup` for the host, or returns the cached result. The lookup runs to completion even
+    /// if the caller is dropped. Up to 64 lookups run concurrently, and the rest queue.
     pub(crate) async fn run(
         &self,
         host: &str,
@@ -63,7 +62,7 @@ impl<T: Clone + Send + Sync + 'static> HostLookups<T> {
         result.map_err(|error| io::Error::new(error.kind(), error))
     }
 
-    /// Returns whether the lookup of the host has not begun because of the limit.
+    /// Returns whether the host's lookup is queued behind the concurrency limit.
     pub(crate) fn waits(&self, host: &str) -> bool {
         self.hosts.lock().get(host).is_some_and(|known| matches!(known.stage, LookupStage::Waiting))
     }
@@ -141,8 +140,8 @@ impl<T: Clone> HostLookup<T> {
     }
 }
 
-/// A lookup in progress. If it ends without a result, for example by a panic, it is removed so that
-/// no further caller waits for it.
+/// An in-flight lookup. If it finishes without a result, for example by a panic, it is removed so
+/// that no later caller waits for it.
 struct RunningLookup<T: Clone> {
     hosts: Arc<DnsLookups<T>>,
     host: String,
@@ -162,7 +161,7 @@ impl<T: Clone> Drop for RunningLookup<T> {
     fn drop(&mut self) {
         let mut hosts = self.hosts.lock();
         let mut removed = None;
-        // An error may not occur again at the next attempt.
+        // Errors may be transient, so they are not cached.
         let is_kept = matches!(self.answer, Some(Ok(_))) && hosts.len() <= MAX_HOSTS;
         match hosts.get_mut(&self.host) {
             Some(known) if is_kept => known.stage = LookupStage::Ended(Instant::now()),
@@ -171,7 +170,7 @@ impl<T: Clone> Drop for RunningLookup<T> {
         drop(hosts);
         drop(removed);
         if let (Some(sender), Some(answer)) = (self.sender.take(), self.answer.take()) {
-            // Perhaps no caller waits.
+            // There may be no caller left.
             let _ = sender.send(answer);
         }
     }
@@ -213,12 +212,12 @@ mod tests {
         let (both, sent) = (join(one, other), async { answer.send(9) });
         let ((one, other), _) = join(both, sent).await;
         assert_eq!((one.unwrap(), other.unwrap()), (9, 9));
-        // A received result is not kept, so the host is looked up again.
+        // A received result is not cached, so the host is looked up again.
         assert_eq!(next().await.unwrap(), 1);
         assert!(lookups.hosts.lock().is_empty());
     }
 
-    /// A result that arrives after its callers have gone is kept for the next caller, once and for
+    /// A result that arrives after its callers are gone is cached for the next caller, once and for
     /// a limited time.
     #[tokio::test(start_paused = true)]
     async fn unreceived_lookup_result_is_kept_for_the_next_caller_for_a_minute() {
@@ -239,11 +238,11 @@ mod tests {
         sleep(RESULT_LIFETIME + SECOND).await;
         assert_eq!(next("site").await, 2);
         assert!(lookups.hosts.lock().is_empty());
-        // Errors are not kept, because they may not occur again.
+        // Errors are not cached, because they may be transient.
         late("site".into(), Err(io::Error::other("no server answered"))).await;
         sleep(SECOND).await;
         assert_eq!(next("site").await, 2);
-        // Results that arrive while there are too many hosts are not kept.
+        // Results that arrive while there are too many hosts are not cached.
         join_all((0..2 * MAX_HOSTS).map(|n| late(format!("h{n}"), Ok(1)))).await;
         sleep(RESULT_LIFETIME / 2).await;
         assert_eq!(lookups.hosts.lock().len(), MAX_HOSTS);
@@ -283,7 +282,7 @@ mod tests {
         assert_eq!(lookups.run("site", async { Ok(1) }).await.unwrap(), 1);
     }
 
-    /// A task that is spawned at that time is dropped at once, by the thread that spawns it.
+    /// A task spawned during shutdown is dropped immediately, by the spawning thread.
     #[test]
     fn lookup_during_runtime_shutdown_fails() {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();

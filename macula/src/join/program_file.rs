@@ -12,18 +12,18 @@ use std::path::Path;
 use crate::identity::NodeId;
 
 pub(super) const KIND: &str = "program";
-/// The longest name of a file on most systems.
+/// Maximum file name length on most systems.
 const MAX_NAME_BYTES: u64 = 255;
-/// The digits that Cargo adds to the names of tests.
+/// Length of the hash that Cargo appends to the names of test binaries.
 const HASH_DIGITS: usize = 16;
 
-/// Writes the name of this program beside an address file. The name is only for people, so errors
-/// are ignored.
+/// Writes this program's name beside an address file. The name is only informational, so errors are
+/// ignored.
 pub(super) fn write_beside(address: &Path) {
     let _ = fs::write(address.with_extension(KIND), own_program().unwrap_or_default());
 }
 
-/// Returns the name of the executable of this process, without the suffix of the build.
+/// Returns the name of this process's executable, without the build hash.
 pub(super) fn own_program() -> Option<String> {
     let path = std::env::current_exe().ok()?;
     let name = path.file_stem()?.to_string_lossy().into_owned();
@@ -37,7 +37,8 @@ pub(super) fn own_program() -> Option<String> {
     })
 }
 
-/// Returns the programs of the nodes in this directory. Removes the files of nodes that have ended.
+/// Returns the programs of the nodes in this directory. Removes the files of nodes that have
+/// exited.
 pub(super) fn list(directory: &Path) -> BTreeMap<NodeId, String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = entries.map(|entry| entry.path());

@@ -1,6 +1,6 @@
 //! Resolves a seed to its current addresses.
 //!
-//! The answers of DNS are hints. The node at an address must still prove that it belongs to the
+//! DNS answers are only hints: the node at an address must still prove that it belongs to the
 //! realm.
 
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -21,12 +21,12 @@ use super::seed::{DEFAULT_PORT, SeedLocation, SrvRecord, in_order, named};
 use crate::limits::MAX_SEED_ADDRS;
 use crate::text::Safe;
 
-/// The time for all lookups of one seed.
+/// Total timeout for the lookups of one seed.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The part of that time for SRV records. Some servers never answer requests for unknown names.
+/// The share of that timeout for SRV records. Some servers never answer queries for unknown names.
 pub(super) const SRV_TIMEOUT: Duration = Duration::from_millis(2500);
-/// The part of that time for the hosts in SRV records, and the number of hosts that are looked up
-/// at once. Each lookup may need a thread.
+/// The share of that timeout for the hosts in SRV records, and how many are resolved concurrently.
+/// Each lookup may need a thread.
 const HOSTS_TIMEOUT: Duration = Duration::from_millis(2400);
 const MAX_CONCURRENT_HOSTS: usize = 8;
 
@@ -42,13 +42,13 @@ pub(crate) trait NameResolver: fmt::Debug + Send + Sync {
     /// if there are none, or if this resolver does not support SRV records.
     fn services<'a>(&'a self, name: &'a str) -> ResolveFuture<'a, Vec<SrvRecord>>;
 
-    /// Returns whether the lookup of this host has not begun, because others are in progress.
+    /// Returns whether this host's lookup is queued behind others.
     fn waits(&self, _host: &str) -> bool {
         false
     }
 }
 
-/// The reasons for which the addresses of a seed are unknown.
+/// An error resolving a seed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SeedLookupError {
     #[error("its name was not found: {0}")]
@@ -63,7 +63,7 @@ pub(crate) enum SeedLookupError {
     Behind,
 }
 
-/// The resolver of the system. It looks up SRV records only with the feature `dns`.
+/// The system resolver. It looks up SRV records only with the feature `dns`.
 #[derive(Debug, Default)]
 pub(crate) struct SystemResolver(HostLookups<Vec<SocketAddr>>);
 
@@ -145,7 +145,7 @@ async fn addresses(
     resolver.addresses(host, port).await.map_err(SeedLookupError::Failed)
 }
 
-/// Returns the error for hosts whose lookup did not end in time.
+/// Returns the error for hosts whose lookup timed out.
 fn timeout_error<'h>(
     resolver: &dyn NameResolver,
     hosts: impl IntoIterator<Item = &'h str>,
@@ -197,7 +197,7 @@ async fn hosts(
             Ok(Some((at, Ok(addrs)))) => drop(found.insert(at, addrs)),
             Ok(Some((_, Err(error)))) => fault = error,
             Ok(None) => break,
-            // The other hosts are known. One unknown host is no reason to fail.
+            // The other hosts are resolved, so one timeout does not fail the seed.
             Err(_) => {
                 fault = timeout_error(resolver, targets.iter().map(String::as_str));
                 break;
@@ -303,8 +303,8 @@ mod tests {
         assert_eq!(found(&table, "others@site").await.unwrap(), ["10.0.0.1:9443"]);
     }
 
-    /// CL-2: a host alone stands for the SRV records of the mesh. CL-3: if there are none, it
-    /// stands for its addresses.
+    /// CL-2: a bare host resolves to the SRV records of the mesh. CL-3: without any, it resolves to
+    /// its addresses.
     #[tokio::test(start_paused = true)]
     async fn host_alone_uses_srv_records_or_else_its_addresses() {
         let table = FakeResolver::default()
@@ -362,7 +362,7 @@ mod tests {
         }
         assert_eq!(found(&table, "site").await.unwrap().len(), 64);
         assert_eq!(table.most_at_once(), 8);
-        // A host whose lookup does not end does not hide the others.
+        // A host whose lookup hangs does not hide the others.
         let table = FakeResolver::default()
             .srv("_macula._udp.site", 0, 0, 7, "silent.site")
             .srv("_macula._udp.site", 1, 0, 7, "b.site")

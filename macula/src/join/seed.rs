@@ -1,4 +1,4 @@
-//! Parses the seeds through which a node joins and its own addresses, and orders the hosts of a seed.
+//! Parses seeds and a node's listen and advertise addresses, and orders a seed's SRV targets.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -12,18 +12,18 @@ use rand::{Rng, RngExt};
 use crate::limits::{SEED_FILE, SEEDS};
 use crate::text::Safe;
 
-/// The port of a seed without a port for which DNS has no SRV record.
+/// The port used for a seed that has neither a port nor an SRV record.
 ///
 /// Nodes do not listen on this port by default. A node that is to be found by its host name alone
 /// must be configured to do so ([`MeshBuilder::listen`](crate::MeshBuilder::listen)).
 pub const DEFAULT_PORT: u16 = 9443;
 
-/// The service whose SRV records are looked up for a seed that is a host alone.
+/// The SRV service name for a seed that is a bare host.
 const SERVICE: &str = "macula";
-/// The most bytes of a host name, and of one of its labels (RFC 1035, section 2.3.4).
+/// Maximum length in bytes of a host name, and of one label (RFC 1035, section 2.3.4).
 const MAX_NAME_BYTES: usize = 253;
 const MAX_LABEL_BYTES: usize = 63;
-/// The most characters of an invalid seed that an error message contains.
+/// Maximum number of characters of an invalid seed quoted in an error message.
 const MAX_SHOWN_CHARS: usize = 300;
 
 /// An address or a name through which a node joins, in one of the forms that [`Seed::parse`]
@@ -49,12 +49,12 @@ pub(crate) enum SeedLocation {
     },
 }
 
-/// The reasons for which a list of seeds cannot be used.
+/// An error loading a list of seeds.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SeedError {
-    /// The text is not a seed. At the start of a node, the start fails. A running node keeps the
-    /// previous seeds from the same file.
+    /// The string is not a valid seed. This is fatal at startup. A running node keeps the previous
+    /// seeds from the same file.
     #[error(
         "{}`{}` is not a seed: write `10.0.0.1:9443`, `[::1]:9443`, `host:port`, `host` or \
         `name@host`",
@@ -62,19 +62,19 @@ pub enum SeedError {
         Safe(text)
     )]
     Form {
-        /// The file and its line, or the variable. Empty for a seed that the code contains.
+        /// The file and line, or the environment variable. Empty for a seed set in code.
         at: String,
-        /// The invalid text, up to 300 characters.
+        /// The invalid string, truncated to 300 characters.
         text: String,
     },
-    /// The list is not valid text.
+    /// The list is not valid UTF-8.
     #[error("{}this is not UTF-8: write one seed a line, such as `host:port`", prefix(at))]
     Text {
         /// The file, or the variable.
         at: String,
     },
-    /// A seed file cannot be read. At the start of a node, the start fails. A running node keeps
-    /// the seeds that it read last.
+    /// A seed file cannot be read. This is fatal at startup. A running node keeps the seeds that it
+    /// last read.
     #[error("cannot read the seed file `{}`: {source}", path.display())]
     File {
         /// The file.
@@ -82,20 +82,19 @@ pub enum SeedError {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// A seed file is too long. At the start of a node, the start fails. A running node keeps the
-    /// seeds that it read last.
+    /// A seed file is too large. This is fatal at startup. A running node keeps the seeds that it
+    /// last read.
     #[error("the seed file `{}` has more than {SEED_FILE} bytes: name fewer seeds", path.display())]
     TooLong {
         /// The file.
         path: PathBuf,
     },
-    /// There are too many seeds. At the start of a node, the start fails. A running node keeps its
-    /// previous seeds.
+    /// There are too many seeds. This is fatal at startup. A running node keeps its previous seeds.
     #[error("these are {0} seeds, and a node takes {SEEDS} at most: a few that are usually up do")]
     TooMany(usize),
 }
 
-/// Checks that `text` has the form of a seed, for programs that store seeds. Names are not looked up.
+/// Validates the syntax of a seed, for programs that store seeds. Names are not resolved.
 ///
 /// ```
 /// assert!(macula::check_seed("db.example.com:9443").is_ok());
@@ -109,7 +108,7 @@ pub fn check_seed(text: &str) -> Result<(), SeedError> {
     Seed::parse(text, "").map(drop)
 }
 
-/// The beginning of an error message about this place.
+/// Returns the error message prefix for this source location.
 fn prefix(at: &str) -> String {
     if at.is_empty() { String::new() } else { format!("{}: ", Safe(at)) }
 }
@@ -201,8 +200,8 @@ fn bare(host: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, DEFAULT_PORT))
 }
 
-/// Parses a host name. A text that ends in a number is not a name, although resolvers accept `10.1`
-/// as an address.
+/// Parses a host name. A string that ends in a numeric label is not a name, although resolvers
+/// accept `10.1` as an address.
 pub(crate) fn named(host: &str) -> Option<String> {
     let labels = host.strip_suffix('.').unwrap_or(host);
     let last = labels.rsplit('.').next()?;
@@ -215,8 +214,8 @@ fn is_label(label: &str) -> bool {
     (1..=MAX_LABEL_BYTES).contains(&label.len()) && label.bytes().all(plain)
 }
 
-/// A text is no IP address with a port. `Display` says what to write instead, and does not repeat
-/// the text.
+/// A string is not an IP address with a port. `Display` suggests a fix, and does not repeat the
+/// input.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("{0}")]
 pub struct AddrError(String);
@@ -225,7 +224,8 @@ pub struct AddrError(String);
 ///
 /// # Errors
 ///
-/// It is no IP address with a port, such as `:9443`, `9443` or `localhost:9443`.
+/// `text` is not an IP address with a port. For example, `:9443`, `9443` and `localhost:9443` are
+/// rejected.
 pub fn parse_listen(text: &str) -> Result<SocketAddr, AddrError> {
     parse(text, |port| {
         format!(
@@ -249,7 +249,7 @@ pub fn parse_advertise(text: &str) -> Result<SocketAddr, AddrError> {
     })
 }
 
-/// `remedy` says what to write for a port.
+/// `remedy` builds the suggested fix for a given port.
 fn parse(text: &str, remedy: fn(u16) -> String) -> Result<SocketAddr, AddrError> {
     if let Ok(addr) = text.parse() {
         return Ok(addr);
@@ -282,9 +282,8 @@ pub(crate) struct SrvRecord {
     pub(crate) target: String,
 }
 
-/// Sorts the records as RFC 2782 requires: lower priorities first. The order within one priority is
-/// random, with probabilities by weight. A record of weight 0 has a very small probability beside
-/// others.
+/// Sorts the records as RFC 2782 requires: lower priorities first, and in weighted random order
+/// within a priority. A record of weight 0 has a very small chance of preceding weighted ones.
 pub(crate) fn in_order(mut records: Vec<SrvRecord>, rng: &mut impl Rng) -> Vec<SrvRecord> {
     // Records without a weight come first, in random order, so that only the draw 0 selects them.
     let mut keyed: Vec<_> = records.drain(..).map(|record| (rng.random::<u64>(), record)).collect();

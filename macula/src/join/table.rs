@@ -1,4 +1,4 @@
-//! Contains a resolver for tests, which answers from a table.
+//! A fake resolver for tests, which answers from a table.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -71,7 +71,7 @@ impl FakeResolver {
         self
     }
 
-    /// Returns the highest number of lookups at once.
+    /// Returns the peak number of concurrent lookups.
     pub(crate) fn most_at_once(&self) -> usize {
         self.most.load(SeqCst)
     }

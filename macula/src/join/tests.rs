@@ -1,4 +1,4 @@
-//! Tests nodes that join through names and files, on a network in memory and in virtual time.
+//! Tests joining through names and files, on an in-memory network in virtual time.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use crate::{Limits, MemoryNetwork, Mesh, MeshBuilder};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
-/// The longest time that a test waits for an expected event. Only a failure takes that long.
+/// Timeout for an expected event. Only a failing test reaches it.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn addr(host: u8) -> SocketAddr {
@@ -109,8 +109,8 @@ async fn a_name_at_a_host_connects_to_each_host_of_its_service() {
     reach(&[&a, &b, &c], 3).await;
 }
 
-/// CL-2: a host alone stands for the SRV records of the mesh. CL-3: if there are none, it stands
-/// for the addresses of the host.
+/// CL-2: a bare host resolves to the SRV records of the mesh. CL-3: without any, it resolves to the
+/// host's addresses.
 #[tokio::test(start_paused = true)]
 async fn host_alone_is_dialled_by_srv_records_or_else_by_address() {
     let site = Site::new(
@@ -152,7 +152,7 @@ async fn name_is_looked_up_at_each_attempt() {
     let not_found = "its name was not found: `site` is not in the table";
     assert_eq!(tried(&b), [("site:9443".to_owned(), not_found.to_owned())]);
     tokio::time::sleep(600 * SECOND).await;
-    // These are ten minutes of pauses that grow to between 8 s and 15 s.
+    // Ten minutes of retries, with a backoff that grows to between 8 s and 15 s.
     let asked = site.names.asked("site");
     assert!((40..90).contains(&asked), "{asked}");
     site.names.set("site", &["10.0.0.1"]);
@@ -167,8 +167,8 @@ async fn name_is_looked_up_at_each_attempt() {
     reach(&[&moved, &b], 2).await;
 }
 
-/// CL-5: members are not dialled again. Unreachable seeds and unknown names are no errors. A node
-/// needs no seeds.
+/// CL-5: members are not dialled again. Unreachable seeds and unknown names are not errors. Seeds
+/// are optional.
 #[tokio::test(start_paused = true)]
 async fn members_are_not_dialled_again_and_unreachable_seeds_are_no_error() {
     let site =

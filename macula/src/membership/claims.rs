@@ -1,10 +1,10 @@
-//! Decides which statements of a member about other nodes are accepted.
+//! Validates the claims that members gossip about other nodes.
 //!
-//! All members are equal, so any of them may send any claim about any node. A claim of a node about
-//! itself is accepted at once. A claim about a third node counts less than the own knowledge of
-//! this node: a claim that a live node is dead, or that it has a new generation, is a *doubt*. This
-//! node resolves it by a ping to the node in question, or by the signed record of that node. No
-//! other node can claim a later generation of this node.
+//! All members are equal, so any member may send any claim about any node. A node's claim about
+//! itself is accepted immediately. A third-party claim ranks below local knowledge: a claim that a
+//! live node is dead, or has a new generation, is a *doubt*, which this node resolves by pinging
+//! the node in question or from that node's signed record. No other node can claim a later
+//! generation of this node.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -25,12 +25,11 @@ use crate::sync::Mutex;
 /// A statement about one generation of a node.
 pub(crate) type MemberClaim = foca::Member<Member>;
 
-/// The highest incarnation that is accepted. A node refutes each suspicion by raising its
-/// incarnation by one, and never reaches this value within one generation. At the largest number a
-/// suspicion could not be refuted.
+/// The highest accepted incarnation. A node refutes each suspicion by incrementing its incarnation,
+/// and never reaches this value within one generation. A suspicion at the largest integer could not
+/// be refuted.
 const MAX_INCARNATION: u16 = 1 << 15;
-/// The shortest time between two new generations that this node takes because others claim that it
-/// is dead.
+/// Minimum interval between generation changes caused by claims that this node is dead.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The decision about a claim.
@@ -57,14 +56,14 @@ pub(crate) struct Packet<'p> {
     tail: &'p [u8],
 }
 
-/// The claims about nodes that did not come from these nodes themselves.
+/// Tracks third-party claims about nodes.
 #[derive(Debug)]
 pub(super) struct ClaimFilter {
     /// Claims that are being verified, at most one per node.
     pending: BTreeMap<NodeId, MemberClaim>,
     /// Members that were unknown until another member mentioned them.
     unconfirmed: BTreeSet<NodeId>,
-    /// The number of nodes that may be known at once, including dead ones.
+    /// Maximum number of known nodes, including dead ones.
     limit: usize,
     renewed_at: Option<Instant>,
 }
@@ -126,8 +125,8 @@ impl ClaimFilter {
         ClaimVerdict::Verify
     }
 
-    /// Ends the verification of a claim about this generation of a node. Returns the claim if it
-    /// was true.
+    /// Completes the verification of a claim about this generation of a node. Returns the claim if
+    /// it was true.
     pub(super) fn settle(&mut self, claimed: &Member, is_true: bool) -> Option<MemberClaim> {
         let pending = self.pending.get(&claimed.id)?;
         if pending.id().generation != claimed.generation {
@@ -140,8 +139,8 @@ impl ClaimFilter {
         claim
     }
 
-    /// Notes direct contact with a node. Returns whether it was known only through other members
-    /// until now.
+    /// Records direct contact with a node. Returns whether it was previously known only through
+    /// other members.
     pub(super) fn confirm(&mut self, node: &NodeId) -> bool {
         self.unconfirmed.remove(node)
     }
@@ -165,8 +164,8 @@ impl<'p> Packet<'p> {
         Some(header.src.id)
     }
 
-    /// Returns the same packet for another member, if any member may receive it: gossip, and the
-    /// request for members.
+    /// Readdresses the packet to another member, if any member may receive it: gossip, or a request
+    /// for members.
     pub(crate) fn redirected(packet: &[u8], to: Member) -> Option<Vec<u8>> {
         let mut rest = packet;
         let header: Header<Member> = PostcardCodec.decode_header(&mut rest).ok()?;
@@ -178,7 +177,7 @@ impl<'p> Packet<'p> {
         (packet.len() < limits::DATAGRAM).then_some(packet)
     }
 
-    /// Returns the updates in a ping as gossip, if there are any.
+    /// Returns the updates piggybacked on a ping as a gossip packet, if there are any.
     pub(super) fn ping_to_gossip(packet: &[u8]) -> Option<Vec<u8>> {
         let mut rest = packet;
         let header: Header<Member> = PostcardCodec.decode_header(&mut rest).ok()?;
@@ -235,7 +234,7 @@ impl<'p> Packet<'p> {
         })
     }
 
-    /// Encodes the packet, with or without the custom broadcasts behind the claims.
+    /// Encodes the packet, with or without the custom broadcasts that follow the claims.
     pub(super) fn write(&self, with_tail: bool) -> Vec<u8> {
         let mut packet = self.header.to_vec();
         if self.counted {
@@ -275,7 +274,7 @@ impl Invalidates for RecordVersionHint {
     }
 }
 
-/// The hints that wait for the driver, each with the peer that forwarded it.
+/// The hints queued for the driver, each with the peer that forwarded it.
 pub(super) type HintInbox = Arc<Mutex<Vec<(RecordVersionHint, Option<Member>)>>>;
 
 /// Forwards each hint once, and stores it for the driver.
@@ -309,7 +308,7 @@ impl BroadcastHandler<Member> for HintForwarder {
             return Ok(None);
         }
         if known.is_none() && self.newest.len() >= self.limit {
-            // Forgetting the lowest id costs at most one more round of an old hint.
+            // Evicting the lowest id costs at most one more round of an old hint.
             self.newest.pop_first();
         }
         self.newest.insert(hint.node, version);

@@ -6,8 +6,7 @@ use super::machine::MembershipMachine;
 use super::{MembershipInput, MembershipOutput};
 use crate::identity::NodeId;
 
-/// The number of inputs that may wait for the membership task. Further datagrams are dropped, as a
-/// network would do.
+/// Capacity of the membership task's input queue. Further datagrams are dropped, as on a network.
 const QUEUE: usize = 1024;
 /// The number of inputs that are processed before the timers are checked again.
 const BATCH: usize = 256;
@@ -33,7 +32,7 @@ impl MembershipHandle {
         }
     }
 
-    /// Sends an input that must arrive, from a function that cannot await.
+    /// Sends an input that must not be dropped, from synchronous code.
     pub(crate) fn send_detached(&self, input: MembershipInput) {
         if let Err(mpsc::error::TrySendError::Full(input)) = self.0.try_send(input) {
             let handle = self.clone();
@@ -41,13 +40,13 @@ impl MembershipHandle {
         }
     }
 
-    /// Sends an input that must arrive.
+    /// Sends an input that must not be dropped.
     pub(crate) async fn send(&self, input: MembershipInput) {
-        // The task ends with the node, and then the input is not needed.
+        // The task exits with the node, and then the input is not needed.
         let _ = self.0.send(input).await;
     }
 
-    /// Sends an input and waits for its answer. There is none if the node has ended.
+    /// Sends an input and waits for the reply. Returns `None` if the node has stopped.
     pub(crate) async fn ask<T>(
         &self,
         input: impl FnOnce(oneshot::Sender<T>) -> MembershipInput,
@@ -68,7 +67,8 @@ pub(crate) fn feed(known: super::Member, me: super::Member, input: MembershipInp
 }
 
 impl MembershipMachine {
-    /// Feeds the machine with inputs and timers. `is_preferred` is that of [`fire`](Self::fire).
+    /// Drives the state machine with inputs and timers. `is_preferred` is as in
+    /// [`fire`](Self::fire).
     pub(crate) async fn run(
         mut self,
         mut inputs: mpsc::Receiver<MembershipInput>,
@@ -88,8 +88,8 @@ impl MembershipMachine {
                 input = inputs.recv() => match input {
                     Some(input) => {
                         self.take(input, Instant::now(), &mut news);
-                        // Waiting inputs are read first, so that a suspicion does not expire after
-                        // it was refuted. The limit keeps packets from delaying the timers.
+                        // Drain queued inputs first, so that a suspicion does not expire after it
+                        // was refuted. The batch limit keeps packets from starving the timers.
                         for _ in 0..BATCH {
                             let Ok(input) = inputs.try_recv() else { break };
                             self.take(input, Instant::now(), &mut news);

@@ -1,5 +1,5 @@
-//! Processes membership packets, connection events and timers. It has no task and no clock: the
-//! driver and the simulation call it.
+//! Sans-I/O membership state machine, which processes packets, connection events and timers. It has
+//! no task and no clock: the driver and the simulation call it.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 #![deny(clippy::unwrap_used, clippy::expect_used, clippy::indexing_slicing)]
@@ -21,15 +21,14 @@ use crate::identity::NodeId;
 use crate::util::log_throttle::{LogSubject, LogThrottle, LogTopic};
 pub(crate) use belief::read_members;
 
-/// A timer that is this late shows that the process was stopped.
+/// A timer this late indicates that the process was paused.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
-/// The time for which a node that left, or whose process ended, is remembered. Updates about it do
-/// not travel longer. A lost node may return, so it is contacted again and again for a day.
+/// How long a node that left or exited is remembered. Updates about it do not circulate longer. A
+/// lost node may return, so it is contacted periodically for a day.
 const FORGET_LEFT: Duration = Duration::from_secs(600);
 /// The incarnation of a claim that a node has left.
 const LEFT: u16 = u16::MAX;
-/// The additional time that suspicions get after the process was stopped, so that waiting packets
-/// are read first.
+/// Grace period for suspicions after the process was paused, so that queued packets are read first.
 const READ_TIME: Duration = Duration::from_secs(1);
 
 /// The membership state machine of one node.
@@ -49,11 +48,11 @@ pub(crate) struct MembershipMachine {
     departed: BTreeMap<NodeId, u64>,
     /// This node has just changed its identity after it was declared dead.
     renewed: bool,
-    /// The number of attempts to contact members that are down. It selects the next one in turn.
+    /// The number of attempts to contact members that are down, for round-robin selection.
     contact_attempts: usize,
     /// The number of probes.
     probes: usize,
-    /// Limits the log lines about peers.
+    /// Rate-limits log lines about peers.
     log: LogThrottle,
     /// Events that are emitted after all others.
     deferred: Vec<MembershipOutput>,
@@ -88,7 +87,7 @@ impl MembershipMachine {
         }
     }
 
-    /// Returns the own identity, and the members that this node considers alive.
+    /// Returns the local identity, and the members that this node considers alive.
     #[cfg(test)]
     pub(crate) fn view(&self) -> (Member, impl Iterator<Item = Member>) {
         (*self.foca.identity(), self.foca.iter_members().map(|member| *member.id()))
@@ -99,8 +98,9 @@ impl MembershipMachine {
         self.timers.first_key_value().map(|((at, _), _)| *at)
     }
 
-    /// Handles expired timers. `is_preferred` returns whether this node is rather probed than others,
-    /// because it is connected or should be. The caller must call [`flush`](Self::flush) afterwards.
+    /// Handles expired timers. `is_preferred` returns whether a member is preferred as a probe
+    /// target, because it is connected or should be. The caller must call [`flush`](Self::flush)
+    /// afterwards.
     pub(crate) fn fire(&mut self, now: Instant, is_preferred: &dyn Fn(&NodeId) -> bool) {
         self.extend_timers(now);
         while let Some(entry) = self.timers.first_entry() {
@@ -152,8 +152,8 @@ impl MembershipMachine {
         }
     }
 
-    /// Moves the timers after the process was stopped. Otherwise other nodes would be declared dead
-    /// because of a pause of this process, before their refutations are read.
+    /// Postpones the timers after the process was paused. Otherwise the pause would make this node
+    /// declare others dead before reading their refutations.
     fn extend_timers(&mut self, now: Instant) {
         let Some(late) = self.due().map(|due| now.saturating_duration_since(due)) else { return };
         if late < PAUSE_THRESHOLD {
@@ -169,8 +169,8 @@ impl MembershipMachine {
         }
     }
 
-    /// Forgets nodes that are down if there are too many, so that they take no room from live
-    /// nodes. The nodes whose removal is due next are forgotten first, which are those that left.
+    /// Evicts down nodes if there are too many, so that they do not take capacity from live nodes.
+    /// Those closest to removal go first, which are the nodes that left.
     fn forget_surplus(&mut self) {
         let most = self.max_members.saturating_mul(2);
         let mut surplus = (self.foca.iter_membership_state().len() + 1).saturating_sub(most);
@@ -248,7 +248,7 @@ impl MembershipMachine {
                 self.foca.apply_many([down].into_iter(), true, &mut self.outputs)
             }
             MembershipInput::Dead(member) => {
-                // Others have known it for a while.
+                // Other members have known this for a while.
                 let down = [foca::Member::down(member)].into_iter();
                 self.foca.apply_many(down, false, &mut self.outputs)
             }
@@ -311,7 +311,7 @@ impl MembershipMachine {
         self.emit(now, news);
         if std::mem::take(&mut self.renewed) {
             // After a change of identity foca is idle until it receives an update, and other nodes
-            // cannot send one before they know the new identity. So it must continue by itself.
+            // cannot send one before they know the new identity. So reactivate foca here.
             if let Err(error) = self.foca.apply_many(std::iter::empty(), false, &mut self.outputs) {
                 tracing::debug!(
                     target: "macula::membership::machine",

@@ -1,10 +1,9 @@
-//! Tracks which nodes are alive: SWIM with suspicion (by [`foca`]) over QUIC datagrams.
+//! Membership and failure detection: SWIM with suspicion (using [`foca`]) over QUIC datagrams.
 //!
-//! Promise: a node that answers its peers remains a member. A node that stops is reported down
-//! within a few probe periods. A restarted node has a higher generation than before, which
-//! distinguishes it from its earlier run. The views of different nodes may differ while updates
-//! travel. Claims of a member about a third node are verified before they are accepted (see
-//! `claims`).
+//! Guarantee: a node that responds to its peers remains a member. A node that stops is reported
+//! down within a few probe periods. A restarted node has a higher generation, which distinguishes
+//! it from its earlier run. Views may differ between nodes while updates propagate. Third-party
+//! claims are verified before they are accepted (see `claims`).
 
 mod claims;
 mod driver;
@@ -29,16 +28,16 @@ pub(crate) use driver::MembershipHandle;
 pub(crate) use driver::feed;
 pub(crate) use machine::{MembershipMachine, read_members};
 
-/// An input of the membership.
+/// An input to the membership state machine.
 #[derive(Debug)]
 pub(crate) enum MembershipInput {
     /// A packet from a peer.
     Datagram(Bytes),
     /// This peer has just been admitted on a connection, so it is alive.
     Alive(Member),
-    /// This peer sent a goodbye message, or its process has ended.
+    /// This peer sent a goodbye message, or its process has exited.
     Left(Member),
-    /// This member cannot be reached, and another one does not know it.
+    /// This member is unreachable, and unknown to another member.
     Dead(Member),
     /// The member table of this peer, through which this node joined.
     Table(NodeId, Bytes),
@@ -58,7 +57,7 @@ pub(crate) enum MembershipInput {
     Leave(oneshot::Sender<()>),
 }
 
-/// An event of the membership.
+/// An output of the membership state machine.
 #[derive(Debug)]
 pub(crate) enum MembershipOutput {
     Send {
@@ -76,9 +75,9 @@ pub(crate) enum MembershipOutput {
         hint: RecordVersionHint,
         from: Option<Member>,
     },
-    /// A member claims that this generation of a node has ended, or that a later one exists. Or the
-    /// time of the node to refute a suspicion of this node has passed, and then `from` is `None`.
-    /// The answer is [`Settled`](MembershipInput::Settled).
+    /// A member claims that this generation of a node is dead, or that a later one exists. If
+    /// `from` is `None`, a local suspicion has instead expired unrefuted. Answer with
+    /// [`Settled`](MembershipInput::Settled).
     Verify {
         claimed: Member,
         known: u64,
@@ -91,17 +90,16 @@ pub(crate) enum MembershipOutput {
     Idle,
 }
 
-/// The least number of times that each node forwards an update.
+/// Minimum number of times that each node retransmits an update.
 const MIN_TRANSMISSIONS: u8 = 10;
-/// The time that a suspected node has to answer on its connection after its time to refute the
-/// suspicion, and before it is declared dead. It is longer than a short network problem.
+/// How long a suspect has to answer a ping on its connection, after the suspicion expires and
+/// before it is declared dead. Long enough to outlast a brief network glitch.
 pub(crate) const SUSPECT_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The time that a node has to answer after other members claim that it is dead, or six round trips
-/// if that is more.
+/// How long a node has to answer after other members claim that it is dead, or six round trips if
+/// that is longer.
 pub(crate) const CLAIM_TIMEOUT: Duration = Duration::from_millis(400);
-/// The part of the suspicion time of SWIM that is reserved for pings: by the node that suspects,
-/// and then by the nodes that receive its claim and forward it. Most nodes learn of a death from
-/// the latter.
+/// The share of SWIM's suspicion timeout reserved for pings: by the suspecting node, and then by
+/// the nodes that receive and forward its claim. Most nodes learn of a death from the latter.
 const PING_TIME: Duration = SUSPECT_TIMEOUT.saturating_add(CLAIM_TIMEOUT.saturating_mul(2));
 /// The interval at which a random node is asked for all members that it knows.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(20);
@@ -112,10 +110,9 @@ fn config_for(size: u32) -> Config {
     let mut config = Config::new_lan(NonZeroU32::new(size).unwrap_or(NonZeroU32::MIN));
     config.max_packet_size = packet_size();
     config.suspect_to_down_after = config.suspect_to_down_after.saturating_sub(PING_TIME);
-    // Each node forwards an update this many times, to random nodes. The share of nodes that miss
-    // it is e to the power of minus this number. With four times the decimal logarithm, one of a
-    // hundred nodes misses three of a hundred deaths, and keeps the dead node until its own probe
-    // detects it.
+    // Each node retransmits an update `n` times, to random nodes, so a share of `e^-n` of the nodes
+    // miss it. With `n = 4 * log10(size)`, each of a hundred nodes misses 3% of deaths, and keeps
+    // the dead node until its own probe detects it.
     let transmissions = config.max_transmissions.get().saturating_mul(2).max(MIN_TRANSMISSIONS);
     config.max_transmissions = NonZeroU8::new(transmissions).unwrap_or(NonZeroU8::MAX);
     // Missed updates about live nodes are recovered by asking one node for its members.

@@ -44,7 +44,7 @@ pub struct MeshBuilder {
     pub(crate) lan: bool,
 }
 
-/// The source of a node's key.
+/// The source of a node's identity key.
 #[derive(Debug)]
 pub(crate) enum KeySource {
     Ephemeral,
@@ -99,67 +99,70 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets the secret that the nodes of the realm share. By default it is read from the
+    /// Sets the cluster secret, which the nodes of the realm share. By default it is read from the
     /// environment variable `MACULA_COOKIE`, else from the file `<realm>.cookie` in the
-    /// configuration directory, which is created with a random cookie if it does not exist.
+    /// configuration directory. A missing file is created with a random secret.
     pub fn cookie(mut self, cookie: Cookie) -> Self {
         self.cookie = Some(cookie);
         self
     }
 
-    /// Sets the directory of cookie files, instead of the default directory of the user.
+    /// Sets the directory of cluster secret files, overriding the user's default directory.
     pub fn config_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.config_dir = Some(dir.into());
         self
     }
 
-    /// Keeps the node's key in this file, so that the node has the same id after a restart. The
-    /// first start creates the file with mode 0600. Without it each start creates a new id.
+    /// Persists the node's identity key in this file, so that the node keeps its id across
+    /// restarts. The first start creates the file with mode 0600. Without a file, each start
+    /// creates a new id.
     pub fn identity_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.identity = KeySource::File(path.into());
         self
     }
 
-    /// Reads the node's key from this environment variable: 64 hexadecimal digits, as in a key
-    /// file. The generation of the node is the current time, as for [`identity`](Self::identity).
+    /// Reads the node's identity key from this environment variable: 64 hexadecimal digits, as in a
+    /// key file. The node's generation is the current time, as for [`identity`](Self::identity).
     pub fn identity_from_env(mut self, variable: impl Into<String>) -> Self {
         self.identity = KeySource::Variable(variable.into());
         self
     }
 
-    /// Uses this key. The generation of the node is the current time in milliseconds, so the clock
-    /// must have advanced since the last start with this key.
+    /// Uses this identity key. The node's generation is the wall-clock time in milliseconds, so the
+    /// clock must have advanced since the last start with this key.
     pub fn identity(mut self, key: SecretKey) -> Self {
         self.identity = KeySource::Key(key.into(), None);
         self
     }
 
-    /// Uses this key, and this generation instead of the current time. It must be much higher than
-    /// the generation of every earlier run, because a node that learns that it was declared dead
-    /// increases its generation by itself.
+    /// Uses this identity key, with an explicit generation instead of the current time. The
+    /// generation must be much higher than that of every earlier run, because a node increases its
+    /// generation when it learns that it was declared dead.
     pub fn identity_in_life(mut self, key: SecretKey, generation: u64) -> Self {
         self.identity = KeySource::Key(key.into(), Some(generation));
         self
     }
 
-    /// Sets the address to listen on. Port 0 selects any free port. By default the node listens on
-    /// `127.0.0.1:0` (on `[::1]:0`, if all its seeds are IPv6 addresses on this machine), or on all
-    /// addresses if a seed is on another machine or there are seed files, which may later contain
-    /// one. `[::]` means all addresses of both families, or of IPv4 on a system without IPv6. `0.0.0.0` means all IPv4 addresses, and
-    /// such a node cannot reach nodes that only have an IPv6 address.
+    /// Sets the address to listen on. Port 0 selects any free port.
+    ///
+    /// By default the node listens on `127.0.0.1:0`, or on `[::1]:0` if all its seeds are IPv6
+    /// addresses on this machine. It listens on all addresses if a seed is on another machine, or
+    /// if there are seed files, which may later contain such a seed.
+    ///
+    /// `[::]` is dual-stack, or IPv4 only on a system without IPv6. `0.0.0.0` means all IPv4
+    /// addresses, and such a node cannot reach IPv6-only nodes.
     pub fn listen(mut self, addr: SocketAddr) -> Self {
         self.listen = Some(addr);
         self
     }
 
-    /// Sets the address that other nodes dial, if it differs from the one on which this node
-    /// listens.
+    /// Sets the address that other nodes dial, if it differs from the listen address.
     pub fn advertise(mut self, addr: SocketAddr) -> Self {
         self.advertise = Some(addr);
         self
     }
 
-    /// Uses a network in memory instead of UDP. Seeds must be addresses of that network. The
+    /// Uses an in-memory network instead of UDP. Seeds must be addresses on that network. The
     /// runtime directory and `MACULA_SEEDS` are not used.
     pub fn memory(mut self, network: MemoryNetwork, addr: SocketAddr) -> Self {
         self.memory = Some(network);
@@ -177,9 +180,8 @@ impl MeshBuilder {
     /// | `host` | the hosts and ports of the DNS records `_macula._udp.host` (SRV); if there are none, the host at [`DEFAULT_PORT`] |
     /// | `name@host` | the same by the records `_name._udp.host` |
     ///
-    /// Names are looked up at each attempt. Attempts continue as long as the node runs, for all
-    /// seeds at which no member is known. SRV records need the feature `dns`, without which they
-    /// are not used.
+    /// Names are resolved at each attempt. For as long as the node runs, it retries every seed at
+    /// which no member is known. SRV records are used only with the feature `dns`.
     ///
     /// [`DEFAULT_PORT`]: crate::DEFAULT_PORT
     pub fn seed(mut self, seed: impl Into<String>) -> Self {
@@ -187,21 +189,21 @@ impl MeshBuilder {
         self
     }
 
-    /// Adds the seeds in this file, one per line in the forms of [`seed`](Self::seed). A `#` begins
-    /// a comment. The file has 256 KiB at most, and a node has 1024 seeds in all.
+    /// Adds the seeds in this file, one per line in the forms of [`seed`](Self::seed). A `#` starts
+    /// a comment. The file may be at most 256 KiB, and a node may have at most 1024 seeds in total.
     ///
-    /// The file is read at the start, which fails if the file cannot be read or a line is not a
-    /// seed. After that it is read every five seconds, so it may change while the node runs. If it
-    /// is invalid then, the previous seeds are kept and a warning is logged. Unless the address to
-    /// [listen](Self::listen) on is configured, a node with a seed file listens on all addresses,
-    /// whatever the file contains at the start.
+    /// Startup fails if the file cannot be read or a line is not a seed. After that, the file is
+    /// reloaded every five seconds, so it may change while the node runs. If a reload finds it
+    /// invalid, the previous seeds are kept and a warning is logged. Unless the
+    /// [listen](Self::listen) address is configured, a node with a seed file listens on all
+    /// addresses, whatever the file contains at startup.
     pub fn seed_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.seed_files.push(path.into());
         self
     }
 
     /// Sets whether the seeds in the environment variable `MACULA_SEEDS`, separated by commas or
-    /// white space, are added to the others at the start. The default is true.
+    /// whitespace, are added at startup. The default is true.
     pub fn seeds_from_env(mut self, on: bool) -> Self {
         self.seeds_from_env = on;
         self
@@ -214,15 +216,14 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets the directory through which nodes on this machine find each other, instead of the
-    /// default directory of the user.
+    /// Sets the directory for local discovery, overriding the user's default directory.
     pub fn runtime_dir(mut self, dir: impl Into<PathBuf>) -> Self {
         self.runtime_dir = Some(dir.into());
         self
     }
 
-    /// Sets how long `start` waits for the first peer. After that it returns, and the node
-    /// continues to try. The default is 5 s.
+    /// Sets how long `start` waits for the first peer. On timeout `start` returns, and the node
+    /// keeps retrying. The default is 5 s.
     pub fn join_timeout(mut self, timeout: Duration) -> Self {
         self.join_timeout = timeout;
         self
@@ -246,50 +247,56 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets how other nodes reach this one. The default is [`Reach::Auto`], unless the node listens on this machine only
-    /// or uses a network in memory.
+    /// Sets how other nodes reach this node. The default is [`Reach::Auto`], unless the node
+    /// listens on loopback only or uses an in-memory network.
     pub fn reach(mut self, reach: Reach) -> Self {
         self.reach = Some(reach);
         self
     }
 
-    /// Makes this node a relay for nodes that are behind a NAT. Every node of the realm must be able to reach it, so
-    /// configure the address to [listen](Self::listen) on, and the one to [advertise](Self::advertise) if that differs.
+    /// Makes this node a relay for nodes behind a NAT. Every node of the realm must be able to
+    /// reach it, so configure the [listen](Self::listen) address, and the address to
+    /// [advertise](Self::advertise) if that differs.
     pub fn relay(mut self, limits: RelayLimits) -> Self {
         self.relay = Some(limits);
         self
     }
 
-    /// Makes this node a [relay](Self::relay) that also listens for TCP, for nodes in networks that let no UDP pass. They
-    /// need no setting: when a seed or a relay does not answer over UDP, they try port 443 of its host, the port of the
-    /// seed, and the port that the relay announces. A relay takes 4096 connections.
+    /// Makes this node a [relay](Self::relay) that also listens on TCP, for nodes in networks that
+    /// block UDP.
     ///
-    /// The start fails with [`StartError::BindTcp`] if the port is taken or not allowed.
+    /// Those nodes need no configuration: when a seed or relay does not respond over UDP, they try
+    /// port 443 of its host, the seed's port, and the port that the relay announces. A relay
+    /// accepts up to 4096 connections.
+    ///
+    /// Startup fails with [`StartError::BindTcp`] if the port is in use or not permitted.
     pub fn relay_tcp(mut self, addr: SocketAddr) -> Self {
         self.relay.get_or_insert_default();
         self.relay_tcp = Some(addr);
         self
     }
 
-    /// Sets whether the node is hidden: it sees the cluster and calls its nodes, but no node lists it, calls it or logs
-    /// that it comes and goes. It serves nothing, and creates neither a cookie nor a key file. It accepts no connections,
-    /// and makes its own from all addresses of the machine, wherever its seeds are. For tools. The default is false.
+    /// Sets whether the node is hidden, which is meant for tools. The default is false.
+    ///
+    /// A hidden node observes and calls the cluster, but no node lists it, calls it, or logs its
+    /// arrival and departure. It serves nothing, and creates neither a cluster secret nor a key
+    /// file. It accepts no connections, and dials from all addresses of the machine, wherever its
+    /// seeds are.
     pub fn hidden(mut self, on: bool) -> Self {
         self.hidden = on;
         self
     }
 
-    /// Sets whether this node and others of its realm in the same local network find each other without seeds, by
-    /// multicast DNS. The default is false. Unless the address to [listen](Self::listen) on is configured, the node
-    /// listens on all addresses then.
+    /// Sets whether the realm's nodes on the same LAN discover each other by multicast DNS, without
+    /// seeds. The default is false. If enabled, the node listens on all addresses unless the
+    /// [listen](Self::listen) address is configured.
     #[cfg(feature = "lan")]
     pub fn lan(mut self, on: bool) -> Self {
         self.lan = on;
         self
     }
 
-    /// Sets where the I/O of the node runs. The default is the runtime on which the node is
-    /// started.
+    /// Sets where the node runs its I/O. The default is the runtime that starts the node.
     pub fn io(mut self, io: Io) -> Self {
         self.io = io;
         self
@@ -303,7 +310,7 @@ impl MeshBuilder {
     ///
     /// # Errors
     ///
-    /// See [`StartError`]. Seeds that do not answer are not an error.
+    /// See [`StartError`]. Unresponsive seeds are not an error.
     pub async fn start(self) -> Result<Mesh, StartError> {
         super::start::start(self).await.map(Mesh)
     }

@@ -1,4 +1,4 @@
-//! Sends calls to other nodes, counts those that arrive, and tells how a peer is reached.
+//! Outgoing calls, metrics of incoming calls, and the state and path of peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::rpc::{CallCounts, Request, ResponseFuture, RpcError, StartInput};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::wire::ReplyStatus;
 
-/// The additional time that the other nodes have to answer a ping after the first answer. It is
-/// added to the time that the first answer took.
+/// Extra time for the remaining nodes to answer a ping after the first answer, on top of that
+/// answer's latency.
 const EXTRA_TIME: Duration = Duration::from_millis(50);
 
-/// The calls of other nodes that a method has ended: see [`Mesh::served_calls`].
+/// Metrics of the remote calls that a method has finished: see [`Mesh::served_calls`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct MethodCalls {
@@ -37,8 +37,8 @@ pub struct MethodCalls {
 }
 
 impl Mesh {
-    /// Calls one node, and waits for its reply until the deadline of the request. Dropping the
-    /// future cancels the call there.
+    /// Calls one node, and waits for its reply until the request's deadline. Dropping the future
+    /// cancels the call on that node.
     pub fn call_to(&self, node: NodeId, request: Request) -> ResponseFuture {
         ResponseFuture::new(self.0.clone(), node, request)
     }
@@ -56,9 +56,9 @@ impl Mesh {
         ResponseFuture::sent(&self.0, node, request, now, waker)
     }
 
-    /// Calls one node whose method takes a stream of input or replies with items. The future
-    /// resolves with an empty result when the handler begins to send items, and then
-    /// [has them](ResponseFuture::take_items). `input` is called when the request is sent.
+    /// Calls a streaming method on one node: one with an input stream or a stream of reply items.
+    /// The future resolves with an empty result when the handler starts sending items, and then
+    /// [provides them](ResponseFuture::take_items). `input` is called when the request is sent.
     pub fn open_to(
         &self,
         node: NodeId,
@@ -68,9 +68,9 @@ impl Mesh {
         ResponseFuture::opening(self.0.clone(), node, request, input)
     }
 
-    /// Pings all of these nodes that have a connection, or dials the first one if none has. Returns
-    /// the nodes that answer. It waits up to `within` for the first node of the list. After another
-    /// node has answered, it waits only for the same time again and 50 ms more.
+    /// Pings those of `nodes` that are connected, or dials the first if none is, and returns the
+    /// nodes that respond. Waits up to `within` for the first node in the list. Once another node
+    /// has responded, waits only as long again, plus 50 ms.
     pub async fn answering(&self, nodes: &[NodeId], within: Duration) -> Vec<NodeId> {
         let answer = |node: &NodeId| {
             let (inner, node) = (self.0.clone(), *node);
@@ -96,8 +96,9 @@ impl Mesh {
         alive
     }
 
-    /// Pings a node, so that its [state](Self::peer) shows half a second later if it is silent, also without calls
-    /// to it. Without a connection it dials the node, and resolves when that has ended.
+    /// Pings a node, so that half a second later its [state](Self::peer) shows whether it is
+    /// unresponsive, even without calls to it. Without a connection, dials the node and resolves
+    /// when the dial finishes.
     pub async fn probe(&self, node: NodeId) {
         match self.0.channel(&node) {
             Some(channel) => channel.check_peer(),
@@ -106,21 +107,22 @@ impl Mesh {
         }
     }
 
-    /// Returns the number of calls of other nodes that run or wait here.
+    /// Returns the number of running or queued calls from other nodes.
     pub fn serving(&self) -> usize {
         self.0.server.serving()
     }
 
-    /// Returns how many calls of other nodes this node has refused so far, by reason: `overloaded`,
+    /// Returns how many calls from other nodes this node has rejected, by reason: `overloaded`,
     /// `draining`, `not_served`, `incompatible`, `denied`, `too_large`, `expired` or `malformed`.
-    /// None of these calls has run. The numbers include the calls of this process that were
+    /// None of these calls ran. The counts include in-process calls that were
     /// [reported](Self::note_overloaded).
     pub fn refused_calls(&self) -> BTreeMap<&'static str, u64> {
         self.0.server.rejections.read()
     }
 
-    /// Counts the calls of other nodes that each method of this node has ended since its service was
-    /// registered. Calls that were [refused](Self::refused_calls) before their handler ran count as `refused` only.
+    /// Returns per-method counts of the remote calls finished since the service was registered.
+    /// Calls that were [rejected](Self::refused_calls) before their handler ran count as `refused`
+    /// only.
     pub fn served_calls(&self) -> Vec<MethodCalls> {
         let services = self.0.server.services.load();
         let methods = services.services().iter().flat_map(|service| {
@@ -133,8 +135,9 @@ impl Mesh {
         methods.collect()
     }
 
-    /// Counts the calls of other nodes to the services that `is_counted` accepts by name, and those for no known method.
-    /// Refused calls count as `ended` and `failed` too. Cheaper than the sum of [`served_calls`](Self::served_calls).
+    /// Returns total counts of remote calls to the services that `is_counted` accepts by name, plus
+    /// calls to unknown methods. Rejected calls also count as `ended` and `failed`. Cheaper than
+    /// summing [`served_calls`](Self::served_calls).
     pub fn all_served_calls(&self, is_counted: impl Fn(&str) -> bool) -> CallCounts {
         let mut counts = CallCounts::default();
         let services = self.0.server.services.load();
@@ -148,8 +151,8 @@ impl Mesh {
         counts
     }
 
-    /// Counts a call within this process that was refused as overloaded by a limit that also
-    /// applies to the calls of other nodes.
+    /// Counts an in-process call that was rejected as overloaded by a limit that also applies to
+    /// remote calls.
     pub fn note_overloaded(&self) {
         self.0.server.rejections.note(ReplyStatus::Overloaded { retry_after: Duration::ZERO });
     }
@@ -184,7 +187,7 @@ impl ChannelProvider for MeshInner {
 }
 
 impl Mesh {
-    /// Returns the way by which this node reaches a peer at present, or `None` without a connection.
+    /// Returns the current path to a peer, or `None` without a connection.
     pub fn path(&self, node: &NodeId) -> Option<PeerPath> {
         let channel = self.0.channel(node)?;
         if !channel.link.is_relayed {
@@ -201,13 +204,13 @@ impl Mesh {
         Some(PeerPath::Relayed(relay.map(|relay| relay.id)))
     }
 
-    /// Whether the present connection to a peer goes through a relay.
+    /// Whether the current connection to a peer is relayed.
     pub fn is_relayed(&self, node: &NodeId) -> bool {
         self.0.endpoint.relays.is_some()
             && self.0.pool().channel(node).is_some_and(|channel| channel.link.is_relayed)
     }
 
-    /// Whether a node is reached through a relay if it does not answer directly.
+    /// Whether a node has a relayed path as a fallback if it does not respond directly.
     pub fn has_relayed_path(&self, node: &NodeId) -> bool {
         self.0.has_relays(node)
     }

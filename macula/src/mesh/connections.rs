@@ -1,4 +1,4 @@
-//! Accepts and dials connections, and applies the events of the membership to them.
+//! Accepts and dials connections, and applies membership events to them.
 
 mod messages;
 pub(super) mod pool;
@@ -41,8 +41,7 @@ impl MeshInner {
             };
             let is_loaded = self.admissions.available_permits() < self.limits.max_admissions / 2;
             if is_loaded && !incoming.remote_address_validated() {
-                // The peer returns with a token that proves its address. No state is kept for it
-                // here.
+                // Stateless retry: the peer comes back with a token that validates its address.
                 let _ = incoming.retry();
                 continue;
             }
@@ -83,7 +82,7 @@ impl MeshInner {
         }
     }
 
-    /// `connection` is set as soon as there is one, so that the caller can close it after a failure.
+    /// `connection` is set as soon as it exists, so that the caller can close it after a failure.
     async fn admit(
         &self,
         incoming: quinn::Incoming,
@@ -135,7 +134,7 @@ impl MeshInner {
             tokio::select! {
                 biased;
                 made = dialled => made,
-                // A NAT may refuse packets although it lets others in.
+                // A NAT may reject some packets and still let others in.
                 () = self.endpoint.refused_at(addr), if !needs_relay => {
                     Err(DialError::NotListening)
                 }
@@ -150,7 +149,7 @@ impl MeshInner {
         Err(error)
     }
 
-    /// Returns the channel to a peer: the existing one, or that of a dial.
+    /// Returns the channel to a peer, dialling if there is none.
     pub(crate) async fn channel_to(
         self: &Arc<Self>,
         peer: NodeId,
@@ -168,7 +167,8 @@ impl MeshInner {
         outcome_of(dial).await
     }
 
-    /// Dials a peer in the background. Calls to it wait for the result, unless it has a connection that is not silent.
+    /// Dials a peer in the background. Calls to it wait for the result, unless it has a responsive
+    /// connection.
     pub(super) fn begin_dial(
         self: &Arc<Self>,
         pool: &mut ConnectionPool,
@@ -255,8 +255,9 @@ impl MeshInner {
                 // The names of other nodes are logged when their records arrive.
                 let is_named = new && state.replica.get(&member.id).is_some();
                 drop(state);
-                // A node that has found out that it is behind a NAT has another address and generation, and the same
-                // connections. There may be no other way to it. If it was restarted, it connects again.
+                // A node that has detected that it is behind a NAT changes its address and
+                // generation, but keeps its connections, which may be the only path to it. If it
+                // was restarted instead, it reconnects.
                 let stays = needs_relay(&member)
                     && self.channel(&member.id).is_some_and(|channel| !channel.is_silent());
                 let former = if stays { None } else { self.pool().renew(&member) };
@@ -325,7 +326,7 @@ impl MeshInner {
         }
     }
 
-    /// Returns the member at the other end of a connection: its present identity, unless that has
+    /// Returns the remote member of a connection: its current identity, unless that identity has
     /// another connection.
     fn member_behind(&self, channel: &Arc<Channel>) -> Member {
         let peer = channel.link.peer;

@@ -1,4 +1,4 @@
-//! Synchronizes the directory of a node with those of its peers.
+//! Directory replication between a node and its peers: push, pull and anti-entropy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,22 +34,22 @@ const SMALL_DIRECTORY: usize = 32;
 /// A larger directory is compared in each round if no record has changed for this time, so that all
 /// nodes have received the last change.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// Until then it is compared once in this number of rounds.
+/// Until then, the directory is compared once per this many rounds.
 const UNSETTLED_ROUNDS: u32 = 8;
 /// The size of a message on the lane without its body: its length, its kind and its fields.
 const HEADER_BYTES: usize = 8;
-/// The time after which a node is dialled whose record has arrived, but no news that it is alive. Gossip misses a few
-/// nodes if many start at once.
+/// Delay before dialling a node whose record has arrived without a membership update that it is
+/// alive. Gossip misses a few nodes if many start concurrently.
 const MISSED_TIME: Duration = Duration::from_secs(1);
-/// The number of them that are dialled in a round.
+/// Maximum number of missed nodes dialled per round.
 const MAX_MISSED: usize = 4;
-/// The number of records that one request may pull.
+/// Maximum number of records pulled per request.
 const MAX_PULL: usize = 1024;
 
 impl MeshInner {
-    /// Sends the own record to a new peer, and a summary so that it compares directories. Both are
-    /// skipped if the peer must already have them: neither it nor this node is `joining`, and no
-    /// record has changed for a while.
+    /// Sends a new peer the local record, and a summary that makes it compare directories. Both are
+    /// skipped if the peer must already have them: neither side is `joining`, and no record has
+    /// changed for a while.
     pub(crate) fn send_directory_state(&self, link: &Arc<PeerLink>, joining: bool) {
         let (own, summary) = {
             let state = self.state();
@@ -189,8 +189,8 @@ impl MeshInner {
         self.send_records(link, records);
     }
 
-    /// Sends records no faster than the lane accepts them, so that calls are not delayed. The first ones are sent at
-    /// once, before the answer to a ping that came after the request.
+    /// Sends records subject to the lane's backpressure, so that calls are not delayed. The first
+    /// records are sent immediately, ahead of the reply to any ping that followed the request.
     fn send_records(&self, link: &Arc<PeerLink>, records: Vec<Bytes>) {
         let mut records = records.into_iter();
         while link.lane.has_room() {
@@ -256,7 +256,7 @@ impl MeshInner {
         }
     }
 
-    /// Runs once per round: forgets nodes that have gone, and looks after unused connections.
+    /// Runs once per round: removes departed nodes, and maintains unused connections.
     pub(super) fn tidy_up(&self) {
         self.pool().sweep(Instant::now());
         self.end_unused();
@@ -272,7 +272,7 @@ impl MeshInner {
     pub(crate) async fn keep_directory(self: Arc<Self>) {
         let mut rounds = tokio::time::interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // Peers are selected in circular order, which starts at a different peer on each node.
+        // Peers are selected round-robin, starting at a different peer on each node.
         let mut last = self.me().id;
         loop {
             rounds.tick().await;
@@ -292,7 +292,7 @@ impl MeshInner {
             };
             for (node, addr) in missed {
                 let inner = Arc::clone(&self);
-                // Its answer makes it a member.
+                // If the node answers, it becomes a member.
                 self.spawn(async move { drop(inner.channel_to(node, addr).await) });
             }
             let Some(furthest) = channels.last() else { continue };

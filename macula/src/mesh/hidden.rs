@@ -1,8 +1,9 @@
-//! Runs a hidden node, which is no member of the cluster.
+//! Hidden nodes, which observe and call the cluster without being members.
 //!
-//! It has one *contact*: a member whose view of the cluster it takes over once a second. It tells nobody
-//! anything about itself, and connects to other members only to call them. A member that the contact
-//! does not list stays in the view as long as it answers on such a connection.
+//! A hidden node has one *contact*: a member whose view of the cluster it polls and adopts once a
+//! second. The hidden node announces nothing about itself, and connects to other members only to
+//! call them. A member that the contact does not list stays in the view as long as it responds on
+//! such a connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,20 +22,20 @@ use crate::rpc::channel::{Channel, ControlMessageHandler};
 use crate::transport::link::{LaneStream, PeerLink};
 use crate::wire::Message;
 
-/// The interval at which the contact is asked for its view.
+/// The interval at which the contact's view is polled.
 const ROUND: Duration = Duration::from_secs(1);
 /// The number of members that are dialled in a round to find another contact.
 const CONTACT_ATTEMPTS: usize = 4;
 
 impl MeshInner {
-    /// Refuses all incoming connections.
+    /// Rejects all incoming connections.
     pub(super) async fn refuse_peers(self: Arc<Self>) {
         while let Some(incoming) = self.endpoint.accept().await {
             incoming.refuse();
         }
     }
 
-    /// Takes over a connection that this hidden node has made.
+    /// Sets up a connection that this hidden node has dialled.
     pub(super) fn meet_member(self: &Arc<Self>, link: (Arc<PeerLink>, LaneStream)) -> Arc<Channel> {
         let messages = MemberMessageHandler(Arc::clone(self));
         let channel = Channel::start(link, self.server.clone(), messages);
@@ -49,7 +50,7 @@ impl MeshInner {
         channel
     }
 
-    /// Asks the contact for changes of the cluster, as long as the node runs.
+    /// Polls the contact for cluster changes while the node runs.
     pub(super) async fn follow_cluster(self: Arc<Self>) {
         let mut rounds = interval(ROUND);
         rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -71,8 +72,8 @@ impl MeshInner {
         let _ = contact.send(Message::Summary(self.state().replica.summary()));
     }
 
-    /// Dials some of the known members. Those that do not answer are forgotten, so that the seeds are dialled again
-    /// when none is left.
+    /// Dials some of the known members. Unresponsive members are removed, so that the seeds are
+    /// dialled again when no member is left.
     fn find_contact(self: &Arc<Self>) {
         let members =
             self.state().alive.values().copied().sample(&mut rand::rng(), CONTACT_ATTEMPTS);
@@ -93,8 +94,8 @@ impl MeshInner {
         self.publish();
     }
 
-    /// Takes over the members of the contact. It may not know yet that a node has started, so it
-    /// cannot remove one that answers, or put an earlier run in its place.
+    /// Adopts the contact's member list. The contact may not yet know that a node has started, so
+    /// the list cannot remove a responsive node or replace it with an earlier run.
     fn replace_members(self: &Arc<Self>, members: &BTreeMap<NodeId, Member>) {
         let known = self.state().alive.clone();
         for member in members.values().filter(|member| known.get(&member.id) != Some(member)) {
@@ -113,8 +114,9 @@ impl MeshInner {
         self.introduced.send_replace(true);
     }
 
-    /// Whether a member answers on its connection, or on a replaced one that still has calls. It is
-    /// pinged, because without calls nothing else would show by the next round that it is silent.
+    /// Whether a member responds on its connection, or on a replaced one that still has calls. Also
+    /// pings the member, because without calls nothing else would detect by the next round that it
+    /// is unresponsive.
     fn still_answers(&self, member: &NodeId) -> bool {
         if let Some(channel) = self.channel(member).filter(|channel| !channel.is_silent()) {
             channel.check_peer();
@@ -126,7 +128,7 @@ impl MeshInner {
     }
 }
 
-/// Handles the messages of members to this hidden node.
+/// Handles messages from members to this hidden node.
 struct MemberMessageHandler(Arc<MeshInner>);
 
 impl ControlMessageHandler for MemberMessageHandler {
@@ -146,7 +148,7 @@ impl ControlMessageHandler for MemberMessageHandler {
                 ),
             },
             Message::Goodbye => node.note_down(link.peer),
-            // A hidden node has nothing to tell. The channel handles the messages of calls.
+            // A hidden node has nothing to report. The channel handles call messages.
             _ => {}
         }
     }
@@ -158,11 +160,11 @@ impl ControlMessageHandler for MemberMessageHandler {
     }
 }
 
-/// The most bytes of all load reports that a hidden node gets.
+/// Maximum total size of the load reports sent to a hidden node.
 const MAX_REPORTS_BYTES: usize = MAX_BATCH_ENTRIES * (MAX_FACT_BYTES + 64);
 
 impl MeshInner {
-    /// Takes over the connection of a hidden node, if there is room for one more.
+    /// Serves the connection of a hidden node, if a permit is available.
     pub(super) fn serve_hidden_node(self: &Arc<Self>, link: (Arc<PeerLink>, LaneStream)) {
         let Ok(place) = self.hidden_peers.clone().try_acquire_owned() else {
             self.refused(link.0.remote_addr(), "too many hidden nodes at once".into());
@@ -176,13 +178,13 @@ impl MeshInner {
             peer = %channel.link.peer.id,
             "linked with a hidden node"
         );
-        // No call of this node uses it, and it ends in order when this node stops.
+        // No outgoing call uses the channel, and it closes gracefully when this node stops.
         self.pool().retire(channel);
     }
 
     /// Sends the member table and the load reports of all nodes.
     fn send_members(self: &Arc<Self>, link: &Arc<PeerLink>) {
-        // A node that asks again before it has the last answer waits for that.
+        // Ignore a repeated request while the previous response is still being sent.
         let Ok(transfer) = link.transfers.clone().try_acquire_owned() else { return };
         let (inner, link) = (Arc::clone(self), Arc::clone(link));
         self.spawn(async move {
@@ -190,7 +192,7 @@ impl MeshInner {
             let now = Instant::now().into_std();
             let reports = inner.state().facts.batch(MAX_REPORTS_BYTES, now, &mut rand::rng());
             let reports = encode_batch(&reports).unwrap_or_default();
-            // If the link closes in the meantime, nobody needs them.
+            // If the link closes in the meantime, these messages are not needed.
             let _ = link.send(Message::Members(table));
             let _ = link.send(Message::LoadReports(reports.into()));
             drop(transfer);
@@ -198,7 +200,7 @@ impl MeshInner {
     }
 }
 
-/// Answers the questions of a hidden node, and ignores what it says of itself or others.
+/// Answers a hidden node's requests, and ignores its claims about itself or other nodes.
 struct HiddenPeerHandler {
     node: Arc<MeshInner>,
     _place: OwnedSemaphorePermit,

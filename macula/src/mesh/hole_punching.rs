@@ -1,9 +1,9 @@
-//! Looks for a direct way between two nodes that are connected through a relay ("hole punching").
+//! UDP hole punching: finds a direct path between two nodes that are connected through a relay.
 //!
-//! Both tell each other the addresses at which they may be reached, and send probes to those of the other one. A NAT lets
-//! packets in from where it has seen packets go, so the probes of both sides open the way for each other. The node with the
-//! smaller id then dials the address that has answered. The connection through the relay serves until then, and again if
-//! the direct one falls silent.
+//! The nodes exchange candidate addresses and probe each other's candidates. A NAT admits packets
+//! from addresses to which it has seen packets go, so each side's probes open the path for the
+//! other. The node with the smaller id then dials the address that responded. The relayed
+//! connection is used until then, and again if the direct one becomes unresponsive.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,23 +19,24 @@ use crate::rpc::channel::Channel;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::transport::tunnel::is_tunnel;
 
-/// The first byte of a datagram with the addresses of a node.
+/// The first byte of a datagram with a node's candidate addresses.
 pub(super) const CANDIDATES: u8 = 2;
-/// The most addresses that a node names.
+/// Maximum number of candidate addresses per node.
 const MAX_CANDIDATES: usize = 8;
-/// The rounds of probes in one attempt, and the pause after each round: ten quick ones, then slower ones.
+/// The probe rounds of one attempt, and the delay after each round: ten fast rounds, then slower
+/// ones.
 const PROBES: [(u32, Duration); 2] =
     [(10, Duration::from_millis(20)), (15, Duration::from_millis(200))];
-/// The rounds of probes of a node that reaches its relays only over TCP. It can open no NAT, so it only looks for the
-/// peer in its own network.
+/// The probe rounds of a node that reaches its relays only over TCP. Such a node cannot punch a
+/// hole, so it only looks for the peer on its local network.
 const PROBES_WITHOUT_UDP: [(u32, Duration); 1] = [(3, Duration::from_millis(500))];
-/// The peer has dialled if there is a direct connection, for which this node looks so often.
+/// How often this node checks for a direct connection, which shows that the peer has dialled.
 const CHECK_PERIOD: Duration = Duration::from_millis(50);
-/// The pause after an attempt that has failed. It doubles each time, up to the second value.
+/// Initial and maximum backoff after a failed attempt. The backoff doubles each time.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
 impl MeshInner {
-    /// Looks for a direct way until there is one, or the connection through the relay ends.
+    /// Searches for a direct path until one is found or the relayed connection closes.
     pub(super) fn seek_direct_path(self: &Arc<Self>, channel: &Arc<Channel>) {
         let Some(socket) = self.endpoint.relays.clone() else { return };
         let (inner, channel) = (Arc::clone(self), Arc::clone(channel));
@@ -84,7 +85,7 @@ impl MeshInner {
         None
     }
 
-    /// Sends the addresses at which this node may be reached. Each time, the peer probes them.
+    /// Sends this node's candidate addresses. The peer probes them each time.
     fn send_candidates(&self, channel: &Channel, asks: bool) {
         let candidates = self.reach.candidates(&self.me());
         let candidates: Vec<_> = candidates.into_iter().take(MAX_CANDIDATES).collect();
@@ -92,7 +93,7 @@ impl MeshInner {
         channel.link.send_datagram([&[CANDIDATES], &encoded[..]].concat().into());
     }
 
-    /// Probes the addresses of a peer, and answers with those of this node if it is asked.
+    /// Probes a peer's candidates, and replies with this node's candidates if requested.
     pub(super) fn on_candidates(&self, channel: &Channel, encoded: &[u8]) {
         let Some(socket) = &self.endpoint.relays else { return };
         let Ok((asks, candidates)) = postcard::from_bytes::<(bool, Vec<SocketAddr>)>(encoded)
@@ -114,7 +115,7 @@ impl MeshInner {
         }
     }
 
-    /// Makes the connection to the address that has answered. Returns whether there is one.
+    /// Establishes a connection to the address that responded. Returns whether that succeeded.
     async fn use_direct_path(self: &Arc<Self>, peer: NodeId, addr: SocketAddr) -> bool {
         if self.me().id < peer {
             return self.connect(addr, Some(peer)).await.is_ok();
@@ -129,8 +130,9 @@ impl MeshInner {
     }
 }
 
-/// Waits for the pause, and then until the connection has had a call, or the longest pause is over. An attempt costs the
-/// relay some 200 packets, and a connection that carries only gossip is not worth that.
+/// Waits for `pause`, and then until the connection has carried a call or the maximum backoff has
+/// elapsed. An attempt costs the relay about 200 packets, which a gossip-only connection is not
+/// worth.
 async fn wait_for_next_attempt(channel: &Channel, pause: Duration) {
     let began = Instant::now();
     sleep(pause).await;

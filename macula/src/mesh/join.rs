@@ -1,4 +1,4 @@
-//! Runs the join task, which dials seeds and local nodes when that is due, as long as the node
+//! The join task, which dials seeds and local nodes on their retry schedule for as long as the node
 //! runs.
 
 use std::collections::BTreeMap;
@@ -31,16 +31,16 @@ use crate::text::Safe;
 
 /// The interval at which the runtime directory is read and due attempts begin.
 const ROUND: Duration = Duration::from_secs(1);
-/// The time after which a log line reports that the start waits for other nodes.
+/// Delay before logging that startup is waiting for other nodes.
 const LOG_AFTER: Duration = Duration::from_millis(500);
 /// The interval at which seed files are read.
 const SEED_FILE_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of seeds and local nodes that a starting node dials first. Their member table usually
 /// shows that the others are members, and need no dial.
 const FIRST_ATTEMPTS: usize = 16;
-/// The time after which it dials the others if no member table has arrived.
+/// Delay before the rest are dialled if no member table has arrived.
 const FIRST_ATTEMPTS_TIME: Duration = Duration::from_millis(250);
-/// The number of silent seeds that operators are told.
+/// Maximum number of unresponsive seeds reported to operators.
 const NOTED_SEEDS: usize = 8;
 
 /// The sources of addresses at which a node may find others.
@@ -54,7 +54,7 @@ pub(crate) struct DiscoverySources {
 }
 
 impl DiscoverySources {
-    /// The nodes that were found in the local network. They count as seeds.
+    /// Returns the nodes discovered on the LAN, as seeds.
     fn lan_seeds(&mut self) -> Vec<Seed> {
         #[cfg(feature = "lan")]
         if let Some(lan) = &mut self.lan {
@@ -65,8 +65,8 @@ impl DiscoverySources {
     }
 }
 
-/// Starts the join task and waits for its success, at most for `max_wait`. The attempts continue as
-/// long as the node runs, so that a lost seed or local node is found again.
+/// Starts the join task and waits up to `max_wait` for it to succeed. Attempts continue for as long
+/// as the node runs, so that a lost seed or local node is found again.
 pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_wait: Duration) {
     let joiner = JoinTask {
         inner: inner.clone(),
@@ -88,7 +88,7 @@ pub(crate) async fn join(inner: &Arc<MeshInner>, sources: DiscoverySources, max_
         );
     }
     let max_wait = max_wait - soon;
-    // Not having joined in time is no error. Failed calls report the attempts.
+    // A join timeout is not an error. Failed calls report the attempts.
     let _ = timeout(max_wait, joining.wait_for(|joining| joining.joined)).await;
 }
 
@@ -123,7 +123,7 @@ impl JoinTask {
             self.read_files().await;
             self.update_targets();
             self.note_silent_seeds();
-            // An attempt may take seconds to fail, so others run at the same time.
+            // An attempt may take seconds to fail, so attempts run concurrently.
             let round = tokio::time::sleep(ROUND);
             tokio::pin!(round);
             loop {
@@ -136,7 +136,7 @@ impl JoinTask {
                     asking.push(self.ask(target));
                 }
                 self.publish_progress();
-                // A membership change is handled at once, everything else once per round.
+                // A membership change is handled immediately, everything else once per round.
                 tokio::select! {
                     Some((target, result)) = asking.next() => {
                         self.finish(&target, result);
@@ -208,7 +208,7 @@ impl JoinTask {
         }
     }
 
-    /// Begins and returns at most `most` due attempts, those that have been due for longest first.
+    /// Starts and returns up to `most` due attempts, most overdue first.
     fn begin(&mut self, most: usize) -> Vec<JoinTarget> {
         let now = Instant::now();
         let live_nodes = self.live_nodes();
@@ -295,8 +295,8 @@ impl JoinTask {
             // A local node that does not answer is ignored.
             JoinTarget::LocalNode(_) => attempts.outcome().is_some(),
         });
-        // After a node has joined once, calls that find no node report the attempts in progress at
-        // once.
+        // Once the node has joined, calls that find no node also report in-flight attempts, without
+        // waiting for them to fail.
         let (was_joined, live_nodes) = (self.inner.joining.borrow().joined, self.live_nodes());
         let failed = self.attempts.values().filter_map(|attempts| {
             let outcome = match was_joined {

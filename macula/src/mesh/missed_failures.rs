@@ -1,7 +1,8 @@
-//! Removes members whose end this node has missed.
+//! Removes dead members whose failure this node missed.
 //!
-//! Gossip rarely misses a node, and a node probes hardly any member to which it has no connection. So
-//! it could keep a dead member for hours. But its directory then differs from those of others.
+//! Gossip occasionally misses a node, and a node hardly ever probes a member to which it is not
+//! connected, so it could keep a dead member for hours. Its directory then differs from those of
+//! its peers, which reveals the miss.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::transport::DialError;
 const MAX_CONTACTED: usize = 4;
 
 impl MeshInner {
-    /// Contacts members that are missing in the directory of a peer. Those that cannot be reached are
+    /// Contacts members that are missing from a peer's directory, and declares the unreachable ones
     /// dead.
     pub(super) fn check_members_missing_in(self: &Arc<Self>, theirs: &[NodeRecordVersion]) {
         let known: BTreeSet<NodeId> = theirs.iter().map(|entry| entry.node).collect();
@@ -31,7 +32,7 @@ impl MeshInner {
             let inner = Arc::clone(self);
             self.spawn(async move {
                 let contacted = inner.channel_to(member.id, member.addr).await;
-                // Other errors do not show that the node has ended.
+                // Other errors do not prove that the node is dead.
                 if let Err(error @ (DialError::Timeout(_) | DialError::NotListening)) = contacted {
                     tracing::debug!(
                         target: "macula::mesh::directory_sync",

@@ -1,4 +1,4 @@
-//! Dials nodes through relays, and others that do not answer directly.
+//! Dials through relays, for nodes that need a relay or do not respond directly.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -18,18 +18,19 @@ use crate::rpc::channel::Channel;
 use crate::transport::DialError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 
-/// The number of relays through which a node is dialled, one after another.
+/// Maximum number of relays tried, in sequence, to dial a node.
 const TRIED_RELAYS: usize = 3;
-/// The number of addresses in its own network at which a node is dialled.
+/// Maximum number of a node's local-network addresses that are dialled.
 const OWN_ADDRS: usize = 2;
-/// The time after which a node is dialled through relays too. A firewall may keep packets from it.
+/// Delay before a node is also dialled through relays, because a firewall may block direct packets.
 const RELAY_DELAY: Duration = Duration::from_millis(200);
-/// The first pause before the relays are tried again. It doubles each time.
+/// Initial backoff before the relays are retried. It doubles each time.
 const RELAY_PAUSE: Duration = Duration::from_millis(50);
 
 impl MeshInner {
-    /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only that node is accepted,
-    /// and it is also dialled through relays if it does not answer at once.
+    /// Connects to the node at this address if it belongs to the realm. If `expected` is set, only
+    /// that node is accepted, and it is also dialled through relays if it does not respond
+    /// promptly.
     pub(crate) async fn dial(
         self: &Arc<Self>,
         addr: SocketAddr,
@@ -50,7 +51,7 @@ impl MeshInner {
         let targets = self.relay_targets(&node, addr);
         if !targets.is_empty() {
             return match self.dial_udp_or_tcp((addr, direct), &targets, expected).await {
-                // This network may block its TCP port, and not that of another relay.
+                // This network may block that relay's TCP port, but not another relay's.
                 Err(error) if self.has_relays(&node) => {
                     direct_failed.cancel();
                     self.keep_dialling_through_relays(node, &direct_failed).await.ok_or(error)
@@ -69,17 +70,18 @@ impl MeshInner {
                 dialled => dialled,
             },
             Some(channel) = &mut through_relays => {
-                // The direct way may only be slow, and the peer may have chosen it already.
+                // The direct path may just be slow, and the peer may already have chosen it.
                 self.spawn(direct.map(drop));
                 Ok(channel)
             }
         }
     }
 
-    /// Dials a node through relays again and again. The attempt that ends after `last` is the last one.
+    /// Retries dialling a node through relays. The attempt that finishes after `last` is cancelled
+    /// is the final one.
     ///
-    /// It does not wait until the record of the node names its relays. Right after a start, that news takes seconds, and
-    /// the node may not be connected to a relay yet.
+    /// Does not wait for the node's record to list its relays: right after startup, that update
+    /// takes seconds, and the node may not be connected to a relay yet.
     async fn keep_dialling_through_relays(
         self: &Arc<Self>,
         node: NodeId,
@@ -108,14 +110,16 @@ impl MeshInner {
         }
     }
 
-    /// Whether the peer may be dialled through relays: its record is known, and it is no relay or this node lacks UDP.
+    /// Whether the peer may be dialled through relays: its record is known, and either it is not a
+    /// relay or this node lacks UDP.
     fn may_use_relays(&self, node: &NodeId) -> bool {
         let view = self.view.load();
         let record = view.node(node).and_then(|node| node.record.as_deref());
         record.is_some_and(|it| !it.is_relay() || self.reach.uses_tcp())
     }
 
-    /// Whether relays may be the only way to this node: its record names some, or UDP does not pass here.
+    /// Whether relays may be the only path to `node`: its record lists some, or UDP is blocked
+    /// here.
     pub(super) fn has_relays(&self, node: &NodeId) -> bool {
         self.endpoint.relays.is_some() && self.reach.has_relayed_nodes() && {
             let view = self.view.load();
@@ -125,7 +129,8 @@ impl MeshInner {
         }
     }
 
-    /// Dials a node through relays: those that it names, and else others. If none answers, it may be in the same network.
+    /// Dials a node through relays, preferring those that it lists. If no relay responds, the node
+    /// may be on the same local network.
     // Boxed, because it dials the relay first.
     fn dial_through_relays(
         self: &Arc<Self>,
@@ -136,7 +141,7 @@ impl MeshInner {
         Box::pin(async move {
             let Some(socket) = &inner.endpoint.relays else { return Err(DialError::NoRelay) };
             let (relays, in_own_network) = inner.ways_to(node, expected);
-            // A relay that does not answer leaves time for another one.
+            // Leave time for another relay if one is unresponsive.
             let time = match relays.len() {
                 0 | 1 => inner.limits.dial_timeout,
                 _ => inner.limits.dial_timeout / 2,
@@ -173,7 +178,7 @@ impl MeshInner {
                 }
                 Err(failed)
             };
-            // The node may have found a new way to its relay meanwhile.
+            // The node may have found a new path to its relay meanwhile.
             tokio::select! {
                 dialled = nearby => dialled,
                 Ok(channel) = through_relays() => Ok(channel),
@@ -181,8 +186,8 @@ impl MeshInner {
         })
     }
 
-    /// The relays through which to dial a node, in the order in which they are tried, and its addresses in its own
-    /// network.
+    /// Returns the relays through which to dial a node, in the order to try them, and its
+    /// local-network addresses.
     fn ways_to(
         &self,
         prefix: NodeIdPrefix,
@@ -190,13 +195,14 @@ impl MeshInner {
     ) -> (Vec<(NodeId, SocketAddr)>, Vec<SocketAddr>) {
         let record = node.and_then(|node| self.view.load().node(&node)?.record.clone());
         let named: Vec<_> = record.iter().flat_map(|record| relays_of(record)).collect();
-        // The others of a node that cannot be dialled directly.
+        // The remaining addresses of a node that cannot be dialled directly.
         let addrs = record.iter().flat_map(|record| match &record.addrs[..] {
             [first, others @ ..] if NodeIdPrefix::at(first).is_some() => others,
             _ => &[],
         });
         let in_own_network = addrs.copied().filter(|addr| NodeIdPrefix::relay_at(addr).is_none());
-        // The connection through this relay has fallen silent, so only silent relays are tried later.
+        // The connection through this relay is unresponsive, so the relay ranks above unresponsive
+        // relays only.
         let silent = node.and_then(|node| self.channel(&node));
         let silent = silent.filter(|channel| channel.link.is_relayed && channel.is_silent());
         let silent =
@@ -213,7 +219,8 @@ impl MeshInner {
             .retain(|(relay, _)| NodeIdPrefix::new(relay) != prefix && self.may_reach_relay(relay));
         relays.sort_by_cached_key(|(relay, _)| rank(relay));
         relays.truncate(TRIED_RELAYS);
-        // A connected relay says at once if it lacks the node, while the way to another one may be filtered too.
+        // A connected relay reports immediately if it lacks the node, while the path to another
+        // relay may be filtered too.
         relays.sort_by_cached_key(|(relay, _)| {
             let (doubt, _, is_unconnected, _) = rank(relay);
             (doubt, is_unconnected)
@@ -221,8 +228,8 @@ impl MeshInner {
         (relays, in_own_network.take(OWN_ADDRS).collect())
     }
 
-    /// Dials a peer that does not answer by the present way, if there is another one: through a relay, or to a relay over
-    /// TCP. Does nothing if that is being tried or has just failed.
+    /// Redials a peer that is unresponsive on its current path, if there is another: through a
+    /// relay, or to a relay over TCP. Does nothing if such a dial is in flight or has just failed.
     pub(super) fn try_another_way(self: &Arc<Self>, silent: &Arc<Channel>) {
         let peer = silent.link.peer;
         let addr = match self.may_tunnel_to(&peer.id) {

@@ -1,7 +1,9 @@
-//! Reaches relays over TCP when UDP does not pass, and returns to UDP when it does.
+//! TCP fallback: reaches relays over TCP while UDP is blocked, and returns to UDP when it works
+//! again.
 //!
-//! Each dial of a seed or a relay tries UDP first. A connection over TCP is one more connection to that relay, and the
-//! pool replaces one by the other as it does with relayed and direct ones.
+//! Each dial of a seed or relay tries UDP first. A TCP connection is just another connection to
+//! that relay, and the pool replaces one with the other as it does for relayed and direct
+//! connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,27 +27,29 @@ use crate::transport::tunnel::socket::TunnelSocket;
 use crate::transport::tunnel::{HTTPS_PORT, TunnelListener, TunnelTarget};
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
-/// The time that UDP has before TCP is tried too.
+/// Head start for UDP before TCP is also tried.
 const TCP_DELAY: Duration = Duration::from_millis(500);
-/// The time that UDP has beyond that if a relay answers a probe: QUIC sends a lost first packet again after a second.
+/// Extra head start if a relay answers a probe, because QUIC retransmits a lost first packet after
+/// a second.
 const RESEND_TIME: Duration = Duration::from_secs(1);
-/// The pause before a node that uses TCP tries UDP again. It doubles each time, up to the second value.
+/// Initial and maximum backoff before a node on TCP retries UDP. The backoff doubles each time.
 const UDP_PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// The time for the answer to such a try.
+/// Timeout for the response to a UDP retry.
 const UDP_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time for the acknowledgement of a packet, beyond two round trips.
+/// Timeout for a packet's acknowledgement, on top of two round trips.
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_millis(300);
 
 type Dialled = Result<Arc<Channel>, DialError>;
 
 impl MeshInner {
-    /// The socket of the tunnels, if this node may dial some. A relay only accepts them.
+    /// The tunnel socket, if this node may dial tunnels. A relay only accepts them.
     fn dialling_socket(&self) -> Option<&Arc<TunnelSocket>> {
         self.endpoint.tunnels.as_ref().filter(|_| !self.reach.is_relay)
     }
 
-    /// The TCP ports at which a seed may be a relay: that of HTTPS, and the one of the seed. There are none if UDP reaches
-    /// a relay. `name` is the name of the seed, and `addr` is `None` if that was not found.
+    /// Returns the TCP ports at which a seed may be a relay: the HTTPS port and the seed's port.
+    /// Empty if a relay is reachable over UDP. `name` is the seed's host name, and `addr` is `None`
+    /// if that did not resolve.
     pub(super) fn seed_targets(
         &self,
         name: Option<&str>,
@@ -72,8 +76,9 @@ impl MeshInner {
         targets
     }
 
-    /// The TCP ports of the node at this address, if it is a relay that has one. A container may publish it as that of
-    /// HTTPS, and a proxy may allow only the name under which it was reached before.
+    /// Returns the TCP ports of the node at this address, if it is a relay with a TCP port. A
+    /// container may publish that port as the HTTPS port, and a proxy may allow only the name under
+    /// which the relay was reached before.
     pub(super) fn relay_targets(&self, node: &NodeId, addr: SocketAddr) -> Vec<TunnelTarget> {
         let Some(port) = self.dialling_socket().and_then(|_| self.tcp_port(node)) else {
             return Vec::new();
@@ -100,7 +105,8 @@ impl MeshInner {
         self.channel(node).is_some_and(|channel| is_udp(&channel) && !channel.is_silent())
     }
 
-    /// Returns the result of `udp`, the dial of `addr`. If that is slow or fails, dials the targets over TCP too.
+    /// Returns the result of `udp`, the dial of `addr`. If that is slow or fails, races it against
+    /// the TCP targets.
     ///
     /// The slower handshake is completed in the background, since the peer may already prefer that connection.
     pub(super) async fn dial_udp_or_tcp(
@@ -149,7 +155,7 @@ impl MeshInner {
         }
     }
 
-    /// Sends a small datagram to a relay. Resolves if it answers.
+    /// Sends a small datagram to a relay. Resolves if the relay responds.
     fn probe_udp(&self, addr: SocketAddr) -> impl Future<Output = ()> + use<> {
         // `quinn` would log a warning for a datagram without a route.
         let has_route = !self.endpoint.is_udp || source_towards(addr).is_some();
@@ -165,7 +171,7 @@ impl MeshInner {
         }
     }
 
-    /// Connects through a tunnel to one of the targets. Returns why each one has failed otherwise.
+    /// Connects through a tunnel to one of the targets, or returns why each target failed.
     pub(super) async fn dial_tcp(
         self: &Arc<Self>,
         targets: &[TunnelTarget],
@@ -180,7 +186,7 @@ impl MeshInner {
         while let Some((at, tunnel)) = tunnels.next().await {
             let error = match tunnel {
                 Err(error) => error.to_string(),
-                // Another relay than the expected one may be at this port.
+                // A different relay than expected may be listening on this port.
                 Ok((addr, run)) => match self.connect_in_tunnel(addr, run, expected).await {
                     Err(error) => error.to_string(),
                     Ok(channel) => {
@@ -197,7 +203,7 @@ impl MeshInner {
         Err(errors.join(", "))
     }
 
-    /// Runs a new tunnel, and the handshake in it. Both go on if the future is dropped.
+    /// Runs a new tunnel and its handshake. Both continue if the future is dropped.
     async fn connect_in_tunnel(
         self: &Arc<Self>,
         addr: SocketAddr,
@@ -212,7 +218,7 @@ impl MeshInner {
         outcome_of(dial).await
     }
 
-    /// A tunnel outlasts the other tasks, for the packets with which connections end.
+    /// A tunnel outlives the other tasks, to carry the packets that close connections.
     fn spawn_tunnel(&self, run: BoxFuture<'static, ()>) {
         let stopped = self.stop.clone().cancelled_owned().then(|()| sleep(LAST_PACKETS));
         self.spawn_until(run, stopped.boxed());
@@ -237,7 +243,7 @@ impl MeshInner {
         }
     }
 
-    /// Notes whether this node uses TCP, after a connection has come or gone.
+    /// Updates whether this node uses TCP, after a connection has opened or closed.
     pub(super) fn note_tcp_use(&self, changed: &Channel) {
         if self.dialling_socket().is_none() || !changed.link.is_tunnelled && !self.reach.uses_tcp()
         {
@@ -259,7 +265,7 @@ impl MeshInner {
         }
     }
 
-    /// Tries UDP again and again, until the connection through the tunnel is replaced or ends.
+    /// Retries UDP until the tunnelled connection is replaced or closes.
     pub(super) fn return_to_udp(self: &Arc<Self>, channel: &Arc<Channel>) {
         let (inner, closed, relay) =
             (Arc::clone(self), channel.link.closed.clone(), channel.link.peer);
@@ -279,8 +285,9 @@ impl MeshInner {
         self.spawn(closed.run_until_cancelled_owned(seek).map(drop));
     }
 
-    /// Pings the relays that have a TCP port if nothing acknowledges the packet that is about to be sent on this channel. So
-    /// a node without calls notices that UDP no longer passes before the others give it up.
+    /// Pings the relays that have a TCP port if the next packet on this channel is not
+    /// acknowledged. This lets a node without calls detect that UDP is blocked before its peers
+    /// declare it dead.
     pub(super) fn expect_acknowledgement(self: &Arc<Self>, channel: &Channel) {
         if !self.reach.has_tcp_relays.load(Relaxed) || self.dialling_socket().is_none() {
             return;

@@ -1,4 +1,4 @@
-//! Changes and publishes the record of this node, and the services in it.
+//! Updates and publishes the local node's record, including its services.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +34,7 @@ impl MeshInner {
     /// Changes the record of this node, and publishes it.
     ///
     /// # Errors
-    /// The record would exceed a limit. Nothing has changed then.
+    /// The record would exceed a limit. Nothing is changed.
     pub(crate) fn try_update_record(
         &self,
         change: impl FnOnce(&mut NodeRecord),
@@ -46,7 +46,8 @@ impl MeshInner {
     /// `then` after the record has been accepted and before it is published. The state of the node
     /// is locked meanwhile.
     ///
-    /// The record would exceed a limit. Nothing has changed then, and `then` is not called.
+    /// Fails if the record would exceed a limit. In that case nothing is changed, and `then` is not
+    /// called.
     fn try_update_record_then(
         &self,
         services: Option<Vec<ServiceRecord>>,
@@ -54,7 +55,7 @@ impl MeshInner {
         then: impl FnOnce(),
     ) -> Result<(), RecordError> {
         if self.is_hidden {
-            // It has no record that others could have.
+            // A hidden node publishes no record.
             then();
             return Ok(());
         }
@@ -82,7 +83,7 @@ impl MeshInner {
         Ok(())
     }
 
-    /// Sends a hint of this node's latest record through the cluster.
+    /// Gossips a hint of this node's latest record version.
     pub(crate) fn announce(&self) {
         let (incarnation, version) = self.state().own.record().stamp();
         let hint = RecordVersionHint { node: self.me().id, incarnation, version };
@@ -139,16 +140,16 @@ impl MeshInner {
     }
 }
 
-/// The most bytes of a record without its services.
+/// Maximum size of a record without its services, in bytes.
 const MAX_BYTES_WITHOUT_SERVICES: usize = 8 << 10;
 
 impl Mesh {
-    /// Offers one more service from now on. If it is advertised, other nodes receive it at once in
-    /// a new version of the node's record. Must be called within a Tokio runtime.
+    /// Adds a service to the running node. If the service is advertised, other nodes receive it
+    /// immediately in a new version of the node's record. Must be called within a Tokio runtime.
     ///
     /// # Errors
-    /// The node has a service of that name, or a method with the same wire id, or the record would
-    /// exceed a limit if all services were advertised. Nothing has changed then.
+    /// The node already has a service of that name or a method with the same wire id, or the record
+    /// would exceed a limit if all services were advertised. Nothing is changed.
     pub fn serve(&self, mut service: Service) -> Result<(), ServeError> {
         set_start_time(&mut service);
         self.0.change_services(|services| {
@@ -157,18 +158,18 @@ impl Mesh {
         })
     }
 
-    /// Delays the publication of changes to the services until the returned value is dropped.
+    /// Batches service changes: defers publishing them until the returned guard is dropped.
     /// Otherwise each change costs a signature over all services, and a message to each peer.
     pub fn hold_services(&self) -> HeldServices {
         self.0.service_holds.fetch_add(1, Ordering::SeqCst);
         HeldServices(self.clone())
     }
 
-    /// Stops offering the service of this name, and publishes that. Returns false if there is no
-    /// such service. Its running calls continue, and later ones are refused as not executed. Must
-    /// be called within a Tokio runtime.
+    /// Removes the named service and publishes the change. Returns false if there is no such
+    /// service. In-flight calls continue, and later calls are rejected as not executed. Must be
+    /// called within a Tokio runtime.
     pub fn remove_service(&self, name: &str) -> bool {
-        // Without a service the record remains within all limits.
+        // Removing a service cannot make the record exceed a limit.
         let removed = self.0.change_services(|services| {
             let at = position(services, name)?;
             services.remove(at);
@@ -177,12 +178,12 @@ impl Mesh {
         removed.is_ok()
     }
 
-    /// Sets whether the node's record contains this service, and publishes the record. The service
-    /// accepts calls in both cases, unless its handler refuses them. Must be called within a Tokio
+    /// Sets whether the node's record lists this service, and publishes the record. The service
+    /// accepts calls either way, unless its handler rejects them. Must be called within a Tokio
     /// runtime.
     ///
     /// # Errors
-    /// The node has no such service, or the record would exceed a limit. Nothing has changed then.
+    /// The node has no such service, or the record would exceed a limit. Nothing is changed.
     pub fn set_advertised(&self, name: &str, advertised: bool) -> Result<(), ServeError> {
         self.0.change_services(|services| {
             let at = position(services, name)?;
@@ -195,7 +196,7 @@ impl Mesh {
 }
 
 impl MeshInner {
-    /// Changes the list of services together with the record of this node, or neither.
+    /// Atomically changes the service list and this node's record.
     fn change_services(
         &self,
         change: impl FnOnce(&mut Vec<Arc<Service>>) -> Result<(), ServeError>,
@@ -232,8 +233,8 @@ impl MeshInner {
         Ok(())
     }
 
-    /// Checks that the record has room for all of these services, advertised or not, so that each
-    /// can be advertised later.
+    /// Checks that all these services fit into the record, advertised or not, so that each can be
+    /// advertised later.
     fn has_room(&self, table: &ServiceTable) -> Result<(), ServeError> {
         let services = table.services();
         if services.len() <= MAX_SERVICES
@@ -250,7 +251,7 @@ impl MeshInner {
     }
 }
 
-/// Delays the publication of changes to services: see [`Mesh::hold_services`].
+/// A guard that defers publishing service changes: see [`Mesh::hold_services`].
 #[derive(Debug)]
 #[must_use = "the changes are told as soon as this is dropped"]
 pub struct HeldServices(Mesh);
@@ -270,7 +271,7 @@ impl Drop for HeldServices {
     }
 }
 
-/// The addresses of the services that the record lists. A service that changes gets another one.
+/// Pointers to the services that the record lists. A changed service has a new pointer.
 fn advertised(table: &ServiceTable) -> impl Iterator<Item = *const Service> {
     let is_told =
         |service: &&Arc<Service>| service.advertised || cfg!(mutant = "hidden_service_is_told");

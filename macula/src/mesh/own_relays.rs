@@ -1,4 +1,4 @@
-//! Finds out whether this node is behind a NAT, and keeps its connections to relays.
+//! Detects whether this node is behind a NAT, and maintains its relay connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, UdpSocket};
@@ -23,23 +23,24 @@ use crate::transport::tunnel::is_tunnel;
 
 /// The number of relays to which a node keeps connections.
 const OWN_RELAYS: usize = 2;
-/// NATs forget a mapping after 30 s without packets, or later.
+/// NAT mappings expire after 30 s without packets, at the earliest.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// A relay is asked so many times, with this pause. The answer to each question counts for as long as the last one.
+/// The number of address requests to a relay, and the delay between them. A response to any request
+/// is accepted until the last request times out.
 const ATTEMPTS: usize = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(300);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// A node waits so long for the second answer of a seed: two round trips between these times.
+/// Bounds of the timeout for a seed's response to a second request, which is two round trips.
 const SEED_ANSWER_TIMEOUT: (Duration, Duration) =
     (Duration::from_millis(10), Duration::from_millis(300));
-/// A relay looks so often from where the packets of all nodes come.
+/// How often a relay checks the source addresses of all nodes.
 const FOLLOW_PERIOD: Duration = Duration::from_secs(1);
-/// The pause after which it looks at that of a node which has sent a frame from another address.
+/// Delay before a relay checks the source address of a node that sent a frame from a new address.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(2);
 
 impl MeshInner {
-    /// Asks a node that is being dialled from where the packets of this node come, unless this node knows that it needs
-    /// relays.
+    /// Asks a node that is being dialled for this node's observed address, unless this node already
+    /// knows that it needs relays.
     pub(super) fn ask_own_addr(&self, of: SocketAddr) -> Option<oneshot::Receiver<SocketAddr>> {
         let may_change = self.reach.may_need_relay && !needs_relay(&self.me());
         let is_far = !of.ip().to_canonical().is_loopback() && NodeIdPrefix::at(&of).is_none();
@@ -47,9 +48,10 @@ impl MeshInner {
         Some(relays.request_addr(of))
     }
 
-    /// Runs before this node introduces itself to the one that was asked. If that is a relay, the answer has come, since
-    /// it takes less time than the handshake. A seed is asked once more if not: a NAT may lose one of the first packets.
-    /// Otherwise the node would first announce an address at which nobody reaches it.
+    /// Runs before this node introduces itself to `asked`. A relay's response has arrived by then,
+    /// because it is faster than the handshake. A seed that has not responded is asked once more,
+    /// because a NAT may drop one of the first packets. Without this step, the node would first
+    /// announce an unreachable address.
     pub(super) async fn settle_reach(
         &self,
         asked: SocketAddr,
@@ -69,7 +71,7 @@ impl MeshInner {
         }
     }
 
-    /// The address from which packets to another one leave this machine.
+    /// Returns the local source address for packets to `other`.
     fn own_addr_towards(&self, other: SocketAddr) -> Option<SocketAddr> {
         let bound = self.endpoint.local_addr().ok()?;
         if !self.endpoint.is_udp || !bound.ip().is_unspecified() {
@@ -78,8 +80,8 @@ impl MeshInner {
         Some(SocketAddr::new(source_towards(self.endpoint.origin(other))?, bound.port()))
     }
 
-    /// Changes the address that this node advertises, if it has begun or ceased to need relays, or if its machine has
-    /// another address now. `seen` is its address as a relay sees it.
+    /// Updates the advertised address if this node has started or stopped needing relays, or if the
+    /// machine's address has changed. `seen` is the address observed by a relay.
     async fn advertise_reach(&self, needs_relays: bool, seen: SocketAddr) {
         let _turn = self.settling_addr.lock().await;
         let me = self.me();
@@ -113,7 +115,8 @@ impl MeshInner {
         self.membership.ask(|done| MembershipInput::ChangeAddr(addr, done)).await;
     }
 
-    /// Asks relays for the address of this node again and again, and keeps the connections to them.
+    /// Periodically asks relays for this node's observed address, and keeps the connections to them
+    /// alive.
     pub(super) async fn keep_relays(self: Arc<Self>) {
         let mut changed = self.changed.subscribe();
         let mut uses_tcp = self.reach.uses_tcp.subscribe();
@@ -144,12 +147,14 @@ impl MeshInner {
         relays.map(|node| (node.id, node.addr)).collect()
     }
 
-    /// Whether a relay is worth a dial: one without a TCP port is not, while this node needs TCP.
+    /// Whether a relay is worth dialling. A relay without a TCP port is not, while this node needs
+    /// TCP.
     pub(super) fn may_reach_relay(&self, relay: &NodeId) -> bool {
         !self.reach.uses_tcp() || self.tcp_port(relay).is_some() || self.answers_over_udp(relay)
     }
 
-    /// Returns a channel on which a relay passes packets on. One that the relay has dialled through another relay is none.
+    /// Returns a channel on which a relay forwards packets. A channel that the relay dialled
+    /// through another relay does not qualify.
     pub(super) async fn channel_to_relay(
         self: &Arc<Self>,
         relay: NodeId,
@@ -171,14 +176,14 @@ impl MeshInner {
         let (former, mut relays) = (self.reach.relays(), BTreeMap::new());
         for (relay, addr) in self.choose_relays(known) {
             let Ok(channel) = self.channel_to_relay(relay, addr).await else { continue };
-            // A packet of QUIC, so that the relay follows if a NAT has given this node another address.
+            // Send a QUIC packet, so that the relay follows a NAT rebinding.
             channel.ping();
             let observed = match self.observed_by(&channel).await {
                 Some(seen) => {
                     let own = self.own_addr_towards(channel.link.remote_addr());
                     Some(ObservedAddr { seen, own })
                 }
-                // On a bad path, all questions may be lost.
+                // On a lossy path, all requests may be lost.
                 None => former.get(&relay).copied().filter(|_| !channel.is_silent()),
             };
             relays.extend(observed.map(|observed| (relay, observed)));
@@ -198,8 +203,8 @@ impl MeshInner {
         }
     }
 
-    /// The relays that this node should be connected to: those that it has a connection to, and others in an order that
-    /// differs from node to node.
+    /// Selects the relays to stay connected to: already connected relays first, then others in an
+    /// order that differs per node.
     fn choose_relays(&self, known: &BTreeMap<NodeId, SocketAddr>) -> Vec<(NodeId, SocketAddr)> {
         let me = self.me().id;
         let rank = |relay: &NodeId| {
@@ -227,8 +232,8 @@ impl MeshInner {
         None
     }
 
-    /// The nodes to which connections must stay open although no calls use them: the relays, and for a relay those
-    /// that it serves, which it could not dial.
+    /// The nodes whose connections must stay open even without calls: the relays and, on a relay,
+    /// the nodes that it serves, which it could not dial.
     pub(super) fn needed_nodes(&self) -> BTreeSet<NodeId> {
         let Some(socket) = &self.endpoint.relays else { return BTreeSet::new() };
         let mut needed: Vec<_> = self.known_relays().into_keys().collect();
@@ -250,24 +255,25 @@ impl MeshInner {
         BTreeSet::from_iter(needed)
     }
 
-    /// Passes packets on to where those of a node come from at present: a NAT may give it another address. Dials
-    /// members for which packets have come, since their sender may have no other way.
+    /// Tracks NAT rebinding, so that packets are forwarded to each node's current source address.
+    /// Also dials unconnected members for which packets have arrived, because the sender may have
+    /// no other path.
     pub(super) async fn follow_relayed_nodes(self: Arc<Self>) {
         let Some(socket) = &self.endpoint.relays else { return };
         let mut look_at_all = Instant::now() + FOLLOW_PERIOD;
         loop {
-            // Nodes that only receive packets through this relay are noticed by the clock.
+            // Nodes that only receive packets through this relay are covered by the periodic check.
             let _ = timeout_at(look_at_all, socket.table_has_news.notified()).await;
             let is_all = Instant::now() >= look_at_all;
             if is_all {
                 look_at_all = Instant::now() + FOLLOW_PERIOD;
             }
-            // QUIC knows the new address when its next packet comes.
+            // QUIC learns the new address from its next packet.
             sleep(FOLLOW_PAUSE).await;
             let moved = socket.table.lock().take_moved();
             let channels = if is_all || !moved.is_empty() { self.channels() } else { Vec::new() };
             for channel in channels.iter().filter(|it| is_all || moved.contains(&it.link.token)) {
-                // This takes the lock of the connection, whose packets need the table.
+                // This locks the connection, whose packet processing needs the table.
                 let addr = channel.link.peer_addr();
                 socket.table.lock().set_addr(channel.link.token, addr);
             }
@@ -292,7 +298,7 @@ impl MeshInner {
     }
 }
 
-/// A random number for each relay and user, so that relays share the work.
+/// Rendezvous hash of a relay and its user, which spreads load across relays.
 pub(super) fn spread(relay: &NodeId, user: NodeIdPrefix) -> [u8; 32] {
     let user = user.addr().ip().to_string();
     *blake3::hash(&[relay.as_bytes().as_slice(), user.as_bytes()].concat()).as_bytes()

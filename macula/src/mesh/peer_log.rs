@@ -1,4 +1,4 @@
-//! Logs the state of peers. The lines contain names, because ids mean nothing to people.
+//! Logs peer state changes, using node names because ids are not human-readable.
 
 use super::MeshInner;
 use crate::identity::NodeId;
@@ -6,7 +6,7 @@ use crate::text::Safe;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
 impl MeshInner {
-    /// Returns the name of a node, or the beginning of its id if its record is not known.
+    /// Returns a node's name, or a prefix of its id if its record is unknown.
     pub(crate) fn name_of(&self, node: &NodeId) -> String {
         let state = self.state();
         let name = state.replica.get(node).map(|sealed| Safe(&sealed.record().name).to_string());

@@ -1,4 +1,4 @@
-//! Publishes new views. Changes at about the same time are combined in one view.
+//! Publishes new views, coalescing changes that happen at about the same time.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! How others reach a node: the addresses that it listens on and advertises, and its relays.
+//! Reachability of a node: its listen and advertised addresses, and its relays.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -20,12 +20,12 @@ use crate::transport::tunnel::{TCP_PORT_MARK, TunnelTarget, is_tunnel};
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Reach {
-    /// The node finds out whether it is behind a NAT. If so, others reach it through [relays](RelayLimits) at first, and
-    /// directly as soon as both have found a way. As long as the cluster has no relay, it is like
-    /// [`Direct`](Self::Direct).
+    /// The node detects whether it is behind a NAT. If so, peers first reach it through
+    /// [relays](RelayLimits), and directly once both sides have found a path. While the cluster has
+    /// no relay, this behaves like [`Direct`](Self::Direct).
     Auto,
-    /// All nodes reach it at the address that it advertises. It does not use relays, so it cannot call nodes that need
-    /// them.
+    /// All nodes reach the node at its advertised address. It does not use relays, so it cannot
+    /// call nodes that need them.
     Direct,
 }
 
@@ -33,8 +33,8 @@ pub enum Reach {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct RelayLimits {
-    /// The bytes per second that it passes on for one node: 10 MiB. A node that sends more gets the losses of a slow
-    /// network.
+    /// Per-node forwarding rate limit, in bytes per second: 10 MiB. A node that sends more sees
+    /// packet loss, as on a slow network.
     pub bytes_per_second: u64,
 }
 
@@ -44,20 +44,21 @@ impl Default for RelayLimits {
     }
 }
 
-/// The way by which a node reaches a peer.
+/// The network path from a node to a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum PeerPath {
     /// Packets go to this address.
     Direct(SocketAddr),
-    /// Packets go through this relay, which cannot read them. `None` if it has just gone.
+    /// Packets go through this relay, which cannot read them. `None` if the relay has just
+    /// disappeared.
     Relayed(Option<NodeId>),
-    /// Packets go over a TCP connection to this address, which may be that of a proxy. One of the two nodes is a
-    /// [relay](crate::MeshBuilder::relay_tcp), and UDP does not pass between them.
+    /// Packets go over a TCP connection to this address, which may be a proxy. One of the two nodes
+    /// is a [relay](crate::MeshBuilder::relay_tcp), and UDP is blocked between them.
     Tcp(SocketAddr),
 }
 
-/// The relays of a node, and its addresses as far as it knows them.
+/// A node's relays, and its own addresses as far as it knows them.
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
     pub(super) may_need_relay: bool,
@@ -70,17 +71,17 @@ pub(crate) struct Reachability {
     pub(super) has_tcp_relays: AtomicBool,
     /// A packet is being watched for its acknowledgement. One at a time is enough.
     pub(super) expects_acknowledgement: AtomicBool,
-    /// Where the last tunnel to each relay went.
+    /// The target of the last tunnel to each relay.
     pub(super) tunnel_targets: Mutex<BTreeMap<NodeId, TunnelTarget>>,
     /// Some nodes have relays. Read for each call.
     has_relayed_nodes: AtomicBool,
-    /// The relays that this node is connected to, and its address as each of them sees it.
+    /// The connected relays, and this node's address as each observes it.
     relays: Mutex<BTreeMap<NodeId, ObservedAddr>>,
-    /// The last known addresses in its own network.
+    /// This node's last known local-network addresses.
     own: Mutex<BTreeSet<SocketAddr>>,
 }
 
-/// The address of a node as a relay sees it, and as the node has it.
+/// A node's address as a relay observes it, and its local address.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct ObservedAddr {
     pub(super) seen: SocketAddr,
@@ -88,7 +89,7 @@ pub(super) struct ObservedAddr {
 }
 
 impl ObservedAddr {
-    /// Whether a NAT has changed it.
+    /// Whether a NAT has translated the address.
     pub(super) fn is_behind_nat(self) -> bool {
         self.own != Some(self.seen)
     }
@@ -104,13 +105,13 @@ impl Reachability {
         *self.uses_tcp.borrow()
     }
 
-    /// Returns whether it has changed.
+    /// Returns whether the value changed.
     pub(super) fn set_uses_tcp(&self, now: bool) -> bool {
         self.has_relayed_nodes.fetch_or(now, Ordering::Relaxed);
         self.uses_tcp.send_if_modified(|before| std::mem::replace(before, now) != now)
     }
 
-    /// A record has arrived.
+    /// Updates the relay flags from a received record.
     pub(super) fn note_record(&self, record: &NodeRecord) {
         if relays_of(record).next().is_some() {
             self.has_relayed_nodes.store(true, Ordering::Relaxed);
@@ -127,7 +128,7 @@ impl Reachability {
         self.relays.lock().clone()
     }
 
-    /// Returns whether other relays are connected than before.
+    /// Returns whether the set of connected relays changed.
     pub(super) fn set_relays(&self, new: BTreeMap<NodeId, ObservedAddr>) -> bool {
         let own: BTreeSet<_> = new.values().filter_map(|addr| addr.own).collect();
         if !own.is_empty() {
@@ -137,8 +138,8 @@ impl Reachability {
         !old.keys().eq(new.keys())
     }
 
-    /// The addresses in the record of this node: the one at which it is dialled, those in its own network if that is
-    /// another one, those that name its relays, and the one that names its TCP port.
+    /// Returns the addresses for this node's record: its dial address, its local-network addresses
+    /// if they differ, and the addresses that encode its relays and its TCP port.
     pub(crate) fn addrs(&self, me: &Member) -> Vec<SocketAddr> {
         let relays = self.relays();
         let own = self.own.lock().clone().into_iter().filter(|_| needs_relay(me));
@@ -148,7 +149,7 @@ impl Reachability {
         [me.addr].into_iter().chain(own).chain(named).chain(tcp).collect()
     }
 
-    /// Where another node may reach this one directly.
+    /// Returns the candidate addresses at which a peer may reach this node directly.
     pub(super) fn candidates(&self, me: &Member) -> BTreeSet<SocketAddr> {
         let relays = self.relays();
         let observed = relays.values().flat_map(|addr| [Some(addr.seen), addr.own]).flatten();
@@ -162,15 +163,15 @@ pub(super) fn needs_relay(node: &Member) -> bool {
     NodeIdPrefix::at(&node.addr).is_some()
 }
 
-/// The relays that a record names.
+/// Returns the relays that a record lists.
 pub(super) fn relays_of(record: &NodeRecord) -> impl Iterator<Item = NodeIdPrefix> {
     let itself = NodeIdPrefix::new(&record.node);
     record.addrs.iter().filter_map(NodeIdPrefix::relay_at).filter(move |relay| *relay != itself)
 }
 
 impl NodeRecord {
-    /// The address that people know the node by. That of a node behind a NAT is the one in its own network, and `None`
-    /// until a relay has answered.
+    /// Returns the node's address for display. For a node behind a NAT, this is its local-network
+    /// address, or `None` until a relay has responded.
     pub fn addr(&self) -> Option<SocketAddr> {
         let is_real = |addr: &SocketAddr| {
             NodeIdPrefix::at(addr).is_none() && NodeIdPrefix::relay_at(addr).is_none()
@@ -196,9 +197,9 @@ impl NodeRecord {
 
 impl MeshInner {
     /// Runs before this node introduces itself to a peer on another machine. If the advertised
-    /// address is only a guess and the peer is a seed, the node then advertises the local address
-    /// of its connection to that peer. Another peer may be in a network that the other nodes cannot
-    /// reach, so it changes nothing unless the present address is only valid on this machine.
+    /// address is only a guess and the peer is a seed, the node switches to the local address of
+    /// its connection to that peer. Any other peer may be on a network that the other nodes cannot
+    /// reach, so it changes nothing unless the current address is valid only on this machine.
     pub(super) async fn settle_addr(&self, peer: SocketAddr, is_seed: bool) {
         let is_far = !peer.ip().to_canonical().is_loopback() && !is_tunnel(&peer);
         if !is_far || !self.is_addr_guess.load(Ordering::Acquire) {
@@ -225,9 +226,8 @@ impl MeshInner {
     }
 }
 
-/// Returns the default address to listen on. A node
-/// is only reachable from its own machine, unless a seed is on another machine or may be later, as
-/// in a file, or the node `looks_further` than its seeds.
+/// Returns the default listen address. This is loopback, unless a seed is on another machine or may
+/// be later (as with a seed file), or the node `looks_further` than its seeds.
 pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAddr {
     let any = |ip: IpAddr| SocketAddr::new(ip, 0);
     let (seeds, may_change) = (lists.seeds(), lists.has_files() || looks_further);
@@ -246,7 +246,7 @@ pub(super) fn default_listen(lists: &SeedLists, looks_further: bool) -> SocketAd
     }
 }
 
-/// Returns all IPv4 addresses in place of all addresses, if this system has no IPv6.
+/// Returns the IPv4 wildcard address in place of the dual-stack one, if this system has no IPv6.
 pub(super) fn without_ipv6(listen: SocketAddr) -> Option<SocketAddr> {
     let has_none = || UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err();
     (listen.ip() == Ipv6Addr::UNSPECIFIED && has_none())
@@ -279,8 +279,8 @@ pub(super) fn reachable(bound: SocketAddr, seeds: &[Seed], said: bool) -> Socket
     SocketAddr::new(source.unwrap_or(loopback), bound.port())
 }
 
-/// Whether the [`reachable`] address is only a guess: the node listens on all addresses, and no seed
-/// on another machine is written as an address.
+/// Whether the [`reachable`] address is only a guess: the node listens on all addresses, and no
+/// remote seed is an IP literal.
 pub(super) fn is_guess(bound: SocketAddr, seeds: &[Seed]) -> bool {
     let is_elsewhere = |addr: SocketAddr| !addr.ip().to_canonical().is_loopback();
     bound.ip().is_unspecified() && !seeds.iter().filter_map(Seed::literal).any(is_elsewhere)
@@ -293,7 +293,7 @@ fn is_global(ip: IpAddr) -> bool {
 }
 
 pub(super) fn source_towards(target: SocketAddr) -> Option<IpAddr> {
-    // A socket for both families names its IPv4 peers by mapped IPv6 addresses.
+    // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
     let target = match target.ip().to_canonical() {
         IpAddr::V4(ip) => SocketAddr::from((ip, target.port())),
         IpAddr::V6(_) => target,

@@ -1,7 +1,8 @@
-//! Brings what a node knows of its cluster up to date.
+//! On-demand refresh of a node's view of its cluster.
 //!
-//! A node sends each new version of its record on its connections at once, and a connection keeps the
-//! order. So when a peer answers a ping, the record that it had when it got the ping has arrived before.
+//! A node immediately sends each new version of its record on its connections, which preserve
+//! order. A ping therefore acts as a barrier: when the peer's answer arrives, so has the record
+//! that the peer had when it received the ping.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,32 +21,35 @@ use crate::limits::MAX_CONCURRENT_ATTEMPTS;
 use crate::rpc::channel::Channel;
 use crate::wire::Message;
 
-/// A peer that has not answered for this time is pinged again, unless it is known to be silent.
+/// A peer that has not answered within this time is pinged again, unless it is known to be
+/// unresponsive.
 const PING_INTERVAL: Duration = Duration::from_millis(100);
-/// When a connection is younger, the peer may have sent its record on another one.
+/// If a connection is younger than this, the peer may have sent its record on another one.
 const NEW_CONNECTION_TIME: Duration = Duration::from_secs(5);
-/// The time from the end of a node's connections until the others know that it has left.
+/// Time from a node closing its connections until its peers know that it has left.
 const LEAVE_TIME: Duration = Duration::from_millis(50);
 
-/// Combines refreshes that are requested at the same time.
+/// Coalesces concurrent refreshes.
 #[derive(Debug, Default)]
 pub(crate) struct RefreshRounds {
     begun: AtomicU64,
-    /// The members without an answer in the last round; `None` if it did not end. Locked during a round.
+    /// The members that did not answer in the last round, or `None` if that round did not finish.
+    /// Locked during a round.
     last: Mutex<Option<Vec<NodeId>>>,
 }
 
 impl Mesh {
-    /// Gets the present record of each live member: afterwards the [`view`](Self::view) has what each of them
-    /// had published when this was called. They also have the present record of this node then.
+    /// Fetches the current record of each live member. Afterwards the [`view`](Self::view) contains
+    /// what each member had published when this was called, and each member has this node's current
+    /// record.
     ///
-    /// Returns the members that have not answered within this time. For those that are dead and not yet known
-    /// to be, it waits half a second, or until a dial fails if there was no connection. If the node has not
-    /// joined its cluster in time, the result contains the node itself.
+    /// Returns the members that did not answer within the timeout. For a member that is dead but
+    /// not yet detected, it waits half a second, or until a dial fails if there was no connection.
+    /// If this node has not joined its cluster in time, the result contains the node itself.
     ///
-    /// It pings each member, and connects to those without a connection, 64 at a time: see
-    /// [`kept_connections`](crate::Limits::kept_connections) for what that costs. Refreshes that are requested at
-    /// the same time are done together. Must be called within a Tokio runtime.
+    /// It pings each member, and dials unconnected members, 64 at a time: see
+    /// [`kept_connections`](crate::Limits::kept_connections) for the cost. Concurrent refreshes are
+    /// coalesced. Must be called within a Tokio runtime.
     pub async fn refresh(&self, within: Duration) -> Vec<NodeId> {
         self.refresh_boxed(within).await
     }
@@ -73,7 +77,7 @@ impl Mesh {
 }
 
 impl MeshInner {
-    /// Returns the members without an answer, and whether there was enough time to ask all.
+    /// Returns the members that did not answer, and whether there was time to ask all members.
     async fn refresh_all(self: &Arc<Self>, deadline: Instant) -> (Vec<NodeId>, bool) {
         let mut joining = self.joining.subscribe();
         let joined = joining.wait_for(|joining| joining.joined);
@@ -101,7 +105,7 @@ impl MeshInner {
         (missing.into_iter().collect(), has_ended)
     }
 
-    /// Gets the present record of a member. Returns false if it does not answer.
+    /// Fetches a member's current record. Returns false if the member does not answer.
     async fn refresh_one(self: &Arc<Self>, node: NodeId) -> bool {
         while !cfg!(mutant = "refresh_asks_nobody") {
             let Some(addr) = self.state().alive.get(&node).map(|member| member.addr) else {
@@ -120,7 +124,7 @@ impl MeshInner {
             if !answers_ping(&channel).await {
                 break;
             }
-            // A peer that ends a connection does not send its record on it any more.
+            // A peer that is closing a connection no longer sends its record on it.
             if channel.is_open() {
                 return true;
             }
@@ -130,7 +134,7 @@ impl MeshInner {
     }
 }
 
-/// Whether the peer answers a new ping, before it is known to be silent.
+/// Whether the peer answers a new ping before it is found unresponsive.
 async fn answers_ping(channel: &Channel) -> bool {
     // No other ping has this number.
     let number = rand::rng().random_range(1..=u64::MAX);

@@ -20,17 +20,17 @@ use crate::mesh::MeshInner;
 use crate::rpc::channel::Channel;
 use crate::transport::DialError;
 
-/// The delay before the next address of a seed is dialled while the previous ones have not
-/// answered. It is the delay of RFC 8305, section 5, because the handshake of QUIC is no longer
-/// than that of TCP.
+/// Delay before the next address of a seed is dialled while the previous ones have not answered.
+/// This is the Happy Eyeballs delay (RFC 8305, section 5), because a QUIC handshake takes no longer
+/// than a TCP one.
 const STAGGER: Duration = Duration::from_millis(250);
-/// The delay before an address without a listening program is dialled again.
+/// Delay before redialling an address on which nothing listens.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of addresses whose errors are reported.
 const MAX_REASONS: usize = 4;
 
-/// Looks up the addresses of the seed, and dials them in turn until a node answers that was not a
-/// member at the beginning. If the name cannot be looked up, the previous addresses are used.
+/// Resolves the seed, and dials its addresses in turn until a node answers that was not a member at
+/// the start. If the name cannot be resolved, the previous addresses are used.
 pub(crate) async fn dial_seed_addrs(
     inner: &Arc<MeshInner>,
     seed: &Seed,
@@ -72,8 +72,7 @@ pub(crate) async fn dial_seed_addrs(
     let has_met = Arc::new(AtomicBool::new(false));
     let mut dials = FuturesUnordered::new();
     loop {
-        // Dials in progress are completed, because a connection may already exist on the other
-        // side.
+        // In-flight dials run to completion, because the remote side may already have a connection.
         let next = if has_met.load(Ordering::Relaxed) { None } else { waiting.next() };
         let more = next.is_some();
         if let Some(addr) = next {
@@ -106,7 +105,8 @@ pub(crate) async fn dial_seed_addrs(
     result
 }
 
-/// Asks a proxy for a seed whose name was not found, since some networks look up names only there. `None` without a proxy.
+/// Dials an unresolvable seed by name through a proxy, because some networks resolve names only
+/// there. Returns `None` without a proxy.
 async fn dial_seed_by_name(inner: &Arc<MeshInner>, seed: &Seed) -> Option<Result<Member, String>> {
     let targets = inner.seed_targets(seed.name(), None, seed.port());
     if targets.is_empty() {
@@ -115,8 +115,8 @@ async fn dial_seed_by_name(inner: &Arc<MeshInner>, seed: &Seed) -> Option<Result
     Some(inner.dial_tcp(&targets, None).await.map(|channel| channel.link.peer))
 }
 
-/// Dials an address of a seed. If no program listens there, one may be starting, for example when a
-/// whole cluster starts at once. So the dial is repeated until the dial timeout has passed.
+/// Dials an address of a seed, retrying until the dial timeout if nothing listens there. The seed
+/// may still be starting, for example when a whole cluster starts simultaneously.
 async fn dial_seed(
     inner: Arc<MeshInner>,
     addr: SocketAddr,

@@ -1,8 +1,9 @@
-//! Distinguishes another node with the same key from an earlier run of this node.
+//! Detects a duplicate identity key: distinguishes another node with this node's key from an
+//! earlier run of this node.
 //!
-//! In both cases this node receives a newer record that is signed with its own key. If the record
-//! comes from an earlier run, before the clock was set back, this node uses a higher incarnation
-//! once. A running node signs a new record again.
+//! In both cases this node receives a newer record signed with its own key. If the record is from
+//! an earlier run, before the clock was set back, raising the incarnation once is enough. A running
+//! duplicate responds by signing another new record.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -11,21 +12,21 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The interval at which a node reclaims its key from another running node. Otherwise both would do
-/// so forever, and each time all other nodes would receive the new records.
+/// The interval at which a node reclaims its key from a running duplicate. Without this rate limit
+/// both nodes would reclaim it endlessly, sending new records to all other nodes each time.
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// The number of such records that may come from earlier runs, one for each start since the clock
 /// was set back.
 const MAX_EARLIER_RUNS: u32 = 3;
 
-/// Counts such records.
+/// Counts newer records that are signed with this node's key.
 #[derive(Debug, Default)]
 pub(super) struct SharedKeyDetector {
     /// The start of the counting period. `seen` counts the records since then.
     since: Option<Instant>,
     seen: u32,
-    /// Where a node may run that has the key.
+    /// The address of a suspected duplicate.
     pub(super) suspect: Option<SocketAddr>,
 }
 

@@ -1,4 +1,5 @@
-//! Stops a node: at once, or in order, so that it refuses new calls and finishes those that run.
+//! Stops a node, either immediately or gracefully. A graceful shutdown rejects new calls and
+//! finishes those in flight.
 
 use std::time::Duration;
 
@@ -9,8 +10,7 @@ use crate::directory::NodeStatus;
 use crate::membership::MembershipInput;
 use crate::wire::Message;
 
-/// The shortest and the longest time for which a node that leaves still refuses calls. In between
-/// it is two round trips.
+/// Bounds of the time for which a leaving node keeps rejecting calls, which is two round trips.
 const REFUSAL_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
 /// The time that shutdown waits for peers to receive the goodbye message.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ impl Mesh {
         self.0.server.is_draining()
     }
 
-    /// Withdraws the services of the node and refuses new and queued calls as not executed. Running
+    /// Withdraws the node's services and rejects new and queued calls as not executed. Running
     /// calls continue. This is the first half of [`shutdown`](Self::shutdown).
     pub fn drain(&self) {
         if self.0.server.drain() {
@@ -31,8 +31,9 @@ impl Mesh {
         }
     }
 
-    /// Drains the node, waits up to `grace` for the calls of other nodes that run here, sends a
-    /// goodbye message to the peers and closes all connections. A second call waits for the first.
+    /// Shuts the node down gracefully: drains it, waits up to `grace` for running calls from other
+    /// nodes, sends a goodbye message to the peers and closes all connections. A second call waits
+    /// for the first.
     pub async fn shutdown(&self, grace: Duration) {
         self.shutdown_boxed(grace).await;
     }
@@ -42,8 +43,8 @@ impl Mesh {
             self.drain();
             let idle = async {
                 self.0.server.idle().await;
-                // A call that was sent before its caller learned of the drain is refused, so the
-                // caller knows that it did not run. After a closed connection it could not know.
+                // Reject calls that were sent before their caller learned of the drain, so that the
+                // caller knows they did not run. A closed connection would leave that unknown.
                 let trip = self.0.channels().iter().map(|channel| channel.link.round_trip()).max();
                 if let Some(trip) = trip {
                     tokio::time::sleep((2 * trip).clamp(REFUSAL_TIME.0, REFUSAL_TIME.1)).await;
@@ -62,18 +63,19 @@ impl Mesh {
         })
     }
 
-    /// Stops the node at once, without draining and without a goodbye message. Handlers that run
-    /// here for other nodes are dropped at their next await. Connected peers still see that their
-    /// connections are closed, unless the network is disconnected first. To simulate a crash in a
-    /// test, call [`MemoryNetwork::unplug`](crate::MemoryNetwork::unplug) with its address, then
-    /// abort.
+    /// Stops the node immediately, without draining or a goodbye message.
+    ///
+    /// Handlers running for other nodes are dropped at their next await. Connected peers still see
+    /// their connections close, unless the network is disconnected first. To simulate a crash in a
+    /// test, call [`MemoryNetwork::unplug`](crate::MemoryNetwork::unplug) with the node's address,
+    /// then abort.
     pub fn abort(&self) {
         self.0.abort();
     }
 }
 
 impl MeshInner {
-    /// Stops all tasks without a message to the cluster.
+    /// Stops all tasks without notifying the cluster.
     pub(crate) fn abort(&self) {
         self.published.leave();
         *self.key_lock.lock() = None;

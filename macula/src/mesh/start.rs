@@ -44,7 +44,7 @@ use crate::transport::tunnel::TunnelListener;
 use crate::util::log_throttle::LogThrottle;
 use crate::util::on_drop::OnDrop;
 
-/// The environment variable that holds the cookie.
+/// The environment variable that holds the cluster secret.
 const COOKIE_VARIABLE: &str = "MACULA_COOKIE";
 
 // Each crate that awaits an `async fn` compiles its body again. A boxed future is compiled once.
@@ -95,7 +95,8 @@ pub(crate) fn start(
         let is_in_lan = builder.lan;
         #[cfg(not(feature = "lan"))]
         let is_in_lan = false;
-        // A hidden node accepts no connections, and the node beside it may name others anywhere.
+        // A hidden node accepts no connections, and its local contact may list members on any
+        // machine.
         let looks_further = is_in_lan || builder.hidden;
         let listen = builder.listen.unwrap_or_else(|| default_listen(&lists, looks_further));
         let has_thread = builder.memory.is_none() && builder.io == Io::Thread;
@@ -111,7 +112,7 @@ pub(crate) fn start(
             me: NodeIdPrefix::new(&key.id()),
             bytes_per_second: builder.relay.map(|limits| limits.bytes_per_second),
         });
-        // Nobody dials a hidden node, so its address need not be known.
+        // A hidden node is never dialled, so its address need not be known.
         let is_dialled = builder.advertise.is_none() && !builder.hidden;
         let bind = |addr| {
             // The endpoint is driven by the runtime in which it is created.
@@ -195,7 +196,7 @@ pub(crate) fn start(
         if let Some(listener) = listener {
             inner.spawn(inner.clone().accept_tunnels(listener));
         }
-        // The node stops at once if this future is dropped.
+        // Abort the node if this future is dropped.
         let abort = OnDrop::new(|| inner.abort());
         let local_peers = local.then(|| {
             let place = Arc::clone(&inner.published);
@@ -215,13 +216,13 @@ pub(crate) fn start(
     })
 }
 
-/// Whether the address can be that of a node, wherever others are.
+/// Whether the address can belong to a node, regardless of where its peers are.
 fn can_be_reached(addr: SocketAddr) -> bool {
     let ip = addr.ip().to_canonical();
     addr.port() != 0 && !ip.is_unspecified() && !ip.is_multicast() && ip != Ipv4Addr::BROADCAST
 }
 
-/// Finds other nodes in the local network. Without it, the node starts all the same.
+/// Starts LAN discovery. The node still starts if this fails.
 #[cfg(feature = "lan")]
 fn start_lan_discovery(inner: &MeshInner, port: u16) -> Option<LanDiscovery> {
     let started = LanDiscovery::start(inner.realm.clone(), port);
@@ -295,7 +296,7 @@ impl MeshInner {
     }
 }
 
-/// Returns the key of the node, the generation of this run, and the lock of the key file.
+/// Returns the node's identity key, the generation of this run, and the lock on the key file.
 async fn identity(identity: KeySource) -> Result<(SecretKey, u64, Option<File>), StartError> {
     let now = now_ms();
     Ok(match identity {

@@ -1,4 +1,4 @@
-//! Notes what goes wrong on a node, so that operators can ask for it.
+//! Records incidents and rejected peers for operators to query.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,18 +16,20 @@ use crate::transport::admission::AdmissionError;
 use crate::transport::relay::node_addr::NodeIdPrefix;
 use crate::util::log_throttle::{LogSubject, LogTopic};
 
-/// The number of refused peers that are remembered, and for how long.
+/// How many rejected peers are remembered, and for how long.
 const REFUSALS: usize = 64;
 const REFUSAL_TIME: Duration = Duration::from_secs(300);
-/// The interval at which what lasts is noted.
+/// The interval at which ongoing conditions are recorded.
 const PERIOD: Duration = Duration::from_secs(1);
-/// A node that may have the key of this one is dialled once in so many periods.
+/// A node suspected of having this node's identity key is dialled once per this many periods.
 const SAME_KEY_PERIODS: u64 = 5;
 
 impl Mesh {
-    /// Returns what has happened on this node in the last day, the newest first: up to 32 incidents of each kind, or 128
-    /// of those about members. The mesh notes refused peers, silent seeds, missing relays, a key that another node has
-    /// too, overloaded methods and handlers that hold their thread. `nebula` notes the rest.
+    /// Returns this node's incidents of the last day, newest first: up to 32 of each kind, or 128
+    /// of each kind of membership change.
+    ///
+    /// The mesh records rejected peers, unresponsive seeds, missing relays, a duplicate identity
+    /// key, overloaded methods and handlers that block their thread. `nebula` records the rest.
     ///
     /// ```
     /// # fn example(mesh: &macula::Mesh) {
@@ -40,13 +42,15 @@ impl Mesh {
         self.0.incidents.lock().read(Instant::now())
     }
 
-    /// Adds to the [incidents](Self::incidents). If one of this kind and subject has happened in the last minute, it goes
-    /// on. Call it each second for something that lasts. Texts are cut at 512 bytes.
+    /// Records an [incident](Self::incidents).
+    ///
+    /// If an incident of this kind and subject occurred in the last minute, it is extended. For an
+    /// ongoing condition, call this every second. Strings are truncated to 512 bytes.
     pub fn note_incident(&self, kind: IncidentKind, subject: &str, detail: &str) {
         self.0.note_incident(kind, subject, detail);
     }
 
-    /// Returns the peers that were refused in the last five minutes: at most 64, the oldest first.
+    /// Returns the peers rejected in the last five minutes: at most 64, oldest first.
     pub fn refusals(&self) -> Vec<Refusal> {
         let refusals = self.0.refusals.lock();
         let recent = refusals.iter().filter(|(at, _)| at.elapsed() < REFUSAL_TIME);
@@ -59,7 +63,7 @@ impl MeshInner {
         self.incidents.lock().note((kind, subject, detail), 1, Instant::now());
     }
 
-    /// Notes a peer that has not proved itself. A tool asks once, and a node goes on trying.
+    /// Records a peer that failed admission. A tool tries once, whereas a node keeps retrying.
     pub(super) fn not_admitted(&self, addr: SocketAddr, error: &AdmissionError, is_tool: bool) {
         use AdmissionError::{FalseName, OtherRealm, OwnKey, Version, WrongCookie};
         let reason = error.to_string();
@@ -77,7 +81,7 @@ impl MeshInner {
         self.keep_refusal(addr, reason);
     }
 
-    /// Notes a peer that was refused for a reason that may pass.
+    /// Records a peer that was rejected for a possibly transient reason.
     pub(super) fn refused(&self, addr: SocketAddr, reason: String) {
         self.note_incident(IncidentKind::NotAdmitted, &self.host_at(addr), &reason);
         self.keep_refusal(addr, reason);
@@ -101,7 +105,7 @@ impl MeshInner {
         refusals.push_back((Instant::now(), Refusal { addr, reason }));
     }
 
-    /// The IP address, or the name of the node if the address only stands for one.
+    /// Returns the IP address, or the node's name if the address is only a placeholder for a node.
     fn host_at(&self, addr: SocketAddr) -> String {
         let Some(prefix) = NodeIdPrefix::at(&addr) else {
             return self.endpoint.origin(addr).ip().to_string();
@@ -112,7 +116,7 @@ impl MeshInner {
         name.unwrap_or_else(|| "an address behind a relay".to_owned())
     }
 
-    /// Notes that the node at this address has the key of this one.
+    /// Records that the node at this address has this node's identity key.
     pub(super) fn note_same_key(&self, addr: SocketAddr) {
         let subject = match NodeIdPrefix::at(&addr) {
             Some(_) => "an address behind a relay".to_owned(),
@@ -121,7 +125,7 @@ impl MeshInner {
         self.note_incident(IncidentKind::SameKey, &subject, "");
     }
 
-    /// Notes what lasts, as long as the node runs.
+    /// Records ongoing conditions for as long as the node runs.
     pub(super) async fn note_troubles(self: Arc<Self>) {
         for period in 0_u64.. {
             sleep(PERIOD).await;
@@ -152,7 +156,8 @@ impl MeshInner {
         }
     }
 
-    /// Only one of two nodes with one key is listed, and it may never hear of the other one. A dial shows it to both.
+    /// Of two nodes with the same identity key, only one is listed, and it may never learn of the
+    /// other. A dial reveals the duplicate to both.
     async fn look_for_same_key(self: Arc<Self>, addr: SocketAddr) {
         let dialled = self.connect(addr, Some(self.me().id)).await;
         if let Err(DialError::Refused(AdmissionError::OwnKey(at))) = dialled {

@@ -1,8 +1,8 @@
-//! Verifies claims of a member about another node.
+//! Verifies a member's claims about another node.
 //!
-//! A node that answers on its own connection is not dead, whatever others claim. If there is no
-//! connection to it or no answer, the claim is accepted. A new generation of a known node is
-//! verified by a record that the node has signed. The member that claims it has that record.
+//! A node that responds on its own connection is not dead, whatever others claim. Without a
+//! connection or a response, the claim is accepted. A new generation of a known node is verified
+//! against a record signed by that node, which the claiming member has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use crate::mesh::MeshInner;
 use crate::rpc::client::ChannelProvider;
 use crate::wire::Message;
 
-/// The interval at which the ping is repeated. Each new packet is sent at once, and its
-/// acknowledgement makes QUIC repeat lost packets. Without new packets, QUIC doubles its waiting
-/// time at each attempt.
+/// The interval at which the ping is resent. Each new packet is sent immediately, and its
+/// acknowledgement makes QUIC retransmit lost packets. Without new packets, QUIC backs off
+/// exponentially.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_millis(250);
-/// The interval at which the answer is checked.
+/// The polling interval for the answer.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The time for the record of a claimed generation to arrive.
+/// Timeout for the record of a claimed generation to arrive.
 pub(crate) const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl MeshInner {
@@ -100,8 +100,8 @@ impl MeshInner {
         let ping = link.pings.open(number);
         let within = within.max(6 * link.round_trip());
         let mut polls = interval(POLL_INTERVAL);
-        // Time is counted in ticks, so that a pause of this process does not count as silence of
-        // the node.
+        // Count time in ticks, so that a pause of this process does not make the node look
+        // unresponsive.
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for poll in 0..=within.div_duration_f64(POLL_INTERVAL) as u64 {
             tokio::select! {

@@ -1,4 +1,4 @@
-//! Simulates replicas of the directory on nodes that start and stop. The network loses, repeats and
+//! Simulates directory replicas on nodes that start and stop. The network loses, duplicates and
 //! reorders messages, and one node forges records.
 //!
 //! The simulation processes messages as `mesh/directory_sync.rs` does. Nodes learn from the
@@ -224,7 +224,7 @@ impl Directory {
         }
     }
 
-    /// Runs a round as `Inner::keep_directory` does.
+    /// Runs a round as `MeshInner::keep_directory` does.
     fn round(&mut self, index: usize) {
         let now = self.world.instant().into_std();
         let node = &mut self.nodes[index];

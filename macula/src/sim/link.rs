@@ -33,9 +33,9 @@ pub(super) struct Conditions {
 pub(super) struct Bursts {
     /// The share of these periods in the total time, per thousand.
     pub(super) share: u32,
-    /// The longest period. The length is random, from zero on.
+    /// The maximum length of a period. Lengths are random, starting from zero.
     pub(super) longest: Time,
-    /// Whether a period affects all paths of one node at once, instead of a single path.
+    /// Whether a period affects all paths of one node, instead of a single path.
     pub(super) of_nodes: bool,
 }
 
@@ -77,7 +77,7 @@ pub(super) struct Network {
     pub(super) conditions: Conditions,
     /// Ordered pairs of nodes between which no packets are delivered.
     cuts: BTreeSet<(usize, usize)>,
-    /// The end of the present period of each path or node, and whether packets are lost in it.
+    /// The end of the current period of each path or node, and whether packets are lost in it.
     bursts: BTreeMap<(usize, usize), (Time, bool)>,
 }
 
@@ -116,9 +116,9 @@ impl Network {
     }
 
     /// Returns the delay of a message that is retransmitted until it arrives, as in QUIC. The first
-    /// retransmission happens after a few round trips and the longest delay of an acknowledgement,
-    /// and each further one after twice the time (RFC 9002, section 6.2). Returns `None` if the
-    /// path is cut or the message was lost eight times.
+    /// retransmission happens after a few round trips plus the maximum ACK delay, and the timeout
+    /// then doubles each time (RFC 9002, section 6.2). Returns `None` if the path is cut or the
+    /// message was lost eight times.
     pub(super) fn message_delay(
         &mut self,
         from: usize,

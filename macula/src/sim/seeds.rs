@@ -8,7 +8,7 @@ use test_support::{by_profile, env_number};
 /// environment sets.
 ///
 /// # Panics
-/// Panics when a seed fails. The message contains the command that repeats it.
+/// Panics when a seed fails. The message contains the command that reproduces it.
 pub(super) fn each(name: &str, usual: u64, scenario: impl Fn(u64) -> Result<(), String>) {
     let seeds = match (env_number("SEED"), env_number("SIM_SEEDS")) {
         (Some(seed), _) => seed..seed + 1,

@@ -1,8 +1,8 @@
-//! Limits the number of log lines that peers can cause.
+//! Rate-limits the log lines that peers can trigger.
 //!
-//! Promise: at most [`LogTopic::max_per_peer`] lines a minute about one peer and one kind of event, and
-//! at most [`LogTopic::max_peers`] peers with lines of one kind. Each line contains how many before it
-//! were omitted. The memory for this is bounded in the same way.
+//! Guarantee: at most [`LogTopic::max_per_peer`] lines a minute per peer and kind of event, and at
+//! most [`LogTopic::max_peers`] peers with lines of one kind. Each line reports how many lines were
+//! suppressed before it. Memory use is bounded in the same way.
 
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -77,7 +77,7 @@ pub(crate) struct LogThrottle(Mutex<BTreeMap<LogTopic, TopicLogBudget>>);
 #[derive(Debug, Default)]
 struct TopicLogBudget {
     peers: BTreeMap<LogSubject, PeerLogBudget>,
-    /// The number of omitted lines about all other peers.
+    /// The number of suppressed lines about all other peers.
     others: u64,
 }
 
@@ -91,8 +91,8 @@ struct PeerLogBudget {
 }
 
 impl LogThrottle {
-    /// Whether a line may be written now: then how many lines of this kind were left out since the
-    /// last, about the same peer or about peers that are not remembered.
+    /// If a line may be written now, returns how many lines of this kind were suppressed since the
+    /// last one, about the same peer or about untracked peers.
     pub(crate) fn may_log(&self, kind: LogTopic, who: LogSubject, now: Instant) -> Option<u64> {
         let mut kinds = self.0.lock();
         let kind_lines = kinds.entry(kind).or_default();
@@ -171,7 +171,7 @@ mod tests {
             assert!(throttle.0.lock()[&LogTopic::Refused].peers.len() <= 16);
         }
         assert!((160..=176).contains(&lines), "{lines}");
-        // All are accounted for, but for those since the last line.
+        // All lines are accounted for, except those since the last written line.
         assert!(left_out + lines > 60_000 - 6100, "{left_out}");
         assert!(left_out + lines <= 60_000, "{left_out}");
     }

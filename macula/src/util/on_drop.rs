@@ -1,6 +1,6 @@
-//! Runs a function at the end of a scope, however it ends.
+//! A scope guard: runs a function however the scope exits.
 
-/// Calls a function when it is dropped, also as part of a future that is cancelled.
+/// Calls a function when dropped, including when its enclosing future is cancelled.
 #[must_use = "the function is called as soon as this is dropped"]
 pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
 

@@ -42,7 +42,7 @@ fn open(bytes: impl Into<Bytes>) -> Result<SignedRecord, RecordError> {
     SignedRecord::open(bytes.into(), REALM, NodeId::verify)
 }
 
-/// Signs any bytes correctly, whatever they contain.
+/// Appends a valid signature to arbitrary bytes.
 fn signed(mut body: Vec<u8>) -> Vec<u8> {
     let signature = sign(&signed_message(REALM, &body));
     body.extend_from_slice(&signature);
@@ -163,7 +163,7 @@ fn record_with_hidden_characters_in_a_text_is_refused() {
             change(&mut record, format!("x{character}y"));
             let refused = RecordError::Hidden { field, character };
             assert_eq!(seal(record.clone()), Err(refused.clone()));
-            // A record that a peer has signed is refused as well.
+            // The record is also rejected when a peer has signed it.
             assert_eq!(open(signed(postcard::to_stdvec(&record).unwrap())), Err(refused));
         }
     }

@@ -16,7 +16,7 @@ use crate::util::log_throttle::{LogSubject, LogTopic};
 /// The smallest size of a claim: an id, an address, and four small numbers.
 const MIN_CLAIM_BYTES: usize = 41;
 
-/// Returns the living members in the table of a node, by id: at most `most`.
+/// Returns up to `most` live members from a node's member table, by id.
 pub(crate) fn read_members(
     table: &[u8],
     most: usize,
@@ -98,8 +98,8 @@ impl MembershipMachine {
         Some(table)
     }
 
-    /// Returns whether there is room for this member. A node that is known in any generation always
-    /// has room.
+    /// Returns whether there is capacity for this member. Always true for a node that is known in
+    /// any generation.
     pub(super) fn has_room_for(&self, member: &Member) -> bool {
         let mut known = self.foca.iter_membership_state();
         let room = self.foca.num_members() < self.max_members
@@ -194,8 +194,8 @@ impl MembershipMachine {
         let overdue = overdue.filter(|(member, _)| member.generation == claimed.generation);
         match overdue.and_then(|_| self.overdue.remove(&claimed.id)) {
             Some(timer) if is_true && !self.is_refuted(&timer) => self.elapse(timer),
-            // The node gets the time to learn of the suspicion and to refute it once more. Each
-            // probe that failed in the meantime has already started such a timer.
+            // Give the node more time to learn of the suspicion and refute it. Each probe that
+            // failed in the meantime has already started such a timer.
             Some(timer) if !is_true && !self.is_pending(&timer) => {
                 let after = config_for(self.configured_size).suspect_to_down_after;
                 self.timer_number += 1;
@@ -215,9 +215,9 @@ impl MembershipMachine {
         self.timers.values().any(|other| suspected(other) == suspected(timer))
     }
 
-    /// Returns whether an expired suspicion no longer holds. In that case foca would declare no
-    /// node dead, but would tell the member that it is dead, and the member would change its
-    /// identity for nothing.
+    /// Returns whether an expired suspicion has been refuted. In that case foca would not declare
+    /// the member dead, but would still send it a death notice, and the member would change its
+    /// identity needlessly.
     fn is_refuted(&self, timer: &Timer<Member>) -> bool {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return false };
         let mut known = self.foca.iter_membership_state();

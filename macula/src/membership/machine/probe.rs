@@ -1,4 +1,4 @@
-//! Selects the members that are probed.
+//! Probe target selection.
 
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use crate::membership::claims::Packet;
 /// Every 32nd probe may go to any member, so that the connections of a large cluster keep changing,
 /// and a member that has none is probed too.
 const ANY_MEMBER_INTERVAL: usize = 32;
-/// The most members that are passed over for one probe.
+/// Maximum number of members skipped for one probe.
 const MAX_PASSED_OVER: usize = 256;
 
 impl MembershipMachine {
-    /// Probes the next member for which `is_preferred` returns true, if there is one. In a large cluster this node has a
-    /// connection to few members, and a new one costs more than all other packets of several
-    /// seconds. Connections link random nodes, so each member is still probed once a second by one
-    /// of those that have a connection to it.
+    /// Probes the next member for which `is_preferred` returns true, if there is one. In a large
+    /// cluster this node is connected to few members, and a new connection costs more than several
+    /// seconds of all other packets. Connections link random nodes, so each member is still probed
+    /// once a second by one of its connected peers.
     pub(super) fn probe(&mut self, timer: &Timer<Member>, is_preferred: &dyn Fn(&NodeId) -> bool) {
         self.probes = self.probes.wrapping_add(1);
         let most = match self.probes % ANY_MEMBER_INTERVAL {
@@ -28,8 +28,8 @@ impl MembershipMachine {
         };
         for passed_over in 0..=most {
             let mut probe = HeldProbe::new(&mut self.outputs);
-            // foca selects the member. If the last one was passed over, it reports an incomplete
-            // probe, and goes on.
+            // foca selects the member. If the previous member was skipped, foca reports an
+            // incomplete probe and continues.
             if let Err(error) = self.foca.handle_timer(timer.clone(), &mut probe)
                 && passed_over == 0
             {

@@ -166,7 +166,7 @@ fn refuted_suspicion_does_not_make_the_suspect_change_its_identity() {
     }
 }
 
-/// After a process was stopped, its suspicions are overdue. It must read the waiting packets first.
+/// After a process was paused, its suspicions are overdue. It must read the queued packets first.
 #[test]
 fn pause_of_this_process_delays_the_expiry_of_suspicions() {
     let (mut one, now, two) = suspicious();
@@ -210,7 +210,7 @@ fn suspect_is_pinged_before_it_is_declared_dead() {
     }
 }
 
-/// Nodes that are down are contacted in turn, because perhaps no other node can report that one of
+/// Down nodes are contacted round-robin, because no other node may be able to report that one of
 /// them is alive. Nodes that left are not contacted.
 #[test]
 fn lost_members_are_contacted_again_but_those_that_left_are_not() {
@@ -239,9 +239,9 @@ fn lost_members_are_contacted_again_but_those_that_left_are_not() {
     assert_eq!(sought.into_iter().collect::<Vec<_>>(), [3, 4]);
 }
 
-/// Two questions about one node are open at once: this node verifies whether it is alive, and
-/// another member claims that it has a later generation. A missing answer to the first does not
-/// answer the second.
+/// Two verifications of one node run concurrently: whether it is alive, and whether it has the
+/// later generation that another member claims. A missing answer to the first does not settle the
+/// second.
 #[test]
 fn verification_of_one_claim_does_not_settle_another() {
     let (mut one, mut now, two) = suspicious();

@@ -1,5 +1,4 @@
-//! Receives the messages of membership and directory from a peer, and sends the packets of the
-//! membership.
+//! Receives a peer's membership and directory messages, and sends membership packets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +18,7 @@ use crate::wire::Message;
 /// Passes the membership and directory messages of a peer to this node.
 pub(crate) struct PeerMessageHandler {
     node: Arc<MeshInner>,
-    /// The peer must still send its member table.
+    /// The peer has yet to send its member table.
     table_due: AtomicBool,
     /// The peer has sent a goodbye message.
     has_left: AtomicBool,
@@ -38,7 +37,7 @@ impl PeerMessageHandler {
         let is_member = node.state().alive.contains_key(&channel.link.peer.id);
         node.membership.send_detached(MembershipInput::Left(node.member_behind(channel)));
         if !is_member {
-            // The cluster had no room for the peer, so no membership event closes its connection.
+            // The cluster was at capacity, so no membership event closes the peer's connection.
             node.close_after_replies(channel.clone());
         }
     }
@@ -100,18 +99,19 @@ impl ControlMessageHandler for PeerMessageHandler {
     }
 }
 
-/// With this number of connections, a node sends gossip only on existing ones. With fewer, it opens
-/// new ones to the random targets of the packets, so that the connections link all nodes, whichever
-/// seeds they joined through.
+/// With this many connections, a node gossips only on existing ones. With fewer, it dials the
+/// packets' random targets, so that the connections link all nodes, whichever seeds they joined
+/// through.
 const MIN_CONNECTIONS: usize = 16;
-/// Like [`MIN_CONNECTIONS`], for targets behind a relay. A connection to one costs the relay some 6 KB,
-/// and relays link all nodes anyway.
+/// Like [`MIN_CONNECTIONS`], for targets behind a relay. Such a connection costs the relay about 6
+/// KB, and relays link all nodes anyway.
 const MIN_CONNECTIONS_BESIDE_RELAYS: usize = 4;
 
 impl MeshInner {
-    /// Whether the membership should rather probe this node than others: it is connected, or a new
-    /// connection would be kept. If not all nodes fit, that ends at half of the limit, since the other
-    /// nodes open connections too, and each one above the limit would close another one.
+    /// Whether this peer is a preferred probe target: it is connected, or a new connection would be
+    /// kept. If the cluster exceeds the connection limit, the latter holds only up to half the
+    /// limit, because other nodes open connections too, and each connection above the limit would
+    /// evict another.
     pub(crate) fn is_preferred(&self, peer: &NodeId) -> bool {
         let kept = self.limits.kept_connections;
         if self.state().alive.len() <= kept {

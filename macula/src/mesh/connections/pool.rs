@@ -16,7 +16,7 @@ use crate::rpc::channel::Channel;
 use crate::transport::DialError;
 use crate::transport::link::PeerLink;
 
-/// The first and the longest pause after a failed dial.
+/// Initial and maximum backoff after a failed dial.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
 
 /// Two connections that were opened within this time may come from simultaneous dials.
@@ -25,12 +25,12 @@ const SIMULTANEOUS: Duration = Duration::from_secs(3);
 /// The result of a dial, for which several callers may wait.
 pub(crate) type PendingDial = watch::Receiver<Option<Result<Arc<Channel>, DialError>>>;
 
-/// The connections of a node, at most one in use per peer, and the dials in progress.
+/// A node's connections, at most one active per peer, and its in-flight dials.
 #[derive(Debug)]
 pub(crate) struct ConnectionPool {
     me: NodeId,
     peers: BTreeMap<NodeId, PooledPeer>,
-    /// Replaced channels, until their calls have ended.
+    /// Replaced channels that are draining their calls.
     retired: Vec<Arc<Channel>>,
 }
 
@@ -44,13 +44,13 @@ struct PooledPeer {
     dialled: Option<SocketAddr>,
 }
 
-/// The current way to reach a peer.
+/// The current route to a peer.
 #[derive(Debug)]
 pub(crate) enum PeerRoute {
     Connected(Arc<Channel>),
     /// A dial is in progress.
     Dialling(PendingDial),
-    /// The last dials failed, and the next one must wait.
+    /// The last dials failed, and the backoff has not elapsed.
     Backoff,
     /// There is neither a connection nor a dial.
     None,
@@ -61,11 +61,11 @@ impl ConnectionPool {
         Self { me, peers: BTreeMap::new(), retired: Vec::new() }
     }
 
-    /// Returns the current way to reach `peer` at `addr`. After a restart a peer has another
-    /// address, and dials to the previous address are ignored.
+    /// Returns the current route to `peer` at `addr`. A restarted peer has a new address, and dials
+    /// to the previous address are ignored.
     pub(crate) fn route(&self, peer: &NodeId, addr: SocketAddr, now: Instant) -> PeerRoute {
         if let Some(channel) = self.channel(peer) {
-            // While another way to a silent peer is being tried, calls wait for it.
+            // Calls wait while another path to an unresponsive peer is being dialled.
             let dial = self.dial_in_progress(peer).filter(|_| channel.is_silent());
             return match dial {
                 Some(dial) => PeerRoute::Dialling(dial.clone()),
@@ -74,7 +74,7 @@ impl ConnectionPool {
         }
         let peer = self.peers.get(peer).filter(|peer| peer.dialled == Some(addr));
         let Some(peer) = peer else { return PeerRoute::None };
-        // A dial whose task ended without a result is ignored.
+        // Ignore a dial whose task exited without a result.
         let live = |dial: &&PendingDial| dial.borrow().is_some() || dial.has_changed().is_ok();
         if let Some(dial) = peer.dial.as_ref().filter(live) {
             return PeerRoute::Dialling(dial.clone());
@@ -89,13 +89,14 @@ impl ConnectionPool {
         self.peers.get(peer)?.channel.as_ref().filter(|channel| channel.is_open())
     }
 
-    /// Returns the channel for a new call. There is none while another way to a silent peer is being tried.
+    /// Returns the channel for a new call, or `None` while another path to an unresponsive peer is
+    /// being dialled.
     pub(crate) fn channel_for_call(&self, peer: &NodeId) -> Option<&Arc<Channel>> {
         let is_usable = |channel: &&Arc<Channel>| !channel.is_silent() || !self.is_dialling(peer);
         self.channel(peer).filter(is_usable)
     }
 
-    /// Whether a dial of the peer would be the only one, and the pause after the last failed one is over.
+    /// Whether no dial to the peer is in flight and its backoff has elapsed.
     pub(crate) fn may_dial(&self, peer: &NodeId, now: Instant) -> bool {
         let not_before = self.peers.get(peer).and_then(|peer| peer.not_before);
         !self.is_dialling(peer) && not_before.is_none_or(|at| at <= now)
@@ -115,21 +116,21 @@ impl ConnectionPool {
         self.peers.get(peer).is_some_and(|peer| peer.channel.is_none() && peer.failures > 0)
     }
 
-    /// Returns the channels in use and those that only finish their calls.
+    /// Returns the active and the draining channels.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<Channel>> {
         self.channels().chain(&self.retired)
     }
 
-    /// Keeps a channel that must not be used for new calls, until it has ended.
+    /// Keeps a channel that must not be used for new calls, until it closes.
     pub(crate) fn retire(&mut self, channel: Arc<Channel>) {
-        // A channel that has already ended was removed before, and would never be removed again.
+        // A closed channel has already been removed, and would never be removed again.
         if !channel.link.is_closed() {
             self.retired.push(channel);
         }
     }
 
-    /// Handles a new generation of a peer: removes and returns the channel to an earlier one, and
-    /// forgets failures to reach that.
+    /// Handles a new generation of a peer: removes and returns the channel to an earlier
+    /// generation, and clears that generation's dial failures.
     pub(crate) fn renew(&mut self, member: &Member) -> Option<Arc<Channel>> {
         let generation = member.generation;
         let peer = self.peers.get_mut(&member.id)?;
@@ -160,7 +161,7 @@ impl ConnectionPool {
         channels.filter(|channel| channel.is_open()).take(most).cloned().collect()
     }
 
-    /// Returns a random channel whose peer answers, if there are at least `least` of them.
+    /// Returns a random channel to a responsive peer, if there are at least `least` such channels.
     pub(crate) fn any_channel(&self, least: usize, rng: &mut impl Rng) -> Option<Arc<Channel>> {
         let answers = |channel: &&Arc<Channel>| channel.is_open() && !channel.is_silent();
         let channels: Vec<_> = self.channels().filter(answers).collect();
@@ -168,9 +169,9 @@ impl ConnectionPool {
         (channels.len() >= least).then(|| Arc::clone(any))
     }
 
-    /// Removes and returns the channels above the limit `kept`, which the caller must end. They are
-    /// those without calls for the longest time, which must be at least `unused`. No call of this
-    /// node begins on them afterwards. Those to `needed` nodes stay, and do not count.
+    /// Evicts and returns the channels above the limit `kept`, which the caller must close. These
+    /// are the least recently used, and have had no calls for at least `unused`. This node starts
+    /// no further calls on them. Channels to `needed` nodes are kept, and do not count.
     pub(crate) fn surplus(
         &mut self,
         kept: usize,
@@ -209,7 +210,7 @@ impl ConnectionPool {
         peer.dial = Some(dial);
     }
 
-    /// Records a failed dial. `jitter` in 0..1 spreads the next ones.
+    /// Records a failed dial. `jitter` in 0..1 randomizes the backoff.
     pub(crate) fn dial_failed(
         &mut self,
         peer: NodeId,
@@ -235,17 +236,17 @@ impl ConnectionPool {
         Some(peer)
     }
 
-    /// Adds a new channel, and returns the one that must not be used from now on.
+    /// Adds a new channel, and returns the channel that must no longer be used.
     ///
-    /// When two nodes dial each other at the same time, both keep the connection that the node with
-    /// the smaller id dialled. When one node dials twice at the same time, both keep the connection
-    /// with the smaller token. Of two that were made at the same time, a direct one is better than one through a relay,
-    /// and UDP is better than TCP. Otherwise the newer connection replaces the older one.
+    /// When two nodes dial each other simultaneously, both keep the connection dialled by the node
+    /// with the smaller id. When one node dials twice simultaneously, both keep the connection with
+    /// the smaller token. Of two simultaneous connections, direct beats relayed, and UDP beats TCP.
+    /// Otherwise the newer connection replaces the older.
     pub(crate) fn insert(&mut self, channel: Arc<Channel>) -> Option<Arc<Channel>> {
         let (me, link) = (self.me, &channel.link);
         let id = link.peer.id;
         if link.is_closed() {
-            // The channel ended and was removed before it was added here.
+            // The channel closed and was removed before it was added here.
             return None;
         }
         let peer = self.peers.entry(id).or_default();
@@ -260,7 +261,8 @@ impl ConnectionPool {
             }
             let at_once = link.since.saturating_duration_since(old.since) < SIMULTANEOUS;
             match detour(old).cmp(&detour(link)) {
-                // The worse way was dialled before there was the better one, or because that is silent.
+                // The worse path was dialled before the better one existed, or because the better
+                // one is unresponsive.
                 Ordering::Less => return at_once && !is_silent,
                 Ordering::Greater => return false,
                 Ordering::Equal => {}
@@ -283,7 +285,7 @@ impl ConnectionPool {
         }
     }
 
-    /// Removes a channel that has ended. Returns false if another one has already replaced it.
+    /// Removes a closed channel. Returns false if it has already been replaced.
     pub(crate) fn remove(&mut self, channel: &Arc<Channel>) -> bool {
         self.retired.retain(|retired| !Arc::ptr_eq(retired, channel));
         let Some(peer) = self.peers.get_mut(&channel.link.peer.id) else { return false };
@@ -294,8 +296,8 @@ impl ConnectionPool {
         current
     }
 
-    /// Removes and returns all channels to a generation of a peer that has ended, so that the
-    /// caller can close them. A channel to a later generation is kept.
+    /// Removes and returns all channels to a defunct generation of a peer, so that the caller can
+    /// close them. A channel to a later generation is kept.
     pub(crate) fn forget(&mut self, member: &Member) -> Vec<Arc<Channel>> {
         let over = |channel: &Channel| {
             let peer = &channel.link.peer;

@@ -16,7 +16,7 @@ use crate::{MemoryNetwork, Mesh};
 
 const MS: Duration = Duration::from_millis(1);
 const KEY: [u8; 8] = *b"a shape!";
-/// The delay of a datagram.
+/// The one-way delay of a datagram.
 const WAY: Duration = Duration::from_millis(20);
 
 /// Counts the calls, and returns their bodies.
@@ -30,7 +30,7 @@ impl Handler for Echo {
     ) -> Pin<Box<dyn Future<Output = Result<Answer, HandlerError>> + Send>> {
         self.0.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
-            // Some calls end at once, and some take time.
+            // Some calls finish immediately, and some take time.
             let time = call.body.first().map_or(0, |byte| u32::from(*byte));
             tokio::time::sleep(MS * time).await;
             Ok(call.body.into())
@@ -114,7 +114,7 @@ async fn live_node_declared_dead_learns_which_calls_did_not_run() {
     assert!(ran >= 10 && refused >= 5, "{ran} ran, {refused} did not");
 }
 
-/// Running calls keep the connection open for a moment, and no other call begins on it.
+/// In-flight calls keep the connection open briefly, and no new call starts on it.
 #[tokio::test(start_paused = true)]
 async fn new_calls_of_a_live_node_declared_dead_fail_with_that_reason() {
     let network = MemoryNetwork::new(1);
@@ -138,7 +138,7 @@ async fn new_calls_of_a_live_node_declared_dead_fail_with_that_reason() {
         assert!(failure.to_string().contains("held this one for dead"), "{failure}");
     }
     assert!(first.await.unwrap().is_ok());
-    // The next connection is opened as soon as this one has ended.
+    // The next connection is opened as soon as this one has closed.
     let began = Instant::now();
     while ask(&client, server.id(), vec![0]).await.is_err() {
         tokio::time::sleep(MS).await;

@@ -1,5 +1,5 @@
-//! Looks after open connections: pools them, checks whether their peers still answer, and closes
-//! those that are unused or replaced, or whose peer has left.
+//! Connection maintenance: pools connections, health-checks their peers, and closes those that are
+//! unused or replaced, or whose peer has left.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use crate::transport::link::{LaneStream, PeerLink};
 use crate::transport::relay::node_addr::NodeIdPrefix;
 
 impl MeshInner {
-    /// Makes a link of an admitted connection.
+    /// Creates a link from an admitted connection.
     pub(crate) fn link(
         &self,
         connection: Connection,
@@ -27,7 +27,7 @@ impl MeshInner {
         if let Some(socket) = &self.endpoint.relays
             && !link.0.is_relayed
         {
-            // This takes the lock of the connection, whose packets need the table.
+            // This locks the connection, whose packet processing needs the table.
             let addr = link.0.peer_addr();
             socket.table.lock().add_link(link.0.token, NodeIdPrefix::new(&link.0.peer.id), addr);
         }
@@ -37,7 +37,7 @@ impl MeshInner {
         link
     }
 
-    /// Removes a link that has ended from the sockets.
+    /// Removes a closed link from the sockets.
     pub(in crate::mesh) fn unlink(&self, link: &PeerLink) {
         if let Some(socket) = &self.endpoint.relays {
             socket.table.lock().remove_link(link.token);
@@ -60,7 +60,7 @@ impl MeshInner {
         }
     }
 
-    /// Forgets a channel whose connection has ended.
+    /// Removes a channel whose connection has closed.
     pub(in crate::mesh) fn remove_channel(&self, channel: &Arc<Channel>) {
         self.pool().remove(channel);
         self.unlink(&channel.link);
@@ -75,11 +75,11 @@ impl MeshInner {
 
 /// The number of ticks between two checks for unused buffers: 200 ms.
 const TRIM_TICKS: u64 = 4;
-/// The time to read the last packets of a process that has ended.
+/// Grace period for reading the last packets of a process that has exited.
 const LAST_PACKETS_TIME: Duration = Duration::from_millis(10);
 
 impl MeshInner {
-    /// Checks at each tick whether the peers with open calls still answer.
+    /// Checks at each tick whether the peers with in-flight calls still respond.
     pub(crate) async fn watch_health(self: Arc<Self>) {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -94,7 +94,7 @@ impl MeshInner {
                 let peer = channel.link.peer.id;
                 let change = channel.check_health();
                 if channel.link.has_hidden_node && !self.is_hidden {
-                    // It calls this node, and never the other way round.
+                    // The peer calls this node, never the other way round.
                     if matches!(change, PeerHealthChange::Ended) {
                         channel.link.close();
                     }
@@ -118,7 +118,7 @@ impl MeshInner {
         }
     }
 
-    /// Handles the end of the peer's process: its calls are lost, and it is no longer a member.
+    /// Handles the exit of the peer's process: its calls are lost, and it is no longer a member.
     fn close_after_exit(self: &Arc<Self>, channel: &Arc<Channel>) {
         tracing::debug!(
             target: "macula::mesh::connections::upkeep",
@@ -139,8 +139,8 @@ impl MeshInner {
 }
 
 impl MeshInner {
-    /// Gracefully closes the connections above the limit of this node that have had no calls for a
-    /// while. Requests that the peer sends on them in the meantime are refused as not executed.
+    /// Gracefully closes surplus connections that have had no calls for a while. Requests that the
+    /// peer sends on them in the meantime are rejected as not executed.
     pub(crate) fn end_unused(&self) {
         let (kept, time) = (self.limits.kept_connections, self.limits.unused_connection_time);
         let needed = self.needed_nodes();
@@ -157,9 +157,9 @@ impl MeshInner {
         }
     }
 
-    /// Pings peers whose connections would otherwise time out, because no packet has arrived for
-    /// most of the idle timeout of QUIC. A request that is in transit at the timeout would be lost,
-    /// and its caller could not know whether it has run.
+    /// Sends keep-alive pings to peers from which no packet has arrived for most of the QUIC idle
+    /// timeout. A request in flight at the timeout would be lost, and its caller could not know
+    /// whether it ran.
     pub(crate) fn wake_quiet(&self) {
         let quiet = self.limits.idle_timeout * 2 / 3;
         for channel in self.channels() {
@@ -170,16 +170,16 @@ impl MeshInner {
     }
 }
 
-/// The time for which a replaced connection must be unused before it is closed.
+/// How long a replaced connection must be unused before it is closed.
 const RETIREMENT: Duration = Duration::from_secs(2);
-/// The time for the last replies of a node that left.
+/// Grace period for the last replies of a node that left.
 const LAST_REPLIES_TIME: Duration = Duration::from_secs(1);
 
 impl MeshInner {
-    /// Closes a replaced connection when no call uses it and no packet has arrived on it for a
-    /// while. The peer may still use it, and its packets would be lost otherwise. A connection to a
-    /// `former` generation of the peer is also closed as soon as it is silent. The peer sends on
-    /// another connection, so the former process has ended, and its calls are lost.
+    /// Closes a replaced connection once no call uses it and no packet has arrived on it for a
+    /// while. The peer may still be using it, and its packets would otherwise be lost. A connection
+    /// to a `former` generation of the peer is also closed as soon as it is unresponsive: the peer
+    /// sends on another connection, so the former process has exited, and its calls are lost.
     pub(crate) fn retire(&self, channel: Arc<Channel>, former: bool) {
         if channel.link.is_closed() {
             return;
@@ -203,10 +203,10 @@ impl MeshInner {
         });
     }
 
-    /// Closes the connection to a node that has left or died, or that is reported to have done so.
-    /// The goodbye may arrive before the last replies of the node, so this waits for them. If the
-    /// node is alive after all, it may just have sent a request, whose caller must receive an
-    /// error. A silent connection is closed at once.
+    /// Closes the connection to a node that has left or died, or is reported to have. The goodbye
+    /// may overtake the node's last replies, so this waits for them. If the node is alive after
+    /// all, it may just have sent a request, whose caller must receive an error. An unresponsive
+    /// connection is closed immediately.
     pub(in crate::mesh) fn close_after_replies(&self, channel: Arc<Channel>) {
         if channel.is_silent() {
             return channel.link.close();

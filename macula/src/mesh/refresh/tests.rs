@@ -11,7 +11,7 @@ use crate::{Limits, MemoryNetwork, MeshBuilder};
 
 const MS: Duration = Duration::from_millis(1);
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The delay of a datagram.
+/// The one-way delay of a datagram.
 const WAY: Duration = Duration::from_millis(20);
 
 struct Idle;
@@ -97,7 +97,7 @@ async fn refresh_does_not_wait_long_for_dead_members() {
     assert_eq!(first.refresh(PATIENCE).await, [dead.id()]);
     assert!(began.elapsed() < 700 * MS, "{:?}", began.elapsed());
     assert!(knows(first, second, "late"));
-    // Shorter than the way there and back.
+    // Shorter than a round trip.
     assert!(first.refresh(WAY).await.contains(&second.id()));
 }
 
@@ -140,7 +140,7 @@ async fn simultaneous_refreshes_are_done_together() {
         sleep(after * MS).await;
         let name = format!("s{after}");
         second.serve(service(&name)).unwrap();
-        // The first of them ends too early, and is no answer for others.
+        // The first refresh times out, and its result must not be reused for the others.
         let within = if after == 0 { MS } else { PATIENCE };
         let missing = first.refresh(within).await;
         assert_eq!((missing.is_empty(), knows(first, second, &name)), (after > 0, after > 0));

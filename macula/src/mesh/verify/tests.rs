@@ -10,7 +10,7 @@ use crate::rpc::channel::Channel;
 use crate::{MemoryNetwork, Mesh};
 
 const MS: Duration = Duration::from_millis(1);
-/// The delay of a datagram. Answers arrive between two ticks.
+/// The one-way delay of a datagram. Answers arrive between two ticks.
 const WAY: Duration = Duration::from_millis(18);
 
 async fn node(network: &MemoryNetwork, host: u8, seed: Option<&Mesh>) -> Mesh {
@@ -65,7 +65,7 @@ async fn simultaneous_pings_each_get_their_answer() {
     assert_eq!(answers, [true; 8], "it answered each");
 }
 
-/// While this process is stopped, other nodes cannot answer, so that time does not count.
+/// Time during which this process is paused does not count, because no answer can be received.
 #[tokio::test(start_paused = true)]
 async fn pause_of_this_process_does_not_count_as_silence_of_the_pinged_node() {
     let (one, other, _channel) = two().await;
@@ -104,7 +104,7 @@ async fn ping_succeeds_while_either_node_closes_the_unused_connection() {
                 _ => sleep(MS).await,
             }
         };
-        // The connection ends while the ping or its answer is in transit.
+        // The connection closes while the ping or its answer is in flight.
         loop {
             match ends.0.channel(&later.id()) {
                 Some(ending) if ending.unused() < Duration::from_secs(3) => sleep(MS).await,

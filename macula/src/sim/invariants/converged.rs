@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::identity::NodeId;
 use crate::membership::Member;
 
-/// Checks that each node considers exactly the other running nodes alive, under their present
+/// Checks that each node considers exactly the other running nodes alive, under their current
 /// identities.
 pub(in super::super) fn views_are<'a>(
     running: impl Iterator<Item = (Member, &'a BTreeMap<NodeId, Member>)> + Clone,

@@ -42,14 +42,14 @@ impl Stamps {
         }
     }
 
-    /// Notes that the replica has removed the record of this node.
+    /// Records that the replica has removed this node's record.
     pub(in super::super) fn removed(&mut self, node: &NodeId) {
         if let Some((_, removed)) = self.0.get_mut(node) {
             *removed = true;
         }
     }
 
-    /// Notes that the node is a member again, so that its old record may return.
+    /// Records that the node is a member again, so that its old record may return.
     pub(in super::super) fn readmit(&mut self, node: &NodeId) {
         if self.0.get(node).is_some_and(|(_, removed)| *removed) {
             self.0.remove(node);

@@ -1,4 +1,4 @@
-//! Contains the invariants of all scenarios, one per file.
+//! The invariants of all scenarios, one per file.
 
 mod converged;
 mod directory;

@@ -29,7 +29,7 @@ pub(in super::super) fn rises(
     }
 }
 
-/// Notes that a generation has ended in the view of a node.
+/// Records that a generation is dead in a node's view.
 pub(in super::super) fn is_over(seen: &mut BTreeMap<NodeId, Highest>, down: &Member) {
     let generation = down.generation;
     seen.insert(down.id, Highest { generation, over: true });

@@ -83,7 +83,7 @@ pub(super) enum Event {
         subject: usize,
         generation: u64,
     },
-    /// The time for a record to arrive is over.
+    /// The wait for a record timed out.
     RecordTimeout {
         to: usize,
         life: u32,
@@ -175,7 +175,7 @@ impl Cluster {
         self.plan_seeds(index, 0);
     }
 
-    /// Lets a node leave the cluster and end.
+    /// Makes a node leave the cluster and exit.
     pub(super) fn leave(&mut self, index: usize) {
         self.world.trace.line(self.world.now(), format_args!("{index} leaves"));
         let (reply, _) = oneshot::channel();
@@ -190,7 +190,7 @@ impl Cluster {
         self.crash(index);
     }
 
-    /// Stops a node for this time. Its packets wait.
+    /// Pauses a node for this time. Its packets are queued.
     pub(super) fn pause(&mut self, index: usize, time: Time) {
         if self.nodes[index].up && !self.nodes[index].paused {
             self.world.trace.line(self.world.now(), format_args!("{index} pauses"));

@@ -16,18 +16,18 @@ use crate::sim::world::{MS, SECOND, Time};
 /// The default limits of a node.
 const DIAL_TIMEOUT: Time = 3 * SECOND;
 const IDLE_TIMEOUT: Time = 30 * SECOND;
-/// The first and the longest pause after a failed dial.
+/// Initial and maximum backoff after a failed dial.
 const BACKOFF: (Time, Time) = (100 * MS, 10 * SECOND);
-/// The first and the longest pause between attempts for a seed.
+/// Initial and maximum backoff between attempts for a seed.
 const SEED_ROUND: Time = SECOND;
 const SEED_LONGEST: Time = 15 * SECOND;
-/// With so many connections, a node sends gossip on existing ones.
+/// With this many connections, a node gossips only on existing ones.
 const MIN_LINKS: usize = 16;
 /// The number of seeds. They are the first nodes.
 const SEEDS: usize = 3;
 
 impl Cluster {
-    /// Corresponds to `Inner::on_membership`.
+    /// Corresponds to `MeshInner::on_membership`.
     pub(super) fn news(&mut self, index: usize, news: MembershipOutput) {
         let now = self.world.now();
         match news {

@@ -1,5 +1,4 @@
-//! Contains the measurements. Each function runs one scenario with one seed and returns its
-//! figures.
+//! Measurements. Each function runs one scenario with one seed and returns its statistics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +14,7 @@ use crate::sim::world::{MS, SECOND, Time};
 /// The time until a new cluster is stable.
 const WARM_UP: Time = 20 * SECOND;
 
-/// The times until the end of a node was detected.
+/// Failure detection times.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Detection {
     /// Until the first node suspected it.
@@ -37,7 +36,7 @@ impl Detection {
     }
 }
 
-/// The way in which a node ends.
+/// How a node stops.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum End {
     Crash,
@@ -55,7 +54,7 @@ fn settled(count: usize, seed: u64, conditions: &Conditions) -> Result<Cluster, 
     Ok(cluster)
 }
 
-/// Ends one node after another. Each is restarted after all nodes have detected its end.
+/// Stops one node after another. Each is restarted once all nodes have detected that it is down.
 pub(super) fn ends(
     count: usize,
     seed: u64,
@@ -67,7 +66,7 @@ pub(super) fn ends(
     let mut found = Detection::default();
     for _ in 0..times {
         let rng = &mut cluster.world.rng;
-        // Seeds are dialled again and again, so the other nodes represent the usual case.
+        // Seeds are redialled periodically, so the other nodes represent the usual case.
         let (victim, when) = (rng.random_range(3..count), rng.random_range(0..SECOND));
         cluster.run(when)?;
         let start = cluster.world.now();
@@ -121,7 +120,7 @@ fn false_deaths(cluster: &Cluster, beside: &BTreeSet<usize>) -> usize {
     deaths.len()
 }
 
-/// The figures of a cluster in which no node ends.
+/// Statistics of a cluster in which no node stops.
 #[derive(Clone, Debug, Default)]
 pub(super) struct IdleFigures {
     pub(super) node_periods: u64,
@@ -158,8 +157,8 @@ impl IdleFigures {
     }
 }
 
-/// Runs a cluster for this number of periods without ending a node. If `pauses` is set, one of ten
-/// nodes is stopped again and again for periods of these lengths, and runs for as long in between.
+/// Runs a cluster for this number of periods without stopping a node. If `pauses` is set, one node
+/// in ten is repeatedly paused for these durations, and runs for as long in between.
 pub(super) fn run_idle(
     count: usize,
     seed: u64,

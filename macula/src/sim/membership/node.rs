@@ -17,7 +17,7 @@ pub(super) struct Node {
     pub(super) up: bool,
     pub(super) paused: bool,
     pub(super) introduced: bool,
-    /// Events that arrived while the process was stopped.
+    /// Events that arrived while the process was paused.
     pub(super) waiting: Vec<Event>,
     /// The live nodes of the published view.
     pub(super) alive: BTreeMap<NodeId, Member>,
@@ -28,7 +28,7 @@ pub(super) struct Node {
     pub(super) pauses: BTreeMap<usize, (u32, Time)>,
     /// By seed: the number of failed dials, and the time of the next one.
     pub(super) seeds: BTreeMap<usize, (u32, Time)>,
-    /// Open pings.
+    /// Outstanding pings.
     pub(super) questions: BTreeMap<u64, Member>,
     /// By node: the latest generation for which this node has the signed record.
     pub(super) records: BTreeMap<usize, u64>,
@@ -53,8 +53,7 @@ pub(super) struct Link {
     /// The run of the peer, and the generation in its introduction.
     pub(super) life: u32,
     pub(super) generation: u64,
-    /// The time at which the first packet was sent that has not been acknowledged, nor any after
-    /// it.
+    /// The send time of the first packet since the last acknowledged one.
     pub(super) unanswered: Option<Time>,
 }
 

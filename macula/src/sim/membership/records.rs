@@ -24,7 +24,7 @@ pub(super) struct PendingClaim {
 }
 
 impl Cluster {
-    /// Corresponds to `Inner::verify`.
+    /// Corresponds to `MeshInner::verify`.
     pub(super) fn find_out(&mut self, index: usize, doubt: PendingClaim, known: u64) {
         let PendingClaim { claimed, from, .. } = doubt;
         let subject = index_of(&claimed.id);
@@ -120,7 +120,7 @@ impl Cluster {
         self.take(index, MembershipInput::Announce(hint));
     }
 
-    /// Corresponds to `Inner::on_hint`.
+    /// Corresponds to `MeshInner::on_hint`.
     pub(super) fn hinted(&mut self, index: usize, hint: &RecordVersionHint, from: Option<Member>) {
         let (subject, node) = (index_of(&hint.node), &self.nodes[index]);
         if subject == index || node.records.get(&subject).is_some_and(|at| *at >= hint.incarnation)

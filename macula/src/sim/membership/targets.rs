@@ -1,7 +1,8 @@
-//! Compares the figures of membership with their targets.
+//! Compares membership metrics with their targets.
 //!
-//! The tests that run with every change use few seeds. The nightly ones measure the figures in
-//! `docs/reliability.md`, print them, and fail if one misses its target by more than a known gap.
+//! The tests that run on every change use few seeds. The nightly tests measure and print the
+//! metrics in `docs/reliability.md`, and fail if a metric misses its target by more than a known
+//! gap.
 
 use super::figures::Figures;
 use super::measure::{Detection, End, IdleFigures, ends, partition, restart, run_idle};
@@ -167,8 +168,8 @@ fn crashes_are_detected_in_time_without_false_deaths() {
     }
 }
 
-/// Rows 3, 4 and 8: with 10 % loss, in bursts, and beside nodes that are paused, no live node is
-/// declared dead or changes its identity, and a node sends little.
+/// Rows 3, 4 and 8: with 10 % loss, with loss bursts, and alongside paused nodes, no live node is
+/// declared dead or changes its identity, and traffic stays low.
 #[test]
 #[ignore = "slow"]
 fn live_nodes_are_not_declared_dead_under_loss_or_beside_paused_nodes() {
@@ -184,8 +185,8 @@ fn live_nodes_are_not_declared_dead_under_loss_or_beside_paused_nodes() {
     }
 }
 
-/// Nodes that keep few connections probe each other on these, and dial rarely. They detect crashes
-/// as soon as others.
+/// Nodes that keep few connections probe each other on these, and rarely dial. They detect crashes
+/// as quickly as other nodes.
 #[test]
 #[ignore = "slow"]
 fn crashes_are_detected_in_time_when_nodes_keep_few_connections() {

@@ -1,6 +1,6 @@
-//! Compares measured figures with their targets and with the known gaps.
+//! Compares measurements with their targets and with the known gaps.
 
-/// Case, metric and upper bound of each figure that is known to miss its target.
+/// Case, metric and upper bound of each measurement that is known to miss its target.
 /// `docs/reliability.md` gives the reasons.
 const KNOWN_GAPS: [(&str, &str, f64); 9] = [
     ("N = 100, bursts, nodes", "false deaths", 160.0),
@@ -14,14 +14,14 @@ const KNOWN_GAPS: [(&str, &str, f64); 9] = [
     ("N = 1000, 10 % loss", "bytes", 14_000.0),
 ];
 
-/// Collects the misses of a long run, so that one miss does not hide the figures after it.
+/// Collects the misses of a long run, so that one miss does not hide later measurements.
 #[derive(Default)]
 pub(super) struct Verdicts {
     misses: Vec<String>,
 }
 
 impl Verdicts {
-    /// Records a miss if the figure exceeds its target and any known gap, or was not measured.
+    /// Records a miss if the value exceeds its target and any known gap, or was not measured.
     pub(super) fn check(
         &mut self,
         case: &str,
